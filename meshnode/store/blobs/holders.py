@@ -54,5 +54,6 @@ def supported_since(tx: Tx, site_no: int) -> int | None:
 
 def set_supported(tx: Tx, site_no: int, clock_ms: int, *, supported: bool) -> None:
     """Record whether a peer's release supports blobs, and since when. `clock_ms` is the peer's current clock."""
+    # Keep the first time of support. It is at least 1, because 0 means unsupported.
     since = supported_since(tx, site_no) or min(max(clock_ms, 1), COUNTER_MAX)
     meta.write(tx, _SUPPORT.format(site_no), since if supported else 0)

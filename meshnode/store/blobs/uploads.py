@@ -25,9 +25,10 @@ def append(tx: Tx, number: int, chunk_no: int, data: bytes, now_ms: int) -> byte
 
 
 def finish(tx: Tx, number: int, blob: Blob, now_ms: int) -> None:
-    """Give the chunks their address. They replace any earlier copy, which may be incomplete or damaged."""
+    """Publish upload `number` as `blob`. It replaces any earlier copy, which may be incomplete or damaged."""
     _extend(tx, number, 0, now_ms)
     if (earlier := content.find(tx, blob)) is not None:
+        # Leave the earlier copy to be collected like an expired upload, and take over what refers to it.
         tx.execute("UPDATE meshnode_blobs SET hash = NULL, missing = 0, kept_until_ms = 0 WHERE no = ?", (earlier.no,))
         for table in ("meshnode_blob_refs", "meshnode_blob_holders", "meshnode_waiting"):
             tx.execute(f"UPDATE {table} SET blob_no = ? WHERE blob_no = ?", (number, earlier.no))  # noqa: S608

@@ -28,7 +28,10 @@ def of_peer(tx: Tx, peer_no: int) -> list[AckRange]:
 
 
 def bounds_of(tx: Tx, stream: Stream) -> tuple[int, int] | None:
-    """Return the first and last log position of the in-order ranges, or None if there are none."""
+    """Return the first and last log position that the peer acknowledged in log order, or None.
+
+    Events that were resent, sent ahead of the backlog or only possibly delivered do not count.
+    """
     sql = f"SELECT min(first), max(last) FROM meshnode_taken WHERE peer_no = ? AND path = ? AND kind <= {MERGED}"  # noqa: S608
     first, last = tx.execute(sql, stream.key).fetchone()
     return None if first is None else (first, last)
@@ -43,12 +46,12 @@ def add(tx: Tx, stream: Stream, ranges: Iterable[AckRange], frames: tuple[int, i
 
 
 def start_epoch(tx: Tx, stream: Stream, sent_to: int, *, forget: bool) -> None:
-    """Start a new epoch, marking events up to `sent_to` as possibly delivered.
+    """Record a restart of the stream, marking events up to `sent_to` as possibly delivered.
 
     Pass `forget` if the peer may have lost data that it acknowledged.
     """
-    if forget and stream.path == PATH:  # a bundle lists the blobs that its writer lacks
-        holders.clear_peer(tx, stream.no)
+    if forget and stream.path == PATH:  # not for bundles, which themselves list the blobs that the peer lacks
+        holders.clear_peer(tx, stream.no)  # it may have lost blobs too
     before = _of_stream(tx, stream)
     kept = [] if forget else [each for each in before if each.kind != SENT]
     # One range of kind SENT covers all that is not kept.

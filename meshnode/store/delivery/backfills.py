@@ -95,6 +95,7 @@ def finish(tx: Tx, no: int) -> None:
 
 
 def _read(stream: Stream, row: tuple[object, ...]) -> Backfill:
+    """Decode a row of `meshnode_backfills`. Raises CorruptStateError if a field has the wrong type."""
     no, schema, name, author, covering, own, passed, passed_others, last, place = row
     if not (
         isinstance(no, int)

@@ -79,14 +79,15 @@ def backlog(
     Raises CorruptStateError if the peer's delivery state is unreadable.
     """
     stream = find_stream(reads, peer, path)
-    outbound = read_outbound(reads, stream)
-    staged = read_staged(reads, stream, outbound) if outbound else []
+    outbound = read_outbound(reads, stream)  # None if the stream was never opened
+    staged = read_staged(reads, stream, outbound) if outbound else []  # the frames that await an ack
     inbound = read_inbound(reads, stream)
+    # Resent items lie behind the cursors and have left the resend queue, so they are counted separately.
     resent = {
         kind: sum(len(each.items.positions) for each in staged if each.items.kind == kind) for kind in _RESENT_KINDS
     }
-    at = _with_bundle_acks(reads, stream, outbound or Outbound(b""))
-    behind, waiting = count_undelivered(reads, stream, at, allows, now_ms, linked)
+    acknowledged = _with_bundle_acks(reads, stream, outbound or Outbound(b""))
+    behind, waiting = count_undelivered(reads, stream, acknowledged, allows, now_ms, linked)
     queued_events, queued_records = (_count(reads, stream, "meshnode_reoffers", f"kind = {kind}") for kind in _KINDS)
     return Backlog(
         epoch=outbound.epoch if outbound else None,
@@ -95,7 +96,9 @@ def backlog(
         settled_no=outbound.settled_no if outbound else 0,
         events_behind=behind + queued_events + resent[EVENTS_RESENT],
         waiting=waiting,
-        records_behind=records_after(reads, stream, at.record_cursor, allows) + queued_records + resent[RECORDS_RESENT],
+        records_behind=records_after(reads, stream, acknowledged.record_cursor, allows)
+        + queued_records
+        + resent[RECORDS_RESENT],
         staged=len(staged),
         attempts=staged[0].attempts if staged else 0,
         reoffers=queued_events + queued_records,
@@ -151,7 +154,7 @@ def groups_rejected(reads: Queryable, site: bytes) -> int:
 
 
 def sites_ahead(reads: Queryable, newest: Mapping[bytes, Hlc]) -> list[bytes]:
-    """Return the sites for which the `max_hlc` hint in a peer's hello is ahead of this node."""
+    """Return the sites of which a peer has newer events. `newest` has its highest clock per site, from its hello."""
     return [site for site, hlc in newest.items() if hlc > _newest(reads, site)]
 
 
@@ -181,7 +184,7 @@ def count_undelivered(
     """Count the events beyond the cursors of `at` that the peer should get.
 
     Returns those that are due, and those whose offer is deferred because their authors are among `linked`, the sites
-    connected to the peer. Of a raw table, only events within the replay budget count.
+    connected to the peer. Of a table of class `raw`, only events within the policy's age limit count.
     """
     policy = policies.read(reads)
     own_no = own_number(reads) or _NO_SITE
@@ -190,15 +193,16 @@ def count_undelivered(
     # Own and relayed events have separate cursors.
     for after, of_own in ((at.cursors.own, True), (at.cursors.others, False)):
         for group in event_counts.parts_after(reads, after, own_no, of_author=of_own):
-            named = _describe_group(reads, group)
-            if named is None:
+            description = _describe_group(reads, group)
+            if description is None:
                 continue
-            schema, table, text, author = named
-            table_class = TableClass(text)
+            schema, table, class_name, author = description
+            table_class = TableClass(class_name)
+            # A peer is not sent its own events, or those of a table that the policy or its scope excludes.
             if author == stream.peer or not policy.days(table_class) or not allows(schema, table):
                 continue
-            bounded = table_class is TableClass.RAW and oldest_raw > 0
-            count = _count_recent(reads, group, after, oldest_raw) if bounded else group.events
+            has_age_limit = table_class is TableClass.RAW and oldest_raw > 0
+            count = _count_recent(reads, group, after, oldest_raw) if has_age_limit else group.events
             if at.offers and author in linked:
                 waiting += count
             else:
@@ -252,7 +256,10 @@ def own_number(reads: Queryable) -> int | None:
 
 
 def records_after(reads: Queryable, stream: Stream, cursor: int, allows: Allows) -> int:
-    """Count the records after a cursor, except schema records that the peer signed or may not receive."""
+    """Count the membership and schema records after a cursor, except schema records that the peer will not get.
+
+    Those are its own, and those of tables that the policy or its scope (`allows`) excludes.
+    """
     count = int(reads.execute("SELECT count(*) FROM meshnode_records WHERE position > ?", (cursor,)).fetchone()[0])
     signers = {signer for _, signer, *_ in schema_records.subjects(reads, cursor)} - {stream.peer}
     if signers:
@@ -295,6 +302,7 @@ def _has_reached(reads: Queryable, site: bytes, schema: str, table: str, hlc: Hl
 
 
 def _newest(reads: Queryable, site: bytes) -> Hlc:
+    """Return a site's highest clock in the log or in its watermarks, which outlast removed events."""
     newest = ZERO
     for source in ("meshnode_log", "meshnode_watermarks"):
         sql = (

@@ -124,11 +124,11 @@ def reset_all(tx: Tx, now_ms: int) -> bool:
 
     An ack of an earlier bundle then advances no cursor. Return whether anything changed.
     """
-    voided = "UPDATE meshnode_bundles SET start = 0, cursor = 0, record_cursor = 0 WHERE cursor > 0"
-    written = tx.execute(voided).rowcount
+    sql = "UPDATE meshnode_bundles SET start = 0, cursor = 0, record_cursor = 0 WHERE cursor > 0"
+    voided_bundles = tx.execute(sql).rowcount
     streams = [each for each in outbound_stream.streams(tx) if each.path == BUNDLE_PATH]
     moved = [each for each in streams if reset_peer(tx, each, now_ms)]
-    return bool(moved) or written > 0
+    return bool(moved) or voided_bundles > 0
 
 
 def _read(row: tuple[Any, ...]) -> ExportedBundle:
@@ -138,7 +138,7 @@ def _read(row: tuple[Any, ...]) -> ExportedBundle:
         type(epoch) is not bytes
         or len(epoch) != EPOCH_BYTES
         or type(digest) is not bytes
-        or len(digest) != (DIGEST_BYTES if last_no else 0)
+        or len(digest) != (DIGEST_BYTES if last_no else 0)  # the digest of the last frame, if there is one
         or type(answers) is not bytes
         or len(answers) % REQUEST_ID_BYTES
         or any(type(number) is not int or number < 0 for number in (last_no, start, cursor, record_cursor))

@@ -38,14 +38,14 @@ def write(tx: Tx, peer: bytes, state: FolderState) -> None:
 
 def covers_backlog(tx: Tx, peer: bytes, allows: Allows, now_ms: int) -> bool:
     """Return whether our latest bundle in the folder has every event and record that the peer may lack."""
-    epoch = read(tx, peer).epoch
-    written = bundles.find(tx, epoch) if epoch else None
-    if written is None:
+    epoch = read(tx, peer).epoch  # the id of that bundle, if one was written
+    bundle = bundles.find(tx, epoch) if epoch else None
+    if bundle is None:
         return False
     _, confirmed = acknowledged(tx, peer)
-    if min(confirmed.cursors) < written.start:  # the peer may lack events from before the bundle
+    if min(confirmed.cursors) < bundle.start:  # the peer may lack events from before the bundle
         return False
-    return not count_unacknowledged(tx, peer, allows, now_ms, (written.cursor, written.record_cursor))
+    return not count_unacknowledged(tx, peer, allows, now_ms, (bundle.cursor, bundle.record_cursor))
 
 
 def _name(peer: bytes) -> str:

@@ -54,6 +54,7 @@ class RecordFilter(NamedTuple):
         _, _, record_id, signer, schema, table, raw = row
         if signer is None:  # a membership record
             return record_id not in self.skip
+        # Without a schema filter, no schema record is sent.
         return self.schema is not None and self.schema(signer, schema, table, raw)
 
 
@@ -125,6 +126,7 @@ def events_after(
                 return content
         content.scanned_to = row_position
         scanned += 1
+        # `skip` examines events one by one, so such a scan has a lower limit.
         if skipped_bytes > SCAN_BYTES or (skip is not None and scanned >= SKIP_ROWS):
             return content
     content.exhausted = scanned < SCAN_ROWS
@@ -166,7 +168,10 @@ def relayed_after(
 def authors_after(
     tx: Tx, position: int, excluded: tuple[int, int], allowed: Allowed
 ) -> Iterator[tuple[int, int | None]]:
-    """Scan like `relayed_after`, but yield only author numbers, without reading the events."""
+    """Yield up to SCAN_ROWS log positions after `position`, each with its author's number, without reading events.
+
+    The author is None if the event is by one of the two `excluded` sites, is unresolved, or is not `allowed`.
+    """
     rows = tx.execute(
         "SELECT position, table_no, physical, CASE WHEN site_no IN (?, ?) OR state = 2 THEN NULL ELSE site_no END"
         " FROM meshnode_log WHERE position > ? ORDER BY position LIMIT ?",
@@ -196,13 +201,18 @@ def skippable_after(tx: Tx, position: int, excluded: tuple[int, int]) -> Skippab
     ).fetchone()
     if others:
         return None
+    # A run is `whole` if none of its positions is missing.
     return SkippableRun(rows, last, last - position == rows) if rows else SkippableRun(0, position, whole=True)
 
 
 def events_at(
     tx: Tx, positions: Iterable[int], allowed: Allowed, most: int = BATCH_EVENTS, wanted: Wanted | None = None
 ) -> tuple[FrameContent, list[int]]:
-    """Return the events at `positions`, and the positions handled: included, removed, or not allowed or wanted."""
+    """Return the events at `positions`, and the positions handled: included, removed, or not allowed or wanted.
+
+    `allowed` applies the policy by table and time, and `wanted` can also leave out single events. The result is not
+    `exhausted` if the frame filled up, or too many unwanted bytes were read.
+    """
     sql = "SELECT site_no, table_no, physical, logical, state, id_prefix, event FROM meshnode_log WHERE position = ?"
     content = FrameContent.after(0, most)
     handled: list[int] = []
@@ -259,7 +269,7 @@ def records_after(tx: Tx, position: int, allowed: RecordFilter = MEMBERSHIP_RECO
 def records_at(
     tx: Tx, positions: Iterable[int], allowed: RecordFilter = MEMBERSHIP_RECORDS
 ) -> tuple[FrameContent, list[int]]:
-    """Return the records at `positions` that the filter allows, and the positions handled."""
+    """Return the allowed records at `positions`, and the positions included or skipped before the frame filled up."""
     content = FrameContent.after(0)
     handled = []
     for position in positions:

@@ -90,7 +90,7 @@ class Outbound(msgspec.Struct, frozen=True):
 
     @property
     def cursors(self) -> Cursors:
-        """The stream's positions, with or without offers."""
+        """The log positions reached for our events and for other sites'. Without feature `offer`, they are equal."""
         return Cursors(self.cursor, self.cursor if self.offer_cursor is None else self.offer_cursor)
 
     def after(self, frames: Sequence[StagedRow]) -> Outbound:
@@ -186,7 +186,8 @@ def read_staged(tx: Queryable, stream: Stream, outbound: Outbound) -> list[Stage
         StagedRow(no, digest, cursor, record_cursor, unpack_items(stream, items), *rest)
         for no, digest, cursor, record_cursor, items, *rest in rows
     ]
-    before = StagedRow(
+    # A stand-in for the last settled frame. From there, numbers must be consecutive and no cursor may move back.
+    previous = StagedRow(
         outbound.settled_no,
         b"",
         outbound.cursor,
@@ -195,20 +196,20 @@ def read_staged(tx: Queryable, stream: Stream, outbound: Outbound) -> list[Stage
         "",
         offer_cursor_after=outbound.offer_cursor,
     )
-    for each in staged:
+    for frame in staged:
         if (
-            each.no != before.no + 1
-            or not _is_bytes(each.digest, DIGEST_BYTES)
-            or type(each.cursor_after) is not int
-            or type(each.record_cursor_after) is not int
-            or each.cursor_after < before.cursor_after
-            or each.record_cursor_after < before.record_cursor_after
-            or not _follows(each.offer_cursor_after, before.offer_cursor_after)
-            or type(each.filter) is not str
-            or type(each.expires_ms) is not int
+            frame.no != previous.no + 1
+            or not _is_bytes(frame.digest, DIGEST_BYTES)
+            or type(frame.cursor_after) is not int
+            or type(frame.record_cursor_after) is not int
+            or frame.cursor_after < previous.cursor_after
+            or frame.record_cursor_after < previous.record_cursor_after
+            or not _follows(frame.offer_cursor_after, previous.offer_cursor_after)
+            or type(frame.filter) is not str
+            or type(frame.expires_ms) is not int
         ):
-            stream.unreadable(f"the staged frame {each.no!r}")
-        before = each
+            stream.unreadable(f"the staged frame {frame.no!r}")
+        previous = frame
     return staged
 
 
@@ -257,7 +258,7 @@ def has_older_frames(tx: Tx, stream: Stream) -> bool:
 
 
 def frame_sizes(tx: Queryable, stream: Stream) -> dict[int, int]:
-    """Return the size in bytes of each staged frame, by frame number."""
+    """Return the size in bytes of each staged frame, by frame number. Damaged rows do not raise."""
     rows = tx.execute(
         "SELECT no, length(frame) FROM meshnode_staged WHERE site_no = ? AND path = ? AND typeof(no) = 'integer'",
         stream.key,
@@ -332,6 +333,7 @@ def stream_view(outbound: Outbound, staged: list[StagedRow]) -> OutboundStream:
 
 def unpack_items(stream: Stream, packed: object) -> Items:
     """Deserialize the `items` column. Raises CorruptStateError if it is malformed."""
+    # One byte for the frame's kind, then a request id if it is ANSWERED, and otherwise 8-byte positions.
     kind, body = (packed[0], packed[1:]) if type(packed) is bytes and packed else (-1, b"")
     if kind == ANSWERED and len(body) == REQUEST_ID_BYTES:
         return Items(kind, (), body)

@@ -25,7 +25,7 @@ class PeerDelivery:
         self._tx = tx
         self._sites = SiteNumbers()
         self._tables = TableNumbers()
-        self._stream = Stream(peer, self._sites.find(tx, peer) or -1, path)
+        self._stream = Stream(peer, self._sites.find(tx, peer) or -1, path)  # -1 matches no row, for an unknown peer
         stored = outbound_stream.read_outbound(tx, self._stream)
         self.staged = outbound_stream.read_staged(tx, self._stream, stored) if stored else []
         outbound = stored or Outbound(b"")
@@ -47,7 +47,10 @@ class PeerDelivery:
         return position <= self.sent.of(own=author_no == self._own_no) or position in self._in_flight
 
     def first_unconfirmed(self, group: GroupName, watermark: Hlc) -> Hlc | None:
-        """Return the clock of a group's first event that neither the peer's acks nor its watermark cover, or None."""
+        """Return the clock of a group's first event that neither the peer's acks nor its watermark cover, or None.
+
+        A group is one author's events in one table. The peer reports having all of them up to `watermark`.
+        """
         author, schema, table = group
         if self._is_backfilling(schema, table):  # the peer is waiting for events that it confirmed or skipped before
             return clock_ranges.first_after(self._tx, group, ZERO, after_position=0)
@@ -55,6 +58,7 @@ class PeerDelivery:
         return clock_ranges.first_after(self._tx, group, watermark, after_position=cursor)
 
     def _is_backfilling(self, schema: str, table: str) -> bool:
+        """Return whether earlier events of this table are still to be resent in bulk, as after the peer's request."""
         return any(each.schema in (WILDCARD, schema) and each.name in (WILDCARD, table) for each in self._backfills)
 
     @cached_property
@@ -63,6 +67,7 @@ class PeerDelivery:
 
     @cached_property
     def _in_flight(self) -> set[int]:
+        """The log positions of the events in unacknowledged frames. Records have positions of their own."""
         events = (each.items for each in self.staged if resend_queue.kind_of(each.items) == resend_queue.EVENT)
         return {position for items in events for position in items.positions}
 

@@ -97,17 +97,18 @@ def pending_among(tx: Tx, positions: Sequence[int]) -> set[int]:
 
     Retention must keep these events, because they may have to be sent again.
     """
-    found: set[int] = set()
+    pending: set[int] = set()
     for stream in outbound_stream.streams(tx):
         try:
             outbound = outbound_stream.read_outbound(tx, stream)
             staged = outbound_stream.read_staged(tx, stream, outbound) if outbound else []
         except CorruptStateError:
             staged = []  # the stream is already stopped and reported; its frames are unknown
+        # An offer carries only ids, so nothing in it can be rejected.
         with_events = [row.items for row in staged if kind_of(row.items) == EVENT and row.items.kind != OFFERED]
-        found.update(each for items in with_events for each in items.positions)
-        found.update(each for each in positions if contains(tx, stream, each))
-    return found.intersection(positions)
+        pending.update(each for items in with_events for each in items.positions)
+        pending.update(each for each in positions if contains(tx, stream, each))
+    return pending.intersection(positions)
 
 
 def remove(tx: Tx, stream: Stream, kind: int, positions: Iterable[int]) -> None:
@@ -120,7 +121,7 @@ def remove(tx: Tx, stream: Stream, kind: int, positions: Iterable[int]) -> None:
 
 def restore(tx: Tx, stream: Stream, items: Items) -> None:
     """Requeue the items of a discarded frame that no cursor would send again."""
-    if items.kind == ANSWERED:
+    if items.kind == ANSWERED:  # the frame told the peer that its request was complete
         add_answer(tx, stream, items.request_id)
     elif items.kind in (EVENTS_RESENT, RECORDS_RESENT):
         add(tx, stream, kind_of(items), items.positions, waiting=False)

@@ -17,7 +17,10 @@ _FILTER: Final = "schema_filter_{}_{}"  # meta key, per stream: the filter under
 
 
 def replicates(tx: Queryable, policy: Policy, schema: str, table: str, *, raw: bool) -> bool:
-    """Return whether the policy replicates a defined table. `raw` is its class at the definition's signer."""
+    """Return whether the policy replicates a table, both with its class here and with that at the record's signer.
+
+    `raw` says that the signer's class is `raw`, not `shared`. A table that was removed here keeps its former class.
+    """
     found = tx.execute(
         "SELECT coalesce(removed_class, class) FROM meshnode_tables WHERE schema = ? AND name IN (?, ?)",
         (schema, table, plain_name(table)),
@@ -51,7 +54,10 @@ class SchemaFilter:
 
 
 def resend_if_changed(tx: Tx, stream: Stream, allowed: SchemaFilter, text: str, cursor: int) -> None:
-    """Queue the schema records up to `cursor` if the stream passed them under a filter other than `text`."""
+    """Queue the allowed schema records up to `cursor` if the filter has changed, since it may have skipped some.
+
+    `text` identifies the current filter, and is stored for the next comparison.
+    """
     name = _FILTER.format(*stream.key)
     if meta.read(tx, name) != text:
         meta.write(tx, name, text)

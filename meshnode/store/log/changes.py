@@ -63,7 +63,7 @@ class RowEffect(msgspec.Struct, frozen=True, array_like=True, gc=False):
     @property
     def exists(self) -> bool:
         """Whether the row is visible after this change."""
-        return self.op not in HIDES and not self.gone
+        return self.op not in HIDES and not self.gone  # `gone`: reverting revoked writes removed it
 
 
 _encode = msgspec.msgpack.Encoder(enc_hook=to_extension).encode
@@ -76,7 +76,10 @@ def row(seq: int, table_no: int, change: RowEffect, position: int | None = None)
 
 
 def is_effect_of(values: dict[str, Any], event: Event) -> bool:
-    """Return whether `values` are exactly the columns that the event's bytes hold, in the same order."""
+    """Return whether `values` are exactly the columns that the event's bytes hold, in the same order.
+
+    Never true for an event that refers to a blob (`referring`).
+    """
     columns = event.columns or {}
     # Compared by identity, because 1, 1.0 and True are equal.
     return not event.referring and list(values) == list(columns) and all(map(is_, values.values(), columns.values()))
@@ -88,7 +91,7 @@ def append(tx: Tx, rows: list[ChangeRow]) -> None:
         return
     bulk.insert(tx, "INSERT INTO meshnode_changes (seq, table_no, position, change)", rows)
     first, last = rows[0][0], rows[-1][0]
-    if first // _TRIM_EVERY != (last + 1) // _TRIM_EVERY:
+    if first // _TRIM_EVERY != (last + 1) // _TRIM_EVERY:  # true once in every _TRIM_EVERY entries
         tx.execute("DELETE FROM meshnode_changes WHERE seq <= ?", (last - CHANGES_KEPT,))
 
 
@@ -109,7 +112,7 @@ def read_after(tx: Tx, seq: int, limit: int) -> Iterator[tuple[int, str, str, Ro
         (seq, limit),
     )
     for number, schema, name, data, position, stored, prefix in found:
-        if position is None:
+        if position is None:  # the entry holds its own values
             yield number, schema, name, _decode(data), len(data)
         else:
             change = _completed(data, stored, prefix)
@@ -133,7 +136,10 @@ def inline_all(tx: Tx) -> None:
 
 
 def _completed(data: bytes, stored: object, prefix: object) -> RowEffect | None:
-    """Return an entry with the values, site and clock of its event, or None if that is unreadable."""
+    """Return an entry with the values, site and clock of its event, or None if that is unreadable.
+
+    `data` is the encoded entry. `stored` and `prefix` are the log's columns `event` and `id_prefix`.
+    """
     event = stored_events.verified(stored, prefix)
     if event is None:
         return None
@@ -142,5 +148,5 @@ def _completed(data: bytes, stored: object, prefix: object) -> RowEffect | None:
     values = fields["payload"] or {}
     physical = fields["hlc_physical_ms"]
     logical = fields["hlc_logical"]
-    values.pop(ANCESTRY_CELL, None)
+    values.pop(ANCESTRY_CELL, None)  # protocol metadata, not a column
     return replace(_decode(data), values=values, site=envelope.kid, physical=physical, logical=logical)

@@ -76,7 +76,7 @@ def note_removed(tx: Tx, readings: Sequence[Hlc]) -> None:
 
 
 def removed_readings(tx: Tx, limit: Hlc) -> list[Hlc]:
-    """Return the readings above `limit` that `note_removed` kept."""
+    """Return the clocks above `limit` that stand for own events which have left the log, at most one per leap."""
     found = tx.execute("SELECT value FROM meshnode_meta WHERE name GLOB ?", (f"{_REMOVED}*",))
     return [hlc for (value,) in found if (hlc := hlc_of_rank(value)) > limit]
 

@@ -60,7 +60,8 @@ class FutureEvent(NamedTuple):
 
 def of_site_above(tx: Tx, site: bytes, limit: Hlc) -> Iterator[FutureEvent]:
     """Yield a site's events above `limit` in clock order. Reads in pages, so the caller may write in between."""
-    after = (*map(to_sql, limit), float("inf"))
+    after = (*map(to_sql, limit), float("inf"))  # an infinite position excludes the events at exactly `limit`
+    # A clock of type text is damaged, and cannot be decoded.
     while rows := tx.execute(
         "SELECT physical, logical, position, table_no FROM meshnode_log"
         " WHERE site_no = (SELECT no FROM meshnode_sites WHERE site = ?) AND (physical, logical, position) > (?, ?, ?)"

@@ -66,6 +66,7 @@ def recount(tx: Tx) -> None:
 def parts_after(reads: Queryable, position: int, author_no: int, *, of_author: bool) -> list[GroupCount]:
     """Count the sendable events after `position`, either of one author or of all the others."""
     whose = "site_no = ?" if of_author else "site_no <> ?"
+    # Whole chunks come from the stored counts. Only the rest of the first one is counted in the log.
     next_chunk = (position >> CHUNK_BITS) + 1
     found = reads.execute(
         "SELECT table_no, site_no, sum(events) FROM ("  # noqa: S608  # constant SQL

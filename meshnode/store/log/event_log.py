@@ -74,7 +74,7 @@ def append(tx: Tx, events: Sequence[NewEvent]) -> None:
     event_counts.add(tx, [each[:3] for each in events])
     row_hashes.add(tx, [row_hashes.entry(at, table_no, event.key_bytes) for at, _, table_no, _, event in events])
     for position, site_no, table_no, _, event in events:
-        if event.referring:
+        if event.referring:  # it refers to blobs
             references.add(tx, position, site_no, table_no, event)
 
 
@@ -91,7 +91,10 @@ def with_references(tx: Tx) -> Iterator[NewEvent]:
 
 
 def of_row(tx: Tx, table_no: int, key_bytes: bytes, *, annotations: bool = False) -> list[tuple[int, Event]]:
-    """Return the position and event of each logged write or delete of a row, in rank order."""
+    """Return the position and event of each logged write or delete of a row, in rank order.
+
+    With `annotations`, include the events that write no cell and only carry ancestry or values that lost a conflict.
+    """
     found = ((position, parse(data)) for position, data in row_hashes.candidates(tx, table_no, key_bytes))
     wanted = (
         (position, event)
@@ -145,7 +148,10 @@ def positions_of(tx: Tx, ranks: Iterable[Rank]) -> Iterator[int]:
 
 
 def ancestry_cells(tx: Tx, ranks: Iterable[Rank]) -> dict[Rank, bytes | None]:
-    """Return the ancestry cell of each of these events that is logged and readable, or None if it has none."""
+    """Return the ancestry cell of each of these events that is logged and readable, or None if it has none.
+
+    That cell names the earlier writes that the event's author had seen.
+    """
     # Most events have no such cell, so load and parse only those that contain its name.
     rank_and_event = f"column5, iif(instr(event, x'{ANCESTRY_CELL.encode().hex()}'), event, NULL)"
     cells = dict(_select_by_rank(tx, ranks, rank_and_event))
@@ -232,6 +238,7 @@ def newest_outside(tx: Tx, site_no: int, tables: Collection[int | None]) -> Hlc 
 
 def newest_of_all(tx: Tx, *, above: Hlc = ZERO, up_to: Hlc = LAST, from_position: int = 0) -> Hlc:
     """Return the highest clock of any site within these bounds, or `above` if there is none."""
+    # One query per site uses the clock index. The unary plus keeps SQLite from scanning by position instead.
     query = (
         f"{_CLOCKS} AND (physical, logical) > (?, ?) AND (physical, logical) <= (?, ?) AND +position >= ?"
         " ORDER BY physical DESC, logical DESC LIMIT 1"

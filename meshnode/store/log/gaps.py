@@ -38,11 +38,12 @@ def cause(tx: Tx, membership: Membership, own: bytes, tables: Iterable[TableEntr
             return text
     if has_declined_history(tx):
         return "it caught up without the full history"
-    if meta.read_counter(tx, meta.POLICY_GENERATION) > 1:
+    if meta.read_counter(tx, meta.POLICY_GENERATION) > 1:  # the replication policy has changed at some time
         return "tables that it opted into came without their history"
     member = membership.by_site.get(own)
     if member is not None and member.vouched_at.physical > since_ms:
         return "it joined later, possibly through a compacted member"
+    # Before a gap's `exact_from_ms`, the remaining events may give the wrong rows.
     if any(gap.exact_from_ms >= since_ms for table in tables for gap in history_gaps.left_by_members(tx, table)):
         return "a member dropped events before they reached it"
     if history_gaps.is_arriving(tx):
@@ -51,7 +52,7 @@ def cause(tx: Tx, membership: Membership, own: bytes, tables: Iterable[TableEntr
 
 
 def note_purged(tx: Tx, table_no: int, at_ms: int) -> None:
-    """Record that the running purge reverts a write to the table made at `at_ms`."""
+    """Record that the running purge reverts a write made at `at_ms`. Only each table's earliest time is kept."""
     earliest = meta.read(tx, f"{_PURGED}{table_no}")
     if earliest is None or at_ms < earliest:
         meta.write(tx, f"{_PURGED}{table_no}", min(at_ms, 2**63 - 1))

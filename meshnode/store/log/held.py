@@ -116,7 +116,7 @@ def ignored_since(tx: Tx, table_no: int, first_ms: int, last_ms: int) -> list[st
         "SELECT column_name FROM meshnode_ignored WHERE table_no = ? AND first_ms <= ? AND last_ms >= ? ORDER BY 1",
         (table_no, first_ms, last_ms),
     )
-    return [name or "(others)" for (name,) in found]
+    return [name or "(others)" for (name,) in found]  # names past the limit share the empty name
 
 
 def is_forgotten(tx: Tx, table_no: int, key_bytes: bytes) -> bool:

@@ -92,7 +92,7 @@ def left_by_members(tx: Tx, entry: TableEntry) -> list[Gap]:
 
 
 def is_closed(tx: Tx, entry: TableEntry, gap: Gap) -> bool:
-    """Return whether the log has the events that a gap was missing."""
+    """Return whether the log has the events that a gap was missing. A gap that cannot list them never closes."""
     return gap.expected is not None and entry.no is not None and holds(tx, entry.no, gap.expected)
 
 
@@ -106,15 +106,19 @@ def remove_closed(tx: Tx, entry: TableEntry) -> None:
 def holds(tx: Tx, table_no: int, expected: Iterable[AuthorSum]) -> bool:
     """Return whether each author's logged events, up to the given clock, have the expected count and checksum."""
     author = "site_no = (SELECT no FROM meshnode_sites WHERE site = ?) AND table_no = ?"
-    for each in expected:
+    for author_sum in expected:
         total = f"SELECT total(events) FROM meshnode_log_counts WHERE {author}"  # noqa: S608  # constant SQL
-        if each.checksum is None or tx.execute(total, (each.site, table_no)).fetchone()[0] < each.events:
+        # There is no checksum if the device that reported the gap had lost events that it could not count.
+        if (
+            author_sum.checksum is None
+            or tx.execute(total, (author_sum.site, table_no)).fetchone()[0] < author_sum.events
+        ):
             return False  # without reading the log
         events, high, low = tx.execute(
             f"SELECT {_SUMS} FROM meshnode_log WHERE {author} AND (physical, logical) <= (?, ?)",  # noqa: S608
-            (each.site, table_no, *map(to_sql, each.newest)),
+            (author_sum.site, table_no, *map(to_sql, author_sum.newest)),
         ).fetchone()
-        if (events, _checksum(high, low)) != (each.events, each.checksum):
+        if (events, _checksum(high, low)) != (author_sum.events, author_sum.checksum):
             return False
     return True
 

@@ -62,7 +62,11 @@ def complement(spans: Iterable[tuple[Bound, Bound]]) -> list[tuple[Bound, Bound]
 def events_within(
     tx: Tx, site_no: int, span: tuple[Bound, Bound], limit: int, *, max_logical: int = 2**64 - 1
 ) -> list[FoundEvent]:
-    """Return the site's first events with an HLC in the span `(lower, upper]`, in clock order."""
+    """Return the site's first events with an HLC in the span `(lower, upper]`, in clock order.
+
+    A bound of None is unlimited. `max_logical` also limits each event's logical counter, as a void record does (profile
+    §16).
+    """
     lower, upper = span[0] or (-1, 0), span[1] or (2**64 - 1, 2**64 - 1)
     return tx.execute(  # type: ignore[no-any-return]
         f"SELECT position, table_no, state, {stored_events.SIZE_SQL} FROM meshnode_log WHERE site_no = ?"  # noqa: S608

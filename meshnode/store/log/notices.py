@@ -69,10 +69,10 @@ class NoticeBuffer:
         seq = meta.read_counter(tx, _NEXT_SEQ)
         recorded = []
         for (kind, site, table), (count, sample) in self._pending.items():
-            room = SAMPLE_CHARACTERS if site else OWN_SAMPLE_CHARACTERS
+            sample_limit = SAMPLE_CHARACTERS if site else OWN_SAMPLE_CHARACTERS  # local notices may hold SQL to run
             site, table, is_new = _aggregation_key(tx, kind, site, table, total)
             total += is_new
-            sample = sample.encode("utf-8", "replace").decode()[:room]
+            sample = sample.encode("utf-8", "replace").decode()[:sample_limit]  # SQLite refuses lone surrogates
             tx.execute(_UPSERT, (kind, site, table, count, now_ms, now_ms, sample, seq, _REPEATING_KIND, LASTS_MS))
             recorded.append(StoredNotice(kind, site, table, count, now_ms, now_ms, sample))
             seq += 1
@@ -135,18 +135,21 @@ def latest_of(tx: Tx, site: bytes, kinds: Sequence[str]) -> str:
 
 
 def _aggregation_key(tx: Tx, kind: str, site: bytes, table: str, total: int) -> tuple[bytes, str, bool]:
-    """Return the site and table to aggregate under, and whether that row is new. Past the limits, rows are shared."""
+    """Return the site and table to aggregate under, and whether that row is new. Past the limits, rows are shared.
+
+    `total` is the number of stored notices. An empty site or table means that the notice concerns none.
+    """
     if _exists(tx, kind, site, table):
         return site, table, False
     if table and site:
-        named = tx.execute(
+        tables_of_site = tx.execute(
             "SELECT count(DISTINCT table_name) FROM meshnode_notices WHERE site = ? AND table_name NOT IN ('', ?)",
             (site, OTHER_TABLES),
         ).fetchone()[0]
-        known = tx.execute(
+        table_row = tx.execute(
             "SELECT 1 FROM meshnode_notices WHERE site = ? AND table_name = ? LIMIT 1", (site, table)
         ).fetchone()
-        if known is None and named >= NOTICE_TABLES_PER_SITE:
+        if table_row is None and tables_of_site >= NOTICE_TABLES_PER_SITE:
             table = OTHER_TABLES
     if total >= NOTICE_ROWS:
         site, table = b"", ""

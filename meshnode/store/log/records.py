@@ -99,7 +99,7 @@ def remove(tx: Tx, record_id: bytes) -> None:
 
 
 def mark_counting(tx: Tx, before: frozenset[bytes], now: frozenset[bytes]) -> None:
-    """Update which records are marked as effective. Unknown ids are ignored."""
+    """Mark the records that membership evaluation accepts `now`, and unmark those that it accepted only `before`."""
     tx.executemany("UPDATE meshnode_records SET counts = 0 WHERE record_id = ?", [(each,) for each in before - now])
     tx.executemany("UPDATE meshnode_records SET counts = 1 WHERE record_id = ?", [(each,) for each in now - before])
 

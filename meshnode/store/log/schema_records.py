@@ -42,7 +42,10 @@ def version_changes(tx: Queryable) -> list[Published[VersionChange]]:
 
 
 def announcements(tx: Queryable) -> list[Published[VersionChange]]:
-    """Return the announcements of ancestry periods, in the same order."""
+    """Return the records by which members announce the periods in which their events carry ancestry (profile §27).
+
+    They are stored as version changes of the pseudo file NODE_FILE. Each signer's come in the order of issue.
+    """
     return [each for each in _read(tx, _VERSIONS) if each.body.file == NODE_FILE]
 
 
@@ -141,6 +144,7 @@ def _table_of(record: SchemaRecord) -> tuple[str | None, str | None, bool]:
 
 
 def _read(tx: Queryable, clause: str, *values: object) -> list[Published[Any]]:
+    """Decode the records that match an SQL clause. Raises CorruptStateError if one is damaged."""
     query = f"SELECT record_id, record FROM meshnode_schema_records WHERE {clause}"  # noqa: S608  # constant SQL
     found = []
     for record_id, data in tx.execute(query, values).fetchall():

@@ -71,7 +71,7 @@ def _scan(rows: Any, position: int, wanted: LogFilter, limit: int, size: int) ->
             size -= entry.size
             if len(found) >= limit or size <= 0:
                 return Found(found, position, more=True)
-    return Found(found, position, seen >= SCAN_ROWS)
+    return Found(found, position, seen >= SCAN_ROWS)  # more may follow if the query reached its limit
 
 
 def _matches(entry: Entry, wanted: LogFilter) -> bool:

@@ -41,25 +41,30 @@ class StalledGroup(msgspec.Struct, frozen=True):
 def find_stalled_groups(tx: Tx, own: bytes) -> list[StalledGroup]:
     """Return all stalled groups. This node's own events are assumed to have no gaps."""
     groups = {(each.site_no, each.table_no): each for each in watermarks.read_all(tx)}
+    # Events are held while their table is missing.
     held: dict[_Key, int] = {
         (row[0], row[1]): row[2]
         for row in tx.execute("SELECT site_no, table_no, events FROM meshnode_held WHERE events > 0")
     }
     sites: dict[int, bytes] = dict(tx.execute("SELECT no, site FROM meshnode_sites").fetchall())
     newest = _newest(tx, sites)
-    found = []
+    stalled = []
     for key in sorted(groups.keys() | held.keys() | newest.keys()):
         group = groups.get(key) or Group(*key)
-        known = max(newest.get(key, ZERO), group.reached, *group.rejected)
-        reason = _reason(group, held.get(key, 0), known, is_own=sites.get(group.site_no) == own)
+        newest_clock = max(newest.get(key, ZERO), group.reached, *group.rejected)
+        reason = _reason(group, held.get(key, 0), newest_clock, is_own=sites.get(group.site_no) == own)
         if reason is not None and group.site_no in sites:
             name = (sites[group.site_no], *_table(tx, group.table_no))
-            found.append(StalledGroup(name, group.applied, known, reason, held.get(key, 0)))
-    return found
+            stalled.append(StalledGroup(name, group.applied, newest_clock, reason, held.get(key, 0)))
+    return stalled
 
 
 def _reason(group: Group, held: int, known: Hlc, *, is_own: bool) -> str | None:
-    """Return why a group's watermark is behind `known`, the clock of its newest known event, or None."""
+    """Return why a group's watermark is behind `known`, the clock of its newest known event, or None.
+
+    `held` counts its events that wait for their table. HOLE means that earlier events may not have arrived, which is
+    not assumed of this node's own.
+    """
     if held:
         return HELD
     if group.has_rejections:
@@ -82,7 +87,8 @@ def _newest(tx: Tx, sites: Iterable[int]) -> dict[_Key, Hlc]:
 
 
 def _table(tx: Tx, table_no: int) -> tuple[str, str]:
-    if table_no == UNTRACKED:
+    """Return a table's schema and name, or empty strings if it is unknown."""
+    if table_no == UNTRACKED:  # stands for all tables beyond the limit on a site's groups
         return WILDCARD, WILDCARD
     row = tx.execute("SELECT schema, name FROM meshnode_tables WHERE no = ?", (table_no,)).fetchone()
     return (row[0], row[1]) if row else ("", "")

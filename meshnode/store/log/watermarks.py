@@ -102,7 +102,7 @@ class Group(msgspec.Struct):
             self.changed = True
 
     def advance(self, *, held: bool) -> None:
-        """Advance the watermark to `reached`, unless an event is held or outstanding (fail closed)."""
+        """Raise the watermark to `reached`, the highest settled clock, unless an event is held or awaits resending."""
         if not held and not self.has_rejections and self.reached > self.applied:
             self.applied = self.reached
             self.changed = True
@@ -141,7 +141,8 @@ def save(tx: Tx, groups: Iterable[Group]) -> None:
 def is_stalled(tx: Tx, group: Group) -> bool:
     """Return whether the group has held events, or may have rejections recorded under UNTRACKED.
 
-    A group with a nonzero watermark has its own row, so UNTRACKED cannot apply to it.
+    That pseudo table collects the rejections of a site's groups beyond the limit, which get no row. A group with a
+    nonzero watermark has its own row.
     """
     if held.has_held(tx, group.site_no, group.table_no):
         return True
@@ -239,6 +240,7 @@ def _group(row: Sequence[Any]) -> Group:
 
 
 def _advance(tx: Tx, groups: Iterable[Group]) -> None:
+    """Advance the watermarks that nothing stalls any longer, and save the groups that changed."""
     for group in groups:
         group.advance(held=is_stalled(tx, group))
         if group.changed:

@@ -20,13 +20,17 @@ _SMALL_BYTES: Final = 16 * KIB  # larger rows go one by one, since a cached stat
 
 def insert(tx: Tx, into: str, rows: Sequence[Sequence[Any]]) -> None:
     """Insert rows in order. `into` is the statement up to VALUES, and each row must end with its blob."""
+    # Large rows go one by one, since a cached statement keeps a copy of its parameters.
     counts = _ROWS if all(len(row[-1]) <= _SMALL_BYTES for row in rows) else (1,)
     for values, parameters in values_lists(rows, counts):
         tx.execute(f"{into} {values}", parameters)
 
 
 def values_lists(rows: Sequence[Sequence[Any]], counts: Sequence[int] = _ROWS) -> Iterator[tuple[str, Sequence[Any]]]:
-    """Yield VALUES clauses with their parameters, which together hold the rows in order."""
+    """Yield VALUES clauses with their parameters, which together hold the rows in order.
+
+    `counts` lists the allowed rows per clause. It must descend, and end with 1.
+    """
     start = 0
     for count in counts:
         while len(rows) - start >= count:

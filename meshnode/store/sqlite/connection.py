@@ -115,9 +115,10 @@ def allow_schema_edits(sqlite: ModuleType, connection: Any) -> None:
 
     The system library of macOS starts in that mode. Raises StoreError if this Python cannot leave it.
     """
-    if hasattr(connection, "setconfig"):
+    if hasattr(connection, "setconfig"):  # from Python 3.12 on
         connection.setconfig(_DBCONFIG_DEFENSIVE, False)
         return
+    # Older versions cannot change the mode, so check that it is off by default.
     with closing(sqlite.connect(":memory:")) as probe:
         probe.execute("PRAGMA writable_schema = ON")
         try:
@@ -226,10 +227,10 @@ def encrypt_into(sqlite: ModuleType, plain: Path, path: Path, key: bytes) -> Non
 
 
 def unreadable_error(path: Path, error: Exception, key: bytes | None) -> StoreError:
-    """Build the error for a database that fails to open."""
-    found = map_sqlite_error(path, f"cannot open the database {path}", error)
-    if key is None or isinstance(found, NoRoomError | NotAllowedError):
-        return found
+    """Build the error for a database that fails to open. SQLCipher cannot tell a wrong key from damage."""
+    mapped = map_sqlite_error(path, f"cannot open the database {path}", error)
+    if key is None or isinstance(mapped, NoRoomError | NotAllowedError):
+        return mapped
     return DamagedError(
         f"cannot open the database {path}: {error}; it is damaged, or was not encrypted with this home's site "
         f"key: {REPAIR_ADVICE}, or `meshnode restore FILE`"

@@ -148,7 +148,7 @@ class Tx:
         try:
             yield
         except BaseException:
-            if self.active:
+            if self.active:  # some errors have already rolled back the whole transaction
                 self._connection.execute(f"ROLLBACK TO {name}")
                 self._connection.execute(f"RELEASE {name}")
             raise
@@ -246,6 +246,7 @@ class Database:
         raise BusyError(f"cannot keep the database {self.path} locked: stop copying its files, and try again")
 
     def _limit_wal(self) -> None:
+        """Keep the size at which the WAL is checkpointed in proportion to the database."""
         if (mib := wal_size.limit_mib(self._connection)) != self._wal_mib:
             wal_size.set_limit(self._connection, mib)
             self._wal_mib = mib
@@ -316,7 +317,7 @@ class Database:
         """
         self._check_files()
         try:
-            self._fault("VACUUM")
+            self._fault("VACUUM")  # lets tests inject an error
             with nullcontext() if self._key is None else vacuum_on_disk(self._connection):
                 self._connection.execute("VACUUM")
         except self.sqlite.Error as error:
@@ -334,10 +335,10 @@ class Database:
     def empty_wal(self, wait_ms: int | None = None) -> None:
         """Checkpoint and truncate the WAL. Raises BusyError if another program is still reading after `wait_ms`."""
         self._check_files()
-        usual = self._connection.execute("PRAGMA busy_timeout").fetchone()[0]
+        usual_timeout_ms = self._connection.execute("PRAGMA busy_timeout").fetchone()[0]
         try:
-            self._fault("PRAGMA wal_checkpoint")
-            self._connection.execute(f"PRAGMA busy_timeout = {usual if wait_ms is None else wait_ms}")
+            self._fault("PRAGMA wal_checkpoint")  # lets tests inject an error
+            self._connection.execute(f"PRAGMA busy_timeout = {usual_timeout_ms if wait_ms is None else wait_ms}")
             busy = self._connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0]
         except self.sqlite.Error as error:
             raise StoreError(
@@ -345,7 +346,7 @@ class Database:
                 f"{error}; the node will try again"
             ) from error
         finally:
-            self._connection.execute(f"PRAGMA busy_timeout = {usual}")
+            self._connection.execute(f"PRAGMA busy_timeout = {usual_timeout_ms}")
         if busy:
             raise BusyError(
                 "the deleted data is gone from the tables, but remains in old pages while another program reads "

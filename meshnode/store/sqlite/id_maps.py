@@ -52,6 +52,7 @@ class SiteNumbers:
         return site
 
     def _remember(self, site: bytes, number: int) -> int:
+        """Cache a site's number and return it. A full cache starts over, which bounds its memory."""
         if len(self._numbers) >= CACHED_NAMES:
             self._numbers.clear()
             self._sites.clear()
@@ -97,7 +98,7 @@ class TableNumbers:
         self._entries: dict[tuple[str, str], TableEntry] = {}
 
     def entry(self, tx: Tx, schema: str, name: str) -> TableEntry:
-        """Return a table's entry. Names are compared byte for byte."""
+        """Return a table's entry, which has no number if the table is unknown. Names are compared byte for byte."""
         entry = self._entries.get((schema, name))
         if entry is None:
             row = tx.execute(
@@ -180,6 +181,7 @@ class TableNumbers:
         entry.table_class = table_class
 
     def _remember(self, entry: TableEntry) -> TableEntry:
+        """Cache an entry and return it. A full cache starts over, which bounds its memory."""
         if len(self._entries) >= CACHED_NAMES:
             self._entries.clear()
         self._entries[(entry.schema, entry.name)] = entry

@@ -26,17 +26,17 @@ _GATE: Final = "WHEN NOT EXISTS (SELECT 1 FROM meshnode_gate) "
 
 def migrate(tx: Tx) -> None:
     """Migrate the tables to `FORMAT`. Raises StoreError if the database is newer than this program."""
-    found = format_of(tx)
-    _check_not_newer(found)
-    if found == _GATED_FORMAT:
-        _ungate(tx)
-    for script in MIGRATIONS[found:]:
+    stored_format = format_of(tx)
+    _check_not_newer(stored_format)
+    if stored_format == _GATED_FORMAT:
+        _ungate(tx)  # that format's triggers read a table that a migration drops
+    for script in MIGRATIONS[stored_format:]:
         for statement in script.split(";\n"):
             if statement.strip():
                 tx.execute(statement)
-    if 0 < found < _ROW_HASHES_FORMAT:
-        row_hashes.build(tx)
-    if found < FORMAT:
+    if 0 < stored_format < _ROW_HASHES_FORMAT:
+        row_hashes.build(tx)  # index the existing events, which SQL alone cannot decode
+    if stored_format < FORMAT:
         tx.execute("INSERT OR REPLACE INTO meshnode_meta (name, value) VALUES ('format', ?)", (FORMAT,))
 
 

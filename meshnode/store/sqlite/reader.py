@@ -120,6 +120,7 @@ class Reader:
                 return _DENY
             if action == _READ and table is not None:
                 reads.add(table)
+            # Reading a virtual table, such as a search index, also needs the actions in `_VIRTUAL_TABLE`.
             return _OK if action in _READING or (action, table, database) in _VIRTUAL_TABLE else _DENY
 
         with tx.authorizer(allow):

@@ -81,6 +81,7 @@ def candidates_within(
 
 
 def _entries(rows: Iterable[tuple[int, object, object]]) -> Iterator[tuple[int, int, int]]:
+    """Yield the index entry `(range, row hash, position)` of each log row, skipping damaged ones."""
     for position, table_no, data in rows:
         if type(table_no) is int and type(data) is bytes:
             try:

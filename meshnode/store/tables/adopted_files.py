@@ -253,6 +253,7 @@ def read_all(tx: Queryable, *, released: bool = False) -> list[AdoptedFile]:
                 no,
                 path,
                 decode_options(options),
+                # A rebuilt store has no state.
                 msgspec.msgpack.decode(state, type=FileState) if state else _after_rebuild(),
             )
             for no, path, options, state in tx.execute("SELECT * FROM meshnode_files ORDER BY no").fetchall()
@@ -323,9 +324,9 @@ def request_reconciliation(tx: Tx, file_no: int, *, awaits_peer: bool = False) -
     """
     (state,) = (file.state for file in read_all(tx) if file.no == file_no)
     state.position = msgspec.structs.replace(state.position, random=b"")
-    state.planned = state.planned and msgspec.structs.replace(state.planned, random=b"")
+    state.planned = state.planned and msgspec.structs.replace(state.planned, random=b"")  # a checkout in progress
     state.awaits_peer |= awaits_peer
-    state.was_ahead |= awaits_peer
+    state.was_ahead |= awaits_peer  # the file may have synced rows that the store lacks
     save_state(tx, file_no, state)
 
 

@@ -59,6 +59,7 @@ def key_survives(value: KeyValue, affinity: Affinity, *, strict: str | None, row
     `strict` is the STRICT type, or None in an ordinary table. A `rowid` alias accepts only integers.
     """
     if type(value) is int:
+        # TEXT and REAL would convert an integer. A STRICT BLOB column refuses it.
         return affinity in (Affinity.INTEGER, Affinity.NUMERIC) or (affinity is Affinity.BLOB and strict != "BLOB")
     if rowid:
         return False
@@ -68,6 +69,7 @@ def key_survives(value: KeyValue, affinity: Affinity, *, strict: str | None, row
         return True
     if affinity is Affinity.BLOB:
         return strict != "BLOB"
+    # Text survives a numeric column only if it does not look like a number, and the table is not STRICT.
     # Newer versions of SQLite ignore what follows a NUL, and devices must agree whichever they have.
     return strict is None and not reads_as_number(str(value).partition("\0")[0])
 
@@ -80,10 +82,11 @@ def strict_accepts(value: Cell, strict: str) -> bool:
         return strict == ("TEXT" if value.is_text else "BLOB")
     if isinstance(value, bytes):
         return strict == "BLOB"
-    if strict == "TEXT":
+    if strict == "TEXT":  # numbers are converted to text
         return True
     if strict == "BLOB":
         return False
+    # The column is INTEGER or REAL.
     if isinstance(value, str):
         if not reads_as_number(value):
             return False
@@ -97,6 +100,7 @@ def acceptance(value: Cell) -> int:
 
 
 def _reads_as_integer(text: str) -> bool:
+    """Return whether SQLite converts numeric text, such as "7", "7.0" or "7e2", to a 64-bit integer."""
     try:
         return _INT_MIN <= int(text) <= _INT_MAX or _is_integral(float(text))
     except ValueError:

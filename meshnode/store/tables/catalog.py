@@ -84,15 +84,18 @@ def same_tables(before: Catalog | None, now: Catalog) -> frozenset[str]:
 
 
 def _statements(before: Objects, now: Objects) -> int:
-    """Return the fewest statements that could turn `before` into `now`, allowing for renames."""
-    new, gone = now.keys() - before.keys(), before.keys() - now.keys()
-    created = max(len(new) - len(gone), 0)
+    """Return the fewest statements that could turn `before` into `now`, allowing for renames.
+
+    Both map each schema object's name to its rowid in `sqlite_master` and a digest of its definition.
+    """
+    added, removed = now.keys() - before.keys(), before.keys() - now.keys()
+    created = max(len(added) - len(removed), 0)
     common = before.keys() & now.keys()
     # All other differences count as one, since a single DROP or RENAME can affect many objects.
-    differs = len(new) > created or bool(gone) or any(before[name] != now[name] for name in common)
+    differs = len(added) > created or bool(removed) or any(before[name] != now[name] for name in common)
     # VACUUM only lowers rowids, so a table with a higher one was recreated. That takes a second statement, unless the
     # old table still exists under a new name that is already counted.
-    recreated = not new and any(now[name][0] > row for name, (row, _) in _tables(before).items() if name in common)
+    recreated = not added and any(now[name][0] > row for name, (row, _) in _tables(before).items() if name in common)
     return created + differs + recreated
 
 

@@ -74,12 +74,13 @@ class ConflictNeeds:
 
     def restores(self, row: RowId) -> bool:
         """Return whether resolving a conflict may bring back a row, with the values that a delete took from it."""
-        if any(each.column is None for each in self._conflicts.get(row, ())):
+        if any(each.column is None for each in self._conflicts.get(row, ())):  # a conflict about the whole row
             return True
         if not self._conflicts or (row not in self._conflicts and row[0] not in self._adopted):
             return False  # only a row of an adopted file can come back as the parent or child of another
         state = row_states.get(self._tx, *row)
         is_deleted = state is not None and state.tombstone is not None
+        # `_with_relatives` adds the deleted parents and children of the rows in conflict.
         return is_deleted and (row in self._conflicts or row in self._with_relatives)
 
     def events(self, row: RowId) -> set[Rank]:
@@ -89,9 +90,10 @@ class ConflictNeeds:
             return set()
         if any(each.hides_row for each in conflicts):  # an invalid row goes back to its last valid version
             return {event.rank for event in self._logged_events(row)}
+        # The two sides are needed if the ledger lacks their values, or they may refer to blobs.
         has_blobs = references.of_row_exist(self._tx, *row)
         ranks = {rank for each in conflicts if has_blobs or not each.has_values for rank in each.sides}
-        if any(each.is_derived for each in conflicts):
+        if any(each.is_derived for each in conflicts):  # found from ancestry, so the row's heads must stay
             ranks |= self._heads(row)
         # A blob is served and downloaded only while an event refers to it.
         if has_blobs and (described := self._attachments_by_row.get(row)):
@@ -138,14 +140,15 @@ class ConflictNeeds:
 
     @cached_property
     def _conflicts(self) -> dict[RowId, list[_Conflict]]:
-        found = defaultdict(list)
+        """The conflicts of both ledgers, by row: the open ones, and acknowledged ones about a whole row."""
+        by_row = defaultdict(list)
         for table_no, key, is_open, column, ours, theirs, has_values, derived in self._tx.execute(_OF_ENGINE):
-            found[table_no, key].append(
+            by_row[table_no, key].append(
                 _Conflict(bool(is_open), column, (ours, theirs), bool(has_values), bool(derived))
             )
         for table_no, key, is_open, active in self._tx.execute(_OF_FILES):
-            found[table_no, key].append(_Conflict(bool(is_open), hides_row=bool(active)))
-        return dict(found)
+            by_row[table_no, key].append(_Conflict(bool(is_open), hides_row=bool(active)))
+        return dict(by_row)
 
     @cached_property
     def _attachments_by_row(self) -> dict[RowId, set[Blob]]:

@@ -64,7 +64,7 @@ class ReplicatedTable(msgspec.Struct, frozen=True):
 
     @property
     def listed_columns(self) -> set[str]:
-        """The columns that can have conflicts."""
+        """The columns that can have conflicts. Under the rule `latest`, the newer write wins without one."""
         return {name for name in self.columns if self.merge_rules.get(name) is not MergeRule.LATEST}
 
     def takes(self, event: Event) -> bool:
@@ -94,6 +94,6 @@ class ReplicatedTable(msgspec.Struct, frozen=True):
     def accepted(self, columns: Mapping[str, Cell]) -> Mapping[str, Cell]:
         """Return the payload columns that the table accepts, under their current names (SSP/1 §13.6)."""
         if not self.strict and columns.keys() <= self.columns.keys():
-            return columns
+            return columns  # the common case: no type can be refused, and no name is unknown or former
         current = with_current_names(columns, self.aliases)
         return {name: value for name, value in current.items() if self.accepts(name, value)}

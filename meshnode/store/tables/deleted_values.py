@@ -50,6 +50,7 @@ class DeletedValues:
     @property
     def has_erased(self) -> bool:
         """Whether this device has evicted values that were current."""
+        # A gap without a site was caused by this device.
         return any(gap.reason == history_gaps.EVICTED_ALL and not gap.site and self._is_open(gap) for gap in self._gaps)
 
     def are_known(self, key: bytes, tombstone: Rank, *, lacks_columns: bool) -> bool:
@@ -62,6 +63,7 @@ class DeletedValues:
         if fetched is not None and fetched.whole:  # a member has supplied its last values
             return True
         events = _since_insert(event_log.of_row(tx, self._table_no, key))
+        # Take the first of the row's deletes, and the gaps in history that can affect the row as it was then.
         delete = min((event.rank for _, event in events if event.columns is None), default=tombstone)
         gaps = [gap for gap in self._gaps if hlc_of_rank(delete).physical <= gap.exact_from_ms]
         catch_up_reasons = [history_gaps.ARRIVING]
@@ -71,6 +73,7 @@ class DeletedValues:
             return False  # an event that a catch-up skipped may have overwritten the values that are here
         if self._may_be_outdated(gaps, events, delete):
             return False
+        # `doubtful` means that some of the events came from a member that may lack later ones.
         if not lacks_columns and not (fetched and fetched.doubtful):
             return True
         # A column without an event is null only if nothing can be missing from the log.
@@ -90,7 +93,7 @@ class DeletedValues:
             return False  # it arrived before the gaps, or from the deleter itself
         first_ms = events[0][1].hlc.physical if events else 0
         for gap in gaps:
-            is_from_member = gap.site and gap.reason != history_gaps.OLD_PEER
+            is_from_member = gap.site and gap.reason != history_gaps.OLD_PEER  # OLD_PEER is only a suspected gap
             # The deleter keeps the row's last values, unless it has evicted everything.
             may_drop_values = gap.site != deleter or gap.reason == history_gaps.EVICTED_ALL
             if is_from_member and may_drop_values and first_ms <= gap.until_ms and self._is_open(gap):
@@ -110,7 +113,10 @@ def note_sent_by_deleter(tx: Tx, entry: TableEntry, site: bytes, hlc: Hlc) -> No
 
 
 def note_coming_gap(tx: Tx, entry: TableEntry) -> None:
-    """Record that the deletes which have arrived so far are not affected by a member's new gap."""
+    """Record that the deletes which have arrived so far are not affected by a member's new gap.
+
+    Does nothing while an earlier gap by a member is open, since that one may already affect them.
+    """
     if entry.no is not None and not history_gaps.left_by_members(tx, entry):
         for each in watermarks.all_watermarks(tx):
             if (each.schema, each.table) == (entry.schema, entry.name):
@@ -124,6 +130,7 @@ def _complete_to(tx: Tx, entry: TableEntry, site: bytes) -> bytes:
 
 
 def _raise_complete_to(tx: Tx, entry: TableEntry, site: bytes, hlc: Hlc) -> None:
+    """Raise the clock up to which a site's deletes are unaffected by other members' history gaps."""
     if (clock := clock_bytes(hlc, site)) > _complete_to(tx, entry, site):
         meta.write(tx, _COMPLETE_TO.format(entry.no, site.hex()), clock)
 
@@ -134,7 +141,10 @@ def witness(tx: Tx, table_no: int, key: bytes) -> Rank | None:
 
 
 def _witness(events: Sequence[tuple[int, Event]]) -> Rank | None:
-    """Return the latest write that precedes all of the row's deletes, both in rank and in order of arrival."""
+    """Return the latest write that precedes all of the row's deletes, both in rank and in order of arrival.
+
+    `events` are one row's, with their log positions, in rank order. A delete has no columns.
+    """
     deletes = [(position, event.rank) for position, event in events if event.columns is None]
     if not deletes:
         return None
@@ -148,7 +158,7 @@ def _since_insert(events: Sequence[tuple[int, Event]]) -> Sequence[tuple[int, Ev
     """Return the events from the last time that a site wrote a key again after deleting it."""
     start, deleter = 0, None
     for index, (_, event) in enumerate(events):
-        if event.columns is None:
+        if event.columns is None:  # a delete
             deleter = event.site
         elif event.site == deleter:
             start, deleter = index, None

@@ -43,33 +43,38 @@ def open_replicated_table(tx: Tx, entry: TableEntry) -> ReplicatedTable | str:
 
 
 def inspect(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> ReplicatedTable:
-    """Describe the table. Raises RegistrationError with the first reason why it cannot be replicated."""
+    """Describe the table. Raises RegistrationError with the first reason why it cannot be replicated.
+
+    `own_numbers` allows an INTEGER PRIMARY KEY: the application promises numbers that are unique across devices.
+    """
     strict = _is_strict_table(tx, entry)
     described, key_rows = _read_columns(tx, entry)
     fault = next(_faults(tx, entry, described, key_rows, own_numbers=own_numbers), None)
     if fault is not None:
         raise RegistrationError(fault)
     key = tuple(column_of(row, strict=strict) for row in key_rows)
-    others = [column_of(row, strict=strict) for row in described if not (row.key_index or row.generated)]
+    value_columns = [column_of(row, strict=strict) for row in described if not (row.key_index or row.generated)]
     renamed = renames.read(tx, entry.no)
-    aliases = renames.aliases(renamed, {row.name for row in described})
+    aliases = renames.aliases(renamed, {row.name for row in described})  # other names by which events may set a column
     if aliases:
-        others = [replace(each, former_names=renames.former_names(renamed, each.name, aliases)) for each in others]
+        value_columns = [
+            replace(each, former_names=renames.former_names(renamed, each.name, aliases)) for each in value_columns
+        ]
     rules = declared_rules.in_effect(tx, entry.no, aliases)
     return ReplicatedTable(
         no=entry.no or 0,
         text=entry.text,
         quoted="main." + quote(entry.text),
         key=key,
-        columns={column.name: column for column in others},
+        columns={column.name: column for column in value_columns},
         rowid_key=_is_rowid_key(tx, entry),
         strict=strict,
         has_token=entry.name != plain_name(entry.name),
         has_triggers=_has_triggers(tx, entry.text),
         key_names=frozenset(column.name for column in key),
-        shows_defaults=tuple(column.name for column in others if column.shows_default),
+        shows_defaults=tuple(column.name for column in value_columns if column.shows_default),
         aliases=aliases,
-        merge_rules={column.name: rules[column.name] for column in others if column.name in rules},
+        merge_rules={column.name: rules[column.name] for column in value_columns if column.name in rules},
     )
 
 
@@ -88,7 +93,10 @@ def _faults(
     *,
     own_numbers: bool,
 ) -> Iterator[str]:
-    """Yield each reason why a table cannot be replicated. `described` has a row for each of its columns."""
+    """Yield each reason why a table cannot be replicated. `described` has a row for each of its columns.
+
+    `own_numbers` allows an INTEGER PRIMARY KEY: the application promises numbers that are unique across devices.
+    """
     values: list[object] = [value for row in described for value in row]
     unreadable = [value for value in values if isinstance(value, UnreadableText)]
     if unreadable:
@@ -121,6 +129,7 @@ def column_of(row: Sequence[Any], *, strict: bool) -> Column:
     not_null = bool(row[2])
     default = row[3]
     strict_type = {"INT": "INTEGER"}.get(declared.upper(), declared.upper()) if strict else None
+    # A NOT NULL column that no event has written shows its default instead.
     shows_default = not_null and default is not None and default.strip().upper() != "NULL"
     return Column(name, declared, affinity_of(declared, strict=strict), strict_type, not_null, shows_default, default)
 
@@ -144,11 +153,12 @@ def _is_strict_table(tx: Tx, entry: TableEntry) -> bool:
 
 
 def _raise_missing(tx: Tx, entry: TableEntry) -> NoReturn:
+    """Raise RegistrationError for a table that is spelled in another case, was never created, or was dropped."""
     missing = f"there is no table {entry.text!r} in the database"
     found = tx.execute("SELECT name FROM main.sqlite_master WHERE name = ? COLLATE NOCASE", (entry.text,)).fetchone()
     if found:
         raise RegistrationError(f"{missing}; names are case-sensitive, did you mean {found[0]!r}?")
-    shape = None if entry.no is None else shapes.read(tx, entry.no)[0]
+    shape = None if entry.no is None else shapes.read(tx, entry.no)[0]  # its last known columns
     if shape is None:
         raise RegistrationError(f"{missing}: create it first, or specify its key and columns")
     key = ", ".join(repr(name) for name, _ in shape.key)
@@ -180,9 +190,10 @@ def _index_faults(tx: Tx, entry: TableEntry, key_names: Sequence[str]) -> Iterat
                         f"key column {column!r} of table {entry.text!r} has the collation {collation}, which treats "
                         "different keys as one row; only keys with COLLATE BINARY can be synced"
                     )
+        # A UNIQUE index that only repeats the primary key is harmless.
         elif {column for column, _ in parts} != set(key_names) or any(coll != "BINARY" for _, coll in parts):
             columns = ", ".join(repr(column or "an expression") for column, _ in parts)
-            index = f" (index {name!r})" if origin == "c" else ""
+            index = f" (index {name!r})" if origin == "c" else ""  # made by CREATE INDEX
             yield (
                 f"column {columns} of table {entry.text!r} is UNIQUE{index}: two devices could write the same value "
                 "while offline, and the table could not hold both rows"
@@ -190,6 +201,7 @@ def _index_faults(tx: Tx, entry: TableEntry, key_names: Sequence[str]) -> Iterat
 
 
 def _numbering_fault(tx: Tx, entry: TableEntry, column: str) -> str:
+    """Explain why a table whose key SQLite numbers automatically cannot be replicated."""
     (sql,) = tx.execute(
         "SELECT sql FROM main.sqlite_master WHERE type = 'table' AND name = ?", (entry.text,)
     ).fetchone()

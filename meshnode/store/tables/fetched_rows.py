@@ -37,7 +37,7 @@ def write(tx: Tx, tombstone: Rank, record: FetchedRow) -> None:
 
 
 def remove_outdated(tx: Tx) -> None:
-    """Delete the records whose events have left the log."""
+    """Delete the records that are unreadable, name no event, or name one that has left the log."""
     sql = "SELECT name, value FROM meshnode_meta WHERE name GLOB ?"
     for name, stored in tx.execute(sql, (f"{_PREFIX}*",)).fetchall():
         if (record := _decode_if_current(tx, stored)) is None or not record.ranks:

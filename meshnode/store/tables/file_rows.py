@@ -28,6 +28,7 @@ def count_shown(tx: Tx, table_no: int, most: int = -1) -> int:
 
 def countable_tables(tx: Tx) -> frozenset[int]:
     """Return the tables of adopted files, except where the file may not have been compared with the mesh yet."""
+    # The comparison may be waiting for a catch-up with a peer, or for the user's answer to a question.
     files = {file.no for file in adopted_files.read_all(tx) if not (file.state.awaits_peer or file.state.question)}
     found = tx.execute("SELECT table_no, file_no FROM meshnode_file_tables")
     return frozenset(table_no for table_no, file_no in found if file_no in files)

@@ -54,7 +54,7 @@ def is_schema_object(values: Any) -> bool:
 
 
 def read_manifest(tx: Tx) -> Manifest:
-    """Collect the manifest from a database."""
+    """Collect the manifest from a database, leaving out damaged records and schema rows."""
     objects = tx.execute("SELECT type, name, tbl_name, rootpage, sql FROM main.sqlite_master ORDER BY rowid").fetchall()
     files = [
         {"no": file.no, "path": file.path, "options": msgspec.msgpack.encode(file.options)}

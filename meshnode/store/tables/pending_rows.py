@@ -37,7 +37,7 @@ def adopted_tables(tx: Tx) -> frozenset[int]:
 
 
 def add(tx: Tx, rows: Iterable[RowId], changeset: bytes = ALONE) -> None:
-    """Queue those of the rows that an adopted file shows."""
+    """Queue rows for checkout, ignoring those whose table is in no adopted file. By default, each stands alone."""
     if tx.adopted and (shown := [(table_no, key, changeset) for table_no, key in rows if table_no in tx.adopted]):
         tx.files_touched = True
         tx.executemany("INSERT OR IGNORE INTO meshnode_pending (table_no, key, changeset) VALUES (?, ?, ?)", shown)
@@ -64,7 +64,10 @@ def add_table(tx: Tx, table_no: int) -> None:
 
 
 def count_event(tx: Tx, site: bytes, hlc: Hlc, mark: Mark, row: RowId, now_ms: int) -> None:
-    """Record that an event of a changeset arrived. A changeset is listed only while it is incomplete."""
+    """Record that an event of a changeset arrived. A changeset is listed only while it is incomplete.
+
+    `mark` names the changeset, the event's place in it, and whether it is the last. The row is queued for checkout.
+    """
     add(tx, [row], mark.changeset)
     ((missing,),) = tx.execute(
         "INSERT INTO meshnode_changesets VALUES (?, 1, ?, ?, ?) ON CONFLICT DO UPDATE SET seen = seen + 1,"

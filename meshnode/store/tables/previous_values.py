@@ -20,11 +20,15 @@ def written_columns(state: RowState, destination: ReplicatedTable) -> Container[
     """Return the row's columns that were written, or cleared by a delete."""
     if not state.exists:
         return NOTHING
+    # In a row that came back after a delete, every column has been either cleared or written since.
     return destination.columns if state.tombstone is not None else state.columns
 
 
 def old_values(shown: Iterable[tuple[str, Any]], written: Container[str]) -> dict[str, Any]:
-    """Return the values of the columns in `written`, omitting those longer than OLD_BYTES."""
+    """Return the values of the columns in `written`, omitting those longer than OLD_BYTES.
+
+    `shown` has the names and values that SQL returned. Infinities and invalid UTF-8 are made encodable.
+    """
     values = {}
     for name, value in shown:
         kind = type(value)

@@ -77,14 +77,14 @@ class Table:
         if not entry.registered:
             raise NotFoundError(f"table {entry.text!r} is not registered: add it first")
         destination = open_replicated_table(tx, entry)
-        if isinstance(destination, str):
+        if isinstance(destination, str):  # the reason why it cannot be used
             raise NotFoundError(f"table {entry.text!r} cannot be used: {destination}")
         self._tx = tx
         self.entry = entry
         self.destination: ReplicatedTable = destination
         self._whole_rows = WholeRows(tx, entry, destination)
         where = " AND ".join(f"{quote(column.name)} = ?" for column in destination.key)
-        names = ", ".join(map(quote, destination.columns)) or "1"
+        names = ", ".join(map(quote, destination.columns)) or "1"  # a table may have only key columns
         self._select = f"SELECT {names} FROM {destination.quoted} WHERE {where}"  # noqa: S608
 
     def get(self, key: Mapping[str, KeyValue]) -> Row | None:
@@ -94,7 +94,7 @@ class Table:
 
     def find(self, key: Mapping[str, KeyValue]) -> StoredRow | None:
         """Return the row with this key, live or not, or None. Raises UsageError for an invalid key."""
-        key = complete_key(self._tx, self.destination, key)
+        key = complete_key(self._tx, self.destination, key)  # adds the hidden key column, if the table has one
         if not self.destination.resolves(key):
             named = ", ".join(column.name for column in self.destination.key if not is_internal(column.name))
             raise UsageError(f"a key of table {self.entry.text!r} must have exactly the columns {named}")
@@ -110,7 +110,7 @@ class Table:
             after = page[-1][0]
 
     def recalled(self, state: RowState) -> dict[str, Any]:
-        """Read a withheld row's values from the log, omitting those whose event or content is gone."""
+        """Read from the log the values of a row that the table refuses, except those whose event or content is gone."""
         known = {name: rank for name, rank in state.columns.items() if name in self.destination.columns}
         values = large_values.load_available(self._tx, lookup_values(self._tx, SiteNumbers(), known))
         return {name: presentable(value) for name, value in values.items()}
@@ -144,22 +144,23 @@ class Table:
         table = self.destination
         key_names = [column.name for column in table.key]
         selected = ", ".join(["wanted.column1", *(f"shown.{quote(name)}" for name in names)])
-        match = " AND ".join(f"shown.{quote(name)} = wanted.column{at}" for at, name in enumerate(key_names, 2))
+        match = " AND ".join(f"shown.{quote(name)} = wanted.column{index}" for index, name in enumerate(key_names, 2))
         placeholders = f"(?{', ?' * len(key_names)})"
         for page in self._live_keys():
             wanted = ", ".join([placeholders] * len(page))
             found = self._tx.execute(
                 f"SELECT {selected} FROM (VALUES {wanted}) AS wanted"  # noqa: S608
                 f" CROSS JOIN {table.quoted} AS shown ON {match}",  # a cross join keeps the order of `wanted`
-                [value for at, (key, _) in enumerate(page) for value in (at, *map(key.get, key_names))],
+                [value for index, (key, _) in enumerate(page) for value in (index, *map(key.get, key_names))],
             )
-            for at, *values in found:
-                if cleared := page[at][1].cleared(table.columns):
+            for index, *values in found:
+                # A delete has cleared the columns that were not written again after it.
+                if cleared := page[index][1].cleared(table.columns):
                     values = [None if name in cleared else value for name, value in zip(names, values, strict=True)]
                 yield values
 
     def _live_keys(self) -> Iterator[list[tuple[dict[str, Any], RowState]]]:
-        """Yield the keys and states of live rows in pages."""
+        """Yield the keys and states of live rows in pages, without those left over from an earlier primary key."""
         sql = "SELECT key, state FROM meshnode_rows WHERE table_no = ? AND reason IS NULL ORDER BY key"
         page, size = [], 0
         for key_bytes, packed in self._tx.execute(sql, (self.destination.no,)):
@@ -192,6 +193,7 @@ class Table:
         return blake3_256(cbor.head(0x80, len(encoded)) + b"".join(encoded)), len(encoded)
 
     def _stored(self, key_bytes: bytes, state: RowState, reason: str | None) -> StoredRow:
+        """Combine a row's state with its values. `reason` is why the table refuses the row, which then has none."""
         return StoredRow(key_bytes, state, reason, self._row(key_bytes, state) if reason is None else None)
 
     def _row(self, key_bytes: bytes, state: RowState) -> Row | None:
@@ -276,7 +278,10 @@ def oldest_change(tx: Tx) -> int:
 
 
 def changes_since(tx: Tx, seq: int, limit: int, size: int) -> list[FeedEntry]:
-    """Return the changes after `seq`, up to `limit` changes, `size` stored bytes or the first unreadable change."""
+    """Return the changes after `seq`, up to `limit` changes, `size` stored bytes or the first unreadable change.
+
+    Large values are loaded, and count towards `size`. A change is marked `partial` if the content of one is missing.
+    """
     result = []
     for number, schema, name, found, stored_size in changes.read_after(tx, seq, limit):
         if found is None:

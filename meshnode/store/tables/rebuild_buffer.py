@@ -56,7 +56,7 @@ class RebuildBuffer:
         page: list[tuple[bytes, RowMerge]] = []
         for key, merge in found:
             page.append((key, _unpacked(merge)))
-            size -= 0 if merge is None else len(merge)
+            size -= 0 if merge is None else len(merge)  # NULL until an event is merged into the row
             if size <= 0:
                 found.close()
                 break
@@ -64,6 +64,7 @@ class RebuildBuffer:
 
 
 def _unpacked(stored: bytes | None) -> RowMerge:
+    """Decode a buffered row. None is the entry of a row into which no event has been merged yet."""
     if stored is None:
         return RowMerge(None)
     state, values = _decode(stored)

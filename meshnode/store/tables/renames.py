@@ -49,7 +49,7 @@ def aliases(renames: Iterable[Rename], columns: Collection[str]) -> dict[str, st
 
     A rename that would join two of the columns is skipped. A later rename therefore never moves a name.
     """
-    groups: dict[str, set[str]] = {}
+    groups: dict[str, set[str]] = {}  # each name to all names of the same column
     for old, new in renames:
         joined = groups.get(old, {old}) | groups.get(new, {new})
         if sum(name in columns for name in joined) <= 1:

@@ -33,12 +33,13 @@ class Checksums(msgspec.Struct, array_like=True):
     def toggle(self, states: Sequence[bytes]) -> None:
         """Add packed row states, or take them out again. Raises msgspec.DecodeError or TypeError if one is damaged."""
         by_columns: dict[tuple[str, ...], int] = defaultdict(int)
+        # A state groups its columns by the rank of the winning event. A rank ends with the event's id.
         for _, groups in clock_groups(states):
             for at, (rank, names) in enumerate(groups):
-                event = int.from_bytes(rank[-_ID_BYTES:])
-                by_columns[tuple(names)] ^= event
+                event_id = int.from_bytes(rank[-_ID_BYTES:])
+                by_columns[tuple(names)] ^= event_id
                 if not at:  # the first group is that of the newest upsert
-                    self.rows ^= event
+                    self.rows ^= event_id
         for columns, checksum in by_columns.items():
             for name in columns:
                 self.columns[name] = self.columns.get(name, 0) ^ checksum
@@ -48,7 +49,7 @@ _decode = msgspec.msgpack.Decoder(Checksums).decode
 
 
 def read(tx: Tx, table_no: int) -> Checksums:
-    """Return a table's stored checksums."""
+    """Return a table's stored checksums. If unreadable, return zeros, which are complete only for an empty table."""
     try:
         return _decode(meta.read(tx, _NAME.format(table_no)))
     except (msgspec.DecodeError, TypeError):  # missing or damaged

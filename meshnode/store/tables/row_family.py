@@ -48,22 +48,22 @@ class RowFamily:
         self._deleted_children: dict[tuple[bytes, RowId], list[tuple[RowId, Rank]]] = defaultdict(list)
 
     def last_values(self, row: RowId) -> dict[str, Any]:
-        """Return a live or deleted row with its key. Raises NotFoundError if its table is gone."""
+        """Return a row's key and values, even those that a delete took. Raises NotFoundError if its table is gone."""
         table_no, key_bytes = row
         key = queries.key_of(key_bytes)
         view = self._view(table_no)
-        found = view.find(key) if view.destination.resolves(key) else None
+        stored = view.find(key) if view.destination.resolves(key) else None
         cells = {}
-        if found is None or found.row is None or found.state.tombstone is not None:  # the table may lack some values
+        if stored is None or stored.row is None or stored.state.tombstone is not None:  # the table may lack some values
             cells = whole_rows.undeleted(event for _, event in event_log.of_row(self._tx, *row))
-        if found is not None and found.row is not None:  # the log may lack some, after an eviction
-            cells.update({name: each for name, each in found.row.columns.items() if name not in found.row.cleared})
+        if stored is not None and stored.row is not None:  # the log may lack some, after an eviction
+            cells.update({name: each for name, each in stored.row.columns.items() if name not in stored.row.cleared})
         return {**cells, **key}
 
     def parents(self, row: RowId, cells: Mapping[str, Any] | None = None) -> Iterator[tuple[ForeignKey, RowId]]:
         """Yield the rows that a row refers to, or would refer to with these cells."""
         for reference, rows in self._possible_parents(row, cells or {}):
-            yield reference, rows[0]
+            yield reference, rows[0]  # if several share the id, the one whose token the row names comes first
 
     def children(self, parents: Collection[RowId]) -> Iterator[RowId]:
         """Yield the live rows that refer to one of these. This scans each table that may refer to them."""
@@ -97,18 +97,18 @@ class RowFamily:
 
     def with_deleted_relatives(self, rows: Iterable[RowId]) -> set[RowId]:
         """Return these rows, their deleted ancestors, and the descendants that were deleted with any of those."""
-        found = set(rows)
-        todo = list(found)
+        relatives = set(rows)
+        todo = list(relatives)
         while todo:
-            possible = {each for _, parents in self._possible_parents(todo.pop(), {}) for each in parents} - found
+            possible = {each for _, parents in self._possible_parents(todo.pop(), {}) for each in parents} - relatives
             deleted = [*filter(self._is_deleted, possible)]
-            found.update(deleted)
+            relatives.update(deleted)
             todo += deleted
-        for row in [each for each in found if each[0] in self._parent_tables]:
+        for row in [each for each in relatives if each[0] in self._parent_tables]:
             for _, event in event_log.of_row(self._tx, *row):
-                if event.columns is None:
-                    found.update(self.deleted_with(row, event.rank))
-        return found
+                if event.columns is None:  # a delete
+                    relatives.update(self.deleted_with(row, event.rank))
+        return relatives
 
     def _view(self, table_no: int) -> queries.Table:
         if table_no not in self._views:
@@ -117,7 +117,7 @@ class RowFamily:
         return self._views[table_no]
 
     def _is_deleted(self, row: RowId) -> bool:
-        """Return whether a row is deleted, or is only what an edit has left of it."""
+        """Return whether a row is deleted, or came back with only the columns of a concurrent edit."""
         state = row_states.get(self._tx, *row)
         columns = (each.name for each in self._definitions[row[0]].columns if not is_internal(each.name))
         return state is not None and not (state.exists and whole_rows.is_whole(state, columns))
@@ -125,7 +125,7 @@ class RowFamily:
     def _children_deleted_with(self, row: RowId, delete: Rank) -> list[tuple[RowId, Rank]]:
         """Return the children that were deleted in the same changeset and at about the same time, with the ranks."""
         site, hlc = delete[SITE_OF_RANK], hlc_of_rank(delete)
-        mark = mark_of(site, hlc)
+        mark = mark_of(site, hlc)  # the clock encodes the changeset; None if the event has none
         if mark is None or row[0] not in self._parent_tables:
             return []
         if (mark.changeset, hlc.physical) not in self._searched and self._index_deletes(site, hlc.physical):
@@ -150,7 +150,7 @@ class RowFamily:
             if event is None or event.columns is not None or (mark := mark_of(site, event.hlc)) is None:
                 continue  # not a delete within a changeset
             child = (table_no, cbor.encode(event.key))
-            if (state := row_states.get(self._tx, *child)) and state.tombstone == event.rank:
+            if (state := row_states.get(self._tx, *child)) and state.tombstone == event.rank:  # not deleted again since
                 for _, parent in self.parents(child):
                     self._deleted_children[mark.changeset, parent].append((child, event.rank))
         return True
@@ -194,15 +194,16 @@ def _parent_keys(
         return []  # it refers to something other than the primary key
     wanted: list[Any] = [child.get(name) for name in reference.columns]
     keys = []
-    for values in (wanted, _as_integers(wanted)):
+    for values in (wanted, _as_integers(wanted)):  # the child may hold '7' or 7.0 for the key 7
         if not all(type(value) in (int, str, bytes) for value in values):
-            continue
+            continue  # a null or a float is never part of a key
         key = dict(zip(reference.parent_columns, values, strict=True))
         token_column = table.key[-1].name
         if not is_internal(token_column):  # the parent's key has no token
             keys += list(row_states.load(tx, table_no, [cbor.encode(key)]))
             continue
         for token, _ in token_keys.rows_with_key(tx, table_no, key):
+            # A hidden cell of the child records the full key of the parent that its writer meant.
             is_named = child.get(parent_name(reference.columns)) == cbor.encode([*values, token])
             keys.insert(0 if is_named else len(keys), cbor.encode({**key, token_column: token}))
     return keys
@@ -211,6 +212,7 @@ def _parent_keys(
 def _as_integers(values: Sequence[Any]) -> list[Any]:
     """Convert values as an integer key does, which takes '7' and 7.0 for 7."""
     texts = (str(value).removesuffix(".0") if type(value) in (str, float) else "" for value in values)
+    # Up to 18 digits always fit in 64 bits.
     return [
         int(text) if text.isdecimal() and len(text) <= 18 else value for text, value in zip(texts, values, strict=True)
     ]

@@ -66,7 +66,7 @@ def get(tx: Tx, table_no: int, key: bytes) -> set[Rank]:
 
 
 def between(tx: Tx, after: tuple[int, bytes], last: tuple[int, bytes]) -> Iterator[Rank]:
-    """Yield what `get` returns for a range of rows, given by table number and key."""
+    """Yield the ranks in the entries of the rows in `(after, last]`. Each bound is a table number and a key."""
     sql = "SELECT CAST(ranks AS BLOB) FROM meshnode_heads WHERE (table_no, key) > (?, ?) AND (table_no, key) <= (?, ?)"
     return (rank for (packed,) in tx.execute(sql, (*after, *last)) for rank in _unpack(packed))
 
@@ -107,7 +107,7 @@ class HeadReader:
         return self.of_events(state, [*events.values(), *filter(None, found)])
 
     def of_history(self, key: bytes, state: RowState) -> RowHeads:
-        """Return the heads among all of a row's merged events."""
+        """Return the heads among a row's logged events, except those that await a large value or do not apply."""
         waiting = set(waiting_rows.ranks(self._tx, self._table.no, key))
         logged = (event for _, event in event_log.of_row(self._tx, self._table.no, key, annotations=True))
         return self.of_events(state, [each for each in logged if each.rank not in waiting and self._table.takes(each)])
@@ -127,7 +127,7 @@ class HeadReader:
         claims = self.claims(rank, event.ancestry)
         if event.columns is None:
             return Write(rank, Kind.DELETE, {}, claims)
-        if event.is_annotation:
+        if event.is_annotation:  # it writes no cell, and only carries ancestry or values that lost a conflict
             lost = without_internal(with_lost_values(event.columns))
             return Write(rank, Kind.ANNOTATION, with_current_names(lost, table.aliases), claims)
         cells = with_current_names(written_cells(event.columns), table.aliases)
@@ -138,9 +138,12 @@ class HeadReader:
         return Write(rank, Kind.UPSERT, cells, claims)
 
     def claims(self, rank: Rank, cell: bytes | None) -> Claims | None:
-        """Return the claims of an event with this ancestry cell, or None if it has no ancestry."""
+        """Return the claims of an event with this ancestry cell, or None if it has no ancestry.
+
+        Claims are keyed by current column name. The key None holds the claim for all other columns.
+        """
         if cell is None:  # by default, it includes its author's writes since the start of the period
-            start = self._periods.start(rank)
+            start = self._periods.start(rank)  # authors announce the periods in which they record ancestry
             return None if start is None else {None: Claim(start)}
         claims = ancestry.decode_untrusted(cell)
         aliases = self._table.aliases

@@ -61,14 +61,17 @@ def unpack_state(stored: bytes) -> RowState:
 
 
 def save(tx: Tx, rows: Sequence[StoredRow]) -> None:
-    """Write `(table, key, state, reason)` of one batch."""
+    """Write rows given as `(table number, key, packed state, reason)`. If a key repeats, its last entry counts."""
     for table_no in dict.fromkeys(row[0] for row in rows):
         latest = {row[1]: row for row in rows if row[0] == table_no}
         replace(tx, table_no, _packed(tx, table_no, latest), list(latest.values()))
 
 
 def replace(tx: Tx, table_no: int, before: Iterable[bytes], rows: Sequence[StoredRow]) -> None:
-    """Write distinct rows of one table, given the packed states that are stored for them now."""
+    """Write distinct rows of one table, given the packed states that are stored for them now.
+
+    This also updates the table's checksums, and queues the rows for its adopted file if it has one.
+    """
     if rows:
         pending_rows.add(tx, (row[:2] for row in rows))
         row_checksums.update(tx, table_no, [*before, *[row[2] for row in rows]])
@@ -107,7 +110,7 @@ def keys_after(tx: Tx, table_no: int, after: bytes, limit: int) -> list[bytes]:
 
 
 def remove(tx: Tx, table_no: int, keys: Sequence[bytes]) -> None:
-    """Delete the state of these rows."""
+    """Delete the state of these rows, update the table's checksums, and queue the rows for any adopted file."""
     pending_rows.add(tx, ((table_no, key) for key in keys))
     if states := _packed(tx, table_no, keys):
         row_checksums.update(tx, table_no, states)
@@ -134,7 +137,8 @@ def index_resurrected(tx: Tx) -> None:
 
 
 def resurrected(tx: Tx, table_no: int) -> list[tuple[bytes, RowState]]:
-    """Return the key and state of each row that exists above a tombstone and is not withheld."""
+    """Return the key and state of each row that was written again after a delete, and is not withheld."""
+    # Only typed tables create this index.
     is_indexed = tx.execute(f"PRAGMA main.index_info({_RESURRECTED_INDEX})").fetchall()
     source = f"meshnode_rows INDEXED BY {_RESURRECTED_INDEX}" if is_indexed else "meshnode_rows"
     found = tx.execute(f"SELECT key, state FROM {source} WHERE table_no = ? AND {_RESURRECTED}", (table_no,))  # noqa: S608
@@ -170,7 +174,7 @@ def _packed(tx: Tx, table_no: int, keys: Iterable[bytes]) -> list[bytes]:
 
 
 def chunks(keys: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
-    """Split `keys` into chunks of the sizes in _SIZES, padding the last chunk with its last key."""
+    """Split `keys` into chunks of fixed sizes, so that prepared statements are reused. Pad with the last key."""
     start = 0
     while start < len(keys):
         left = len(keys) - start

@@ -27,7 +27,7 @@ def declare(tx: Tx, table: ReplicatedTable, columns: Sequence[str]) -> None:
 
 
 def rebuild(tx: Tx, table: ReplicatedTable) -> None:
-    """Recreate the table's index from its rows, if it has one."""
+    """Recreate the table's index from its rows, if it has one, without the columns that have since been dropped."""
     columns = [name for name in _columns(tx, table) if table.current_name(name) in table.columns]
     _drop(tx, table)
     if columns:
@@ -40,7 +40,7 @@ def erase_deleted(tx: Tx, table: ReplicatedTable) -> None:
         index = quote(_index_name(table.text))
         tx.execute(f"INSERT INTO main.{index} ({index}) VALUES ('rebuild')")  # noqa: S608
     else:
-        rebuild(tx, table)
+        rebuild(tx, table)  # without its triggers, an index may still hold the text of deleted rows
 
 
 def derived_tables(names: Iterable[str]) -> tuple[set[str], set[str]]:
@@ -71,6 +71,7 @@ def _columns(tx: Tx, table: ReplicatedTable) -> list[str]:
 
 
 def _drop(tx: Tx, table: ReplicatedTable) -> None:
+    """Drop the index, its triggers and its key table. Without the key table, no index counts as ours."""
     for event in _EVENTS:
         tx.execute(f"DROP TRIGGER IF EXISTS main.{quote(_trigger_name(table, event))}")
     if table_exists(tx, _KEYS + table.text):

@@ -52,8 +52,11 @@ def changed_columns(old: Shape, new: Shape) -> list[str] | None:
     """Return the columns that were added, redeclared or lost an alias, or None if the primary key changed."""
     if old.key != new.key:
         return None
-    split = {column for _, column in set(old.aliases) - set(new.aliases)}
-    return [name for name, declaration in new.columns.items() if old.columns.get(name) != declaration or name in split]
+    # An alias is another name by which events set a column. Without it, those events no longer count for the column.
+    lost_alias = {column for _, column in set(old.aliases) - set(new.aliases)}
+    return [
+        name for name, declaration in new.columns.items() if old.columns.get(name) != declaration or name in lost_alias
+    ]
 
 
 def renamed_column(old: Shape, new: Shape) -> tuple[str, str] | None:
@@ -99,7 +102,10 @@ def replay_later(tx: Tx, table_no: int, top: int) -> None:
 
 
 def compare_later(tx: Tx, table_no: int, top: int) -> None:
-    """Schedule a row comparison for an unusable table, whose changes go unnoticed until it is usable again."""
+    """Schedule a row comparison for an unusable table, whose changes go unnoticed until it is usable again.
+
+    `top` is the end of the log. A rebuild in progress keeps its own position there, but visits the rows again.
+    """
     stored, progress = read(tx, table_no)
     if stored is not None:
         write_progress(tx, table_no, (progress or RebuildProgress([], b"", top))._replace(after=b""))

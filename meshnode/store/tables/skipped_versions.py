@@ -21,7 +21,10 @@ _PERIOD: Final = struct.Struct(">qq")
 
 
 def record(tx: Tx, row: RowId, first_ms: int, last_ms: int) -> None:
-    """Record that a row was written at `first_ms`, but captured only as it was after a write at `last_ms`."""
+    """Record that a row was written at `first_ms`, but captured only as it was after a write at `last_ms`.
+
+    A period shorter than SHORTEST_MS is ignored.
+    """
     if last_ms - first_ms < SHORTEST_MS:
         return
     periods = sorted({*_periods(tx, row), (first_ms, last_ms)})
@@ -49,6 +52,7 @@ def remove(tx: Tx, row: RowId) -> None:
 
 
 def _periods(tx: Tx, row: RowId) -> list[tuple[int, int]]:
+    """Return a row's periods as `(first_ms, last_ms)`, or none if the stored value is damaged."""
     stored = meta.read(tx, _name(row))
     return list(_PERIOD.iter_unpack(stored)) if isinstance(stored, bytes) and not len(stored) % _PERIOD.size else []
 

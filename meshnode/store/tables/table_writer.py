@@ -95,12 +95,14 @@ class TableWriter:
         updates: dict[tuple[str, ...], list[tuple[MergedRow, Parameters]]] = {}
         for write in writes:
             merge = write.merge
+            # `_barred` has the rows whose triggers rolled back an earlier attempt at this batch.
             if self._barred and self._withhold_if_barred(write):
                 continue
             if not merge.state.exists:
+                # A new delete, or a withheld row, whose old values a trigger may have kept in the table.
                 if merge.tombstone_moved or write.reason_before is not None:
                     deletes.append(write)
-            elif not write.shown:
+            elif not write.shown:  # new, or deleted or withheld until now
                 inserts.append(write)
             elif merge.changed:
                 names, values = self._assignments(merge)
@@ -131,7 +133,7 @@ class TableWriter:
     # --- building statements
 
     def _assignments(self, merge: RowMerge) -> tuple[tuple[str, ...], Parameters]:
-        """Return the columns and values for an UPDATE. A new tombstone nulls every column not ranked above it."""
+        """Return the columns and values for an UPDATE. A newly merged delete nulls each column not written after it."""
         values = merge.values
         if not merge.tombstone_moved:
             return tuple(values), tuple(values.values())
@@ -147,12 +149,14 @@ class TableWriter:
             values = {**values, **write.recalled}
             write.lost = tuple(sorted(missing - values.keys()))
         columns = self._table.columns
+        # A NOT NULL column that was never written takes its default. After a delete it is cleared, and so null.
         if not self._table.shows_defaults or state.tombstone is not None:
             return (), (*write.key, *map(values.get, columns))
         left_out = tuple(name for name in self._table.shows_defaults if name not in state.columns)
         return left_out, write.key + tuple([values.get(name) for name in columns if name not in left_out])
 
     def _insert_sql(self, left_out: tuple[str, ...]) -> str:
+        """Return an upsert of a whole row, in which the columns `left_out` take their defaults."""
         key = [quote(column.name) for column in self._table.key]
         others = [quote(name) for name in self._table.columns]
         names = key + [quote(name) for name in self._table.columns if name not in left_out]
@@ -185,18 +189,19 @@ class TableWriter:
         """Update rows. Return those that the application had deleted, which must be inserted in full."""
         assignments = ", ".join(f"{quote(name)} = ?" for name in names)
         sql = f"UPDATE OR ABORT {self._table.quoted} SET {assignments} WHERE {self._where}"  # noqa: S608
-        gone = []
+        missing_rows = []
         for write in self._run(sql, group):
             if not self._row_exists(write):
-                gone.append(write)
+                missing_rows.append(write)
             elif self._table.has_triggers:
                 write.reason = "a trigger ignored the write"
         for write, _ in group:
-            if write.reason is not None:
+            if write.reason is not None:  # the table refused the new version, and must not go on showing the old one
                 self._remove_withheld(write)
-        return gone
+        return missing_rows
 
     def _delete(self, writes: Sequence[MergedRow]) -> None:
+        """Delete rows, and set `reason` on those that the table keeps. RAISE(IGNORE) does that without an error."""
         if not writes:
             return
         sql = f"DELETE FROM {self._table.quoted} WHERE {self._where}"  # noqa: S608
@@ -221,11 +226,16 @@ class TableWriter:
 
     def _run(self, sql: str, group: Sequence[tuple[MergedRow, Parameters]]) -> list[MergedRow]:
         """Run `sql` for each row. Return the rows that were not rejected but may not have been affected."""
+        # Triggers need a savepoint per row, and large values are loaded for one row at a time.
         singly = self._table.has_triggers or LargeValue in map(type, chain.from_iterable(row for _, row in group))
         return self._run_each(sql, group) if singly else self._run_many(sql, group)
 
     def _run_many(self, sql: str, group: Sequence[tuple[MergedRow, Parameters]]) -> list[MergedRow]:
-        """Use `executemany` for speed, resuming after each rejected row."""
+        """Use `executemany` for speed, resuming after each rejected row.
+
+        It reports only a total, so if that falls short, all rows that were not rejected are returned as possibly
+        unaffected.
+        """
         changed = consumed = 0
         remaining = iter([values for _, values in group])
         while consumed < len(group):
@@ -246,7 +256,8 @@ class TableWriter:
     def _run_each(self, sql: str, group: Sequence[tuple[MergedRow, Parameters]]) -> list[MergedRow]:
         """Use one savepoint per row, so that a rejection also undoes the triggers' side effects.
 
-        Large values are loaded here, so that only one row's are in memory at a time.
+        Returns the rows that the statement did not affect. Large values are loaded here, so that only one row's are in
+        memory at a time. A row is withheld if the content of one is missing.
         """
         unaffected = []
         for write, values in group:
@@ -267,7 +278,7 @@ class TableWriter:
         """Withhold the row, or re-raise an error that the row did not cause."""
         if not is_row_level(error):
             raise error
-        if not self._tx.active:
+        if not self._tx.active:  # a trigger ran RAISE(ROLLBACK)
             raise TransactionLostError(self._table.no, write.version, error) from error
         write.reason = str(error)[:REASON_CHARACTERS]
 

@@ -42,7 +42,10 @@ def rows_with_id(tx: Tx, table_no: int, column: str, row_id: int) -> list[tuple[
 
 
 def rows_with_key(tx: Tx, table_no: int, key: Mapping[str, KeyValue]) -> list[tuple[int, RowState]]:
-    """Return the token and state of every row that has had a plain key: live rows first, and older before younger."""
+    """Return the token and state of every row that has had a plain key.
+
+    Live rows come first, and among them those that were never deleted. Ties go to the lower token, the older row.
+    """
     prefix = cbor.encode({**key, token_column(key): 0})[:-1]  # the token is encoded last, and 0 takes one byte
     found = tx.execute(
         "SELECT key, state FROM meshnode_rows WHERE table_no = ? AND key > ? AND key < ?",
@@ -64,6 +67,7 @@ def complete_key(
     """
     if not table.has_token or key.keys() != {column.name for column in table.key[:-1]}:
         return key
+    # A plain key is a 64-bit integer. The parts of a composite one may also be text or bytes.
     if not all(_is_id(each) or (len(key) > 1 and type(each) in (str, bytes)) for each in key.values()):
         return key  # invalid, which the caller reports
     token = new_token or 0

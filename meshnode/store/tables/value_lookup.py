@@ -22,7 +22,7 @@ def lookup_values(tx: Tx, sites: SiteNumbers, ranks: Mapping[str, Rank]) -> dict
     for name, rank in ranks.items():
         event = events[rank]
         if event is not None and event.columns:
-            # A name that the event lacks has been renamed since, or is that of a lost value.
+            # A name that the event lacks has been renamed since, or the event carries it as a conflict's losing value.
             columns = event.columns if name in event.columns else _current_columns(tx, event)
             if name in columns:
                 values[name] = columns[name]
@@ -30,7 +30,10 @@ def lookup_values(tx: Tx, sites: SiteNumbers, ranks: Mapping[str, Rank]) -> dict
 
 
 def lookup_side(tx: Tx, sites: SiteNumbers, side: Side, column: str | None) -> Side:
-    """Fill in a conflict side's value from the log, if the ledger did not keep it and the log still has it."""
+    """Fill in a conflict side's value from the log, if the ledger did not keep it and the log still has it.
+
+    `column` is None for a conflict about a whole row, where the value is a map of columns.
+    """
     if side.kept:
         return side
     if side.cells is not None:  # several writes against a delete, with a rank for each cell
@@ -59,12 +62,13 @@ def load_side(tx: Tx, sites: SiteNumbers, side: Side, column: str | None) -> Sid
 def _current_columns(tx: Tx, event: Event) -> Mapping[str, Cell]:
     """Return an event's columns under the names that its table has now."""
     entry = TableNumbers().entry(tx, event.schema, event.table)
-    known = renames.read(tx, entry.no)
+    table_renames = renames.read(tx, entry.no)
+    # An annotation writes no cell, but may carry a conflict's losing values under suffixed names.
     columns = with_lost_values(event.columns or {}) if event.is_annotation else event.columns or {}
-    if not known:
+    if not table_renames:
         return columns
     names = {name for (name,) in tx.execute("SELECT name FROM pragma_table_info(?, 'main')", (entry.text,))}
-    return renames.with_current_names(columns, renames.aliases(known, names))
+    return renames.with_current_names(columns, renames.aliases(table_renames, names))
 
 
 def waiting_events(tx: Tx, sites: SiteNumbers, table_no: int, key: bytes) -> list[Event]:

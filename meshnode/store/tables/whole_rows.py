@@ -57,7 +57,10 @@ def was_reinserted(tx: Tx, table_no: int, key: bytes, state: RowState) -> bool:
 
 
 def needs_delete_first(state: RowState, site: bytes) -> bool:
-    """Return whether `site` must sign a delete before it inserts this key, so that peers see an insert, not an edit."""
+    """Return whether `site` must sign a delete before it inserts this key, so that peers see an insert, not an edit.
+
+    The only exception is a row that the same site has already deleted.
+    """
     return state.exists or state.tombstone is None or state.tombstone[SITE_OF_RANK] != site
 
 
@@ -84,6 +87,7 @@ class WholeRows:
         """Return the rank of the write that inserted a deleted row again, which later edits may have overwritten."""
         if state.tombstone is None or state.upsert is None:
             return None
+        # An insert writes every column, so it cannot be newer than the oldest write that still shows.
         oldest = min(state.columns.values(), default=state.upsert)
         for _, event in event_log.of_row(self._tx, self._table.no, key):
             if not state.tombstone < event.rank <= oldest:
@@ -100,6 +104,7 @@ class WholeRows:
         if is_whole(state, self._table.columns):
             return True
         definition = schema_records.definition_by(self._tx, write[SITE_OF_RANK], entry.schema, entry.name)
+        # The writer's published table definition shows its columns only if it was in effect at the time.
         if definition is not None and not definition.removed and definition.issued < hlc_of_rank(write):
             return is_whole(state, self._local_names(column.name for column in definition.columns))
         return self._looks_inserted(key, state, has_definition=definition is not None)
@@ -126,6 +131,7 @@ class WholeRows:
         return {self._local_names(state.columns) for state in states if state.tombstone is None} - {frozenset()}
 
     def _columns_before_delete(self, key: bytes, state: RowState) -> frozenset[str]:
+        """Return the columns that the row had before its last delete, as far as the log shows."""
         events = (event for _, event in event_log.of_row(self._tx, self._table.no, key))
         return self._local_names(undeleted(each for each in events if each.rank < (state.tombstone or b"")))
 
@@ -164,7 +170,7 @@ def undeleted(events: Iterable[Event], table: ReplicatedTable | None = None) -> 
     live: dict[str, Any] = {}
     deleter = None
     for event in events:
-        if event.columns is None:
+        if event.columns is None:  # a delete
             deleted.update(live)
             live = {}
             deleter = event.site
