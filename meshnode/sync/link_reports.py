@@ -24,9 +24,9 @@ class BacklogReports:
     def should_count(self, in_flight: int, now_ms: int) -> bool:
         """Return whether to query the backlog now: once a second during a transfer, and at once when it ends.
 
-        `in_flight` is the number of unacknowledged frames.
+        `in_flight` is the number of unacknowledged frames. Returning True starts the next interval.
         """
-        is_transferring = self._reported or in_flight > 1
+        is_transferring = self._reported or in_flight > 1  # `_reported` is the last count that the peer was told
         counted_recently = self._counted_ms is not None and 0 <= now_ms - self._counted_ms < BACKLOG_INTERVAL_MS
         if not is_transferring or (in_flight and counted_recently):
             return False
@@ -34,7 +34,10 @@ class BacklogReports:
         return True
 
     def should_report(self, events: int) -> bool:
-        """Return whether to send this count: if it changed, unless the whole transfer fits in one frame."""
+        """Return whether to send this count: if it changed, unless the whole transfer fits in one frame.
+
+        Returning True records the count as sent.
+        """
         if events == self._reported or (not self._reported and events <= BATCH_EVENTS):
             return False
         self._reported = events
@@ -61,7 +64,7 @@ class LinkReporter:
         return None if self._reported == self._sites else self._next_at
 
     def due(self, now_ms: int) -> Links | None:
-        """Return the report to send now, if any."""
+        """Return the report to send now, if any, and record it as sent."""
         too_soon = now_ms < self._next_at <= now_ms + LINKS_MS  # a longer wait means that the clock stepped back
         if self._reported == self._sites or too_soon:
             return None

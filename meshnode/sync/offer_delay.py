@@ -42,7 +42,7 @@ class OfferDelay:
         `waiting` says that the scan found events to offer later. `more` says that it ran out of room for frames, so a
         `hurry` is not finished yet.
         """
-        if self._hurry and not more:
+        if self._hurry and not more:  # a caller asked to skip the delay
             self._hurry = False
             self.due_to = scanned_to
         if not waiting:
@@ -55,7 +55,10 @@ class OfferDelay:
             self._next_due_to = scanned_to
 
     def is_due(self, now_ms: int) -> bool:
-        """End the delay and return True if it has elapsed or the wall clock stepped back."""
+        """End the delay if it has elapsed or the wall clock stepped back, and return whether it ended.
+
+        This advances `due_to`, the log position up to which events may be offered.
+        """
         if self._ends_at is None or (now_ms < self._ends_at <= now_ms + self._wait_ms):
             return False
         self._ends_at = None

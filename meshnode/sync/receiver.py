@@ -51,7 +51,7 @@ class Receiver:
     @property
     def position(self) -> Inbound | None:
         """How far we have the peer's stream, so that it can resume there. Valid only before any frame is received."""
-        if self._epoch is None or self._last_digest is None:
+        if self._epoch is None or self._last_digest is None:  # never opened, or joined midway with no frame yet
             return None
         return Inbound(self._epoch, self._next, self._last_digest)
 
@@ -118,8 +118,8 @@ class Receiver:
             return []
         frames = self._take_frames()
         first_still_queued = self._next - len(self._queue)
-        claims = watermarks.due(self._epoch, first_still_queued)
-        if not (frames or self._adopt or claims):
+        claims = watermarks.due(self._epoch, first_still_queued)  # the peer's watermarks, for us to adopt
+        if not (frames or self._adopt or claims):  # `_adopt` is a new epoch that is not stored yet
             return []
         self._busy = True
         job = Commit(self._adopt, self._epoch, frames, claims)
@@ -131,7 +131,7 @@ class Receiver:
         self._busy = False
         if result is None:
             return [Close(CloseCode.DUPLICATE, "another connection carries this stream")]
-        if result.epoch == self._epoch:
+        if result.epoch == self._epoch:  # the peer may have opened another during the commit
             for ack in result.acks:
                 self._uncommitted.pop(ack.no, None)
                 self._sizes.pop(ack.no, None)
@@ -140,7 +140,10 @@ class Receiver:
         return [SendControl(frame(ack.cbor)) for ack in result.acks]
 
     def _take_frames(self) -> tuple[ReceivedFrame, ...]:
-        """Dequeue at least one frame, up to `COMMIT_EVENTS`. A live frame ends the batch to keep its latency low."""
+        """Dequeue frames for one transaction, up to a load of `COMMIT_EVENTS`. The first frame always fits.
+
+        A live frame, which carries the peer's newest writes, ends the batch to keep its latency low.
+        """
         frames: list[ReceivedFrame] = []
         load = 0
         while self._queue and (not frames or load + self._queue[0].load <= COMMIT_EVENTS):

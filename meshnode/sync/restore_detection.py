@@ -46,7 +46,7 @@ class RestoreDetector:
 
     def requests_answered(self, requests: Collection[bytes], known: Hlc) -> list[RolledBack]:
         """Request again if these answers did not bring the claimed event. `known` is our newest own event."""
-        if self._in_progress.isdisjoint(requests):
+        if self._in_progress.isdisjoint(requests):  # none of them was already in progress when the claim arrived
             return []
         self._in_progress = frozenset()
         return [RolledBack(self._requested)] if self._requested > known else []

@@ -23,8 +23,8 @@ def same_stream(
 ) -> bool:
     """Return whether the peer's last frame is our last settled or a staged one. If not, restart from genesis.
 
-    An epoch begun at the settled cursor, which the peer may not have seen, also resumes if the peer is at a position
-    that it `replaces`. Nothing is settled here: a peer's claim never moves a cursor.
+    The peer may have missed the start of our current epoch. `replaces` lists the positions in earlier epochs from which
+    it can still continue. Nothing is settled here: a peer's claim never moves a cursor.
     """
     if inbound is None:
         return False

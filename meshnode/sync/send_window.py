@@ -41,7 +41,7 @@ class SendWindow:
     @property
     def events(self) -> int:
         """Events per frame, chosen so that whole frames fill one of the peer's transactions."""
-        if self._window is None:
+        if self._window is None:  # no rate has been measured yet
             return FIRST_EVENTS
         events = min(max(self._window // FRAMES, LEAST_EVENTS), BATCH_EVENTS)
         if events >= COMMIT_EVENTS:
@@ -53,8 +53,8 @@ class SendWindow:
 
     @property
     def room(self) -> int:
-        """The number of additional frames that may be sent."""
-        if self._window is None:
+        """The number of additional frames that may be sent. However slow the peer, LEAST_FRAMES may be in flight."""
+        if self._window is None:  # no rate has been measured yet
             return WINDOW_FRAMES
         return max((self._window - self._in_flight) // self.events, LEAST_FRAMES - len(self._frames))
 
@@ -62,7 +62,7 @@ class SendWindow:
         """Record that a frame was sent or resent."""
         if not (self._frames or self._ran_empty):  # we had nothing to send; that pause must not lower the rate
             self._start_sample(now_ms)
-        self.forget(no)
+        self.forget(no)  # a resent frame counts once
         self._frames[no] = (now_ms, load)
         self._in_flight += load
 
@@ -100,7 +100,10 @@ class SendWindow:
         self._ran_empty = False
 
     def _resize(self, rate: float, min_rtt_ms: int) -> None:
-        """Move the window towards the measured rate, or grow it if the peer was left idle."""
+        """Move the window towards the measured rate, or grow it if the peer was left idle.
+
+        `rate` is the load acknowledged per millisecond.
+        """
         window: float = FIRST_EVENTS * WINDOW_FRAMES if self._window is None else self._window
         if self._ran_empty:
             window *= _GROWTH

@@ -177,6 +177,7 @@ class Sender:
 
     @property
     def _can_report_watermarks(self) -> bool:
+        """Whether a watermark report is wanted and possible. It must follow the backlog, so it needs room to stage."""
         return self._wants_report and not self._watermarks_blocked and self._room() > 0
 
     @property
@@ -235,7 +236,7 @@ class Sender:
         self._acks.append(
             Settlement(ack.no, ack.digest, tuple(ack.rejected), ack.wanted or (), ack.hlc, dropped=ack.dropped)
         )
-        self._reopened_at = None
+        self._reopened_at = None  # progress lifts the rate limit on reopening
         self._watermarks_blocked = False
         if ack.rejected and not oldest.live:  # rejected live events return with the backlog
             self._note_rejection(now_ms)
@@ -243,7 +244,7 @@ class Sender:
     def nak_untrusted(self, nak: Nak, now_ms: int) -> None:
         """Send again from `expected` if that is staged; otherwise begin a new epoch (profile §8)."""
         if nak.epoch != self._epoch or self._opening is not None or self._stopped:
-            return
+            return  # the nak is about an epoch that has been or will be replaced
         if nak.expected <= self._settled_no:
             self._schedule_epoch("genesis", now_ms)
         elif nak.expected <= self._known_no:
@@ -282,7 +283,7 @@ class Sender:
         self._watermarks_wanted = True
 
     def refilter(self, now_ms: int, *, widened: bool) -> None:
-        """Apply a policy change: discard staged frames unless the policy `widened`, then stage again."""
+        """Stage again after a policy change. Discard staged frames, which may violate it, unless it only `widened`."""
         if self._epoch is not None and self._unsettled and not widened:
             self._schedule_epoch("settled", now_ms, forced=False)
         self.log_grew(now_ms)
@@ -327,7 +328,7 @@ class Sender:
         return [job]
 
     def _retry_stopped(self, now_ms: int) -> bool:
-        """Return whether a stopped stream may run a job: to retry once per cycle, or to settle acks."""
+        """Restart a stopped stream if its cycle is due. Return whether a job may run, if only to settle acks."""
         if not self._paused and _is_due(self._cycle_at, now_ms, CYCLE_MS):
             self._stopped = False
             self._schedule_epoch("settled", now_ms, forced=False)
@@ -338,11 +339,11 @@ class Sender:
         self._busy = False
         if result is None:
             return [_TAKEN_OVER]
-        self._forget_settled(result.settled_no)
+        self._forget_settled(result.settled_no)  # another session for this peer may have settled some
         self._has_backlog = result.more
         self._stage_wanted = self._stage_wanted or result.more
         self._live_after = result.live_after
-        if self._watermarks_asked:
+        if self._watermarks_asked:  # the job was to return our watermarks for a report
             self._watermarks_blocked = result.watermarks is None
             if self._watermarks_blocked:  # events remain to be staged first, so ask again after the next ack
                 self._watermarks_wanted = True
@@ -366,7 +367,7 @@ class Sender:
         return self._send([each for each in frames if each.staged.no > self._settled_no], now_ms)
 
     def epoch_opened(self, outbound: OutboundStream | None) -> list[Effect]:
-        """Announce a newly stored epoch to the peer and start staging."""
+        """Announce a newly stored epoch and start staging. None means that another connection took over the stream."""
         self._busy = False
         if outbound is None:
             return [_TAKEN_OVER]
@@ -391,10 +392,11 @@ class Sender:
     # --- Decisions.
 
     def _resume_or_restart(self, now_ms: int) -> list[Effect]:
-        """Resume or restart the stream, and start a cycle."""
+        """Resume the stream where the peer's hello says it is, or else schedule a new epoch."""
         self._stage_wanted = self._retry_rejected = True
         if self._stopped or self._paused:
             return []
+        # Once this connection has sent an `open`, as before a pause, the position in the hello is outdated.
         can_resume = self._epoch is not None and (self._sent_open or self._same_stream() or self._just_rewound(now_ms))
         if not can_resume:
             self._schedule_epoch("genesis", now_ms)

@@ -230,15 +230,15 @@ class SyncSession:
         if self._closed or self._sender is not None:
             return []
         self._admitted = True
-        self._control.set_limit(FRAME_BYTES)
+        self._control.set_limit(FRAME_BYTES)  # a non-member's frames had a lower limit
         self._state = state
         self._sender = Sender(state.outbound, state.past_epochs)
         self._receiver = Receiver(state.inbound, state.link)
         effects: list[Effect] = []
-        if state.outbound_fault is not None:
+        if state.outbound_fault is not None:  # our stored stream is unreadable, but receiving still works
             effects.extend(self._stop_sending(state.outbound_fault))
         self._sender.set_paused(self._publishing_paused, now_ms)
-        if self._greeting.introduce:
+        if self._greeting.introduce:  # our membership records, for a peer that may not know us yet
             effects.append(control_message(Introduce(records=self._greeting.introduce)))
         effects.append(control_message(own_hello(self._greeting, state, self._receiver.position, now_ms)))
         early = self._early.take_control()
@@ -257,7 +257,7 @@ class SyncSession:
         return self._start_due_jobs(now_ms)
 
     def send_bye(self, code: CloseCode, reason: str) -> list[Effect]:
-        """Send the reason for disconnecting and close the session."""
+        """Close the session. A `bye` with the reason is sent first, unless the peer's hello has yet to arrive."""
         if self._closed:
             return []
         self._shut_down()
@@ -292,7 +292,7 @@ class SyncSession:
         return self._start_due_jobs(now_ms)
 
     def requests(self, bodies: Iterable[bytes], now_ms: int) -> list[Effect]:
-        """Send this node's outstanding requests (CBOR frames), each once per connection."""
+        """Send this node's outstanding requests (CBOR frames), each once per connection, after the peer's hello."""
         fresh = [body for body in bodies if body not in self._requested]
         self._requested.update(dict.fromkeys(fresh))
         return [] if self.hello is None or self._closed else self._send_requests(fresh)
@@ -356,14 +356,17 @@ class SyncSession:
         return self._process(lambda: [] if stored else [notice], now_ms)
 
     def committed(self, result: CommitResult | None, now_ms: int) -> list[Effect]:
-        """Acknowledge the frames that a `Commit` has stored, and schedule the watermark reports that follow from it."""
+        """Acknowledge the frames that a `Commit` has stored, and schedule the watermark reports that follow from it.
+
+        `result` is None if another connection took over the stream.
+        """
         sender = self._started_sender()
         sender.want_watermarks()
         if result is not None:
             if result.claimed:  # we adopted some of the peer's watermarks
                 sender.watermarks_advanced(now_ms)
             if result.added:
-                self._sent_watermarks.postpone(now_ms)
+                self._sent_watermarks.postpone(now_ms)  # deferred watermarks wait for a pause in writes
             if result.added or result.offered:  # our cursors can pass the events that the peer has shown it has
                 sender.log_grew_by_peer(now_ms)
             if result.answered:  # our open history request may have kept us from adopting its watermarks
@@ -390,6 +393,7 @@ class SyncSession:
         return effects
 
     def _control_frame_untrusted(self, cbor: bytes, now_ms: int) -> list[Effect]:
+        """Decode and handle one control frame, enforcing the order: an optional introduce, the hello, then the rest."""
         message = decode_control_untrusted(cbor, self._features)
         self.counts.received(cbor)
         if isinstance(message, Introduce):
@@ -442,7 +446,7 @@ class SyncSession:
         scope = check_hello_untrusted(hello, self.peer)
         # If the peer has a newer event by this device (`claimed`) than we do (`known`), we were restored.
         claimed = hello.max_hlc.get(self._greeting.site, ZERO)
-        hello, skewed = without_skew(hello, now_ms)
+        hello, skewed = without_skew(hello, now_ms)  # drops the clocks that are too far in the future
         self.hello = hello
         self._features = frozenset(hello.features).intersection(self._greeting.features)
         known = max(self._state.own_newest, dict(self._state.max_hlc).get(self._greeting.site, ZERO))
@@ -452,11 +456,13 @@ class SyncSession:
         )
         effects: list[Effect] = [PeerHello(hello, scope, hello.wall - now_ms, self._features, claimed)]
         effects.extend(hello_effects(hello, skewed, known, self._greeting.site, now_ms))
+        # The peer has frames that we do not remember sending.
         if holds_more(hello.inbound, self._state.outbound, self._state.past_epochs):
             effects.append(RolledBack(None, everything=True))  # the lost frames may have included offers
         effects.extend(self._send_requests(self._requested))
         effects.extend(self.requests(self._state.requests, now_ms))
         if self._uses_offers:
+            # The smaller site id offers sooner.
             self._started_sender().enable_offers(first=self._greeting.site < self.peer)
         live = FEATURE_LIVE in self._features
         effects.extend(self._started_sender().hello_received(hello.inbound, now_ms, live=live))
@@ -485,7 +491,7 @@ class SyncSession:
             for cbor in frames:
                 effects.extend(self._event_frame_untrusted(cbor))
         except ProtocolError as error:
-            return effects + self._fail(error)
+            return effects + self._fail(error)  # earlier frames still take effect
         return effects
 
     def _event_frame_untrusted(self, cbor: bytes) -> list[Effect]:
@@ -528,7 +534,7 @@ class SyncSession:
         return effects
 
     def _report_links(self, now_ms: int) -> list[Effect]:
-        """Report our connections if due. The first report follows the hello, even if it is empty."""
+        """Tell a peer with feature `offer` whom we are connected to, if due. The first report may be empty."""
         report = self._links.due(now_ms) if self._uses_offers and self.hello is not None else None
         return [] if report is None else [control_message(report)]
 

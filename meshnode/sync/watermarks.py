@@ -77,7 +77,10 @@ class SentWatermarks:
         return True
 
     def messages(self, entries: Iterable[WatermarkEntry], epoch: bytes, no: int) -> Iterator[Watermarks]:
-        """Yield messages with the changed entries. The first call always yields one."""
+        """Yield messages with the changed entries, and record them as reported. The first call always yields one.
+
+        `epoch` and `no` name the last staged frame.
+        """
         advanced = []
         for entry in entries:
             group, hlc = entry[:3], _hlc(entry)
@@ -149,11 +152,14 @@ class ReceivedWatermarks:
         self._waiting = {group: mark.hlc for group, mark in self.entries.items()}
 
     def backlog_ends_before(self, epoch: bytes | None, next_no: int) -> bool:
-        """Return whether the peer reported the end of its backlog, and it lies before frame `next_no`."""
+        """Return whether the peer reported the end of its backlog, and it lies before frame `next_no`.
+
+        Any report marks that end. One from another epoch counts as passed, since its frame numbers do not apply.
+        """
         return self._after is not None and (self._after.epoch != epoch or self._after.no < next_no)
 
     def due(self, epoch: bytes, next_no: int) -> tuple[WatermarkEntry, ...]:
-        """Return a bounded batch of the claims that apply once the frames before `next_no` are committed."""
+        """Remove and return a bounded batch of the claims that apply once the frames before `next_no` are committed."""
         if not self._waiting or self._after is None or self._after.epoch != epoch or self._after.no >= next_no:
             return ()
         groups = list(islice(self._waiting, ENTRIES_PER_MESSAGE))
@@ -165,5 +171,5 @@ class ReceivedWatermarks:
         has_room = len(self.entries) < REPORTED_GROUPS_PER_PEER
         if (before is None and has_room) or (before is not None and before.hlc < hlc):
             self.entries[group] = PeerWatermark(hlc, now_ms)
-            self._advanced[group] = None
-            self._waiting[group] = hlc
+            self._advanced[group] = None  # for display
+            self._waiting[group] = hlc  # for the store

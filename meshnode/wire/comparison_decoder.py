@@ -127,6 +127,7 @@ def _range(value: Any) -> comparison.Range:
 
 
 def _inner_range(value: Any) -> comparison.Range:
+    """Read a node of the range tree whose children are requested, so it must not be a leaf."""
     wanted = _range(value)
     if wanted.depth == range_tree.DEPTH:
         raise ProtocolError("a leaf range cannot be subdivided")

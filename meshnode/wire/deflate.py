@@ -15,7 +15,7 @@ _HEAD: Final = 8  # extra bytes that the key and header may need, compared with 
 
 
 def deflated_events(events: Sequence[bytes]) -> bytes | None:
-    """Compress events, or return None if that would not shrink their frame."""
+    """Compress events, or return None if they are too small to be worth it or their frame would not shrink."""
     if sum(map(len, events)) < DEFLATE_FROM_BYTES:
         return None
     plain = cbor.encode(list(events))

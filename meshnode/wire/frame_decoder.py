@@ -111,6 +111,7 @@ def _hello(value: dict[str, Any]) -> frames.Hello:
 
 
 def _request(value: dict[str, Any]) -> frames.Request:
+    """Read a request to resend the events of a table or of an author, as its field `what` says."""
     what = value.get("what")
     if what != frames.WHAT_TABLE and what != frames.WHAT_SITE:
         raise ProtocolError("field `what` must be table or site")
@@ -306,7 +307,7 @@ def _readers_for(
 
 
 def _split_tag(data: bytes, reads: Mapping[str, FieldReader], items: int) -> tuple[str, dict[str, Any]]:
-    """Return a frame's tag and its remaining fields."""
+    """Return a frame's tag, which must be a key of `reads`, and its other fields. `items` limits its CBOR items."""
     try:
         cbor.check_items_untrusted(data, items)
         value = cbor.decode_untrusted(data)

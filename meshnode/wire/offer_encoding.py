@@ -41,7 +41,7 @@ def pack(named: Iterable[OfferedEvent]) -> dict[bytes, tuple[int | bytes, ...]]:
 
 
 def unpack(events: Mapping[bytes, tuple[Any, ...]]) -> Iterator[OfferedEvent]:
-    """Yield an offer's events in the order that `wanted` indexes."""
+    """Yield an offer's events by author and clock. The peer's ack names those that it wants by index in this order."""
     for site in sorted(events):
         physical = 0
         entries = events[site]
@@ -64,11 +64,11 @@ def _entries(value: Any) -> tuple[Any, ...]:
     """Validate one author's flat list of events. Each physical time is the difference from the one before."""
     if type(value) is not list or not value or len(value) % _FIELDS_PER_EVENT:
         raise ProtocolError("not a list of physical time, logical time and id for each event")
-    physical, last = 0, None
+    physical, previous = 0, None
     for start in range(0, len(value), _FIELDS_PER_EVENT):
         physical += field_decoder.u64(value[start])
-        named = (physical, field_decoder.u64(value[start + 1]), _SHORT_ID(value[start + 2]))
-        if physical > U64_MAX or (last is not None and named <= last):
+        event = (physical, field_decoder.u64(value[start + 1]), _SHORT_ID(value[start + 2]))
+        if physical > U64_MAX or (previous is not None and event <= previous):
             raise ProtocolError("events of one author are not in ascending order")
-        last = named
+        previous = event
     return tuple(value)
