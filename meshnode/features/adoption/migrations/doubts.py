@@ -104,8 +104,8 @@ class _History:
         before_rename = [each.value for each in self._former_writes(column)]
         if not is_deleted:
             # The last one may be an edit that a write under the new name has missed. The engine does not find that
-            # conflict, although it does find one with a delete.
-            before_rename = before_rename[:-1]
+            # conflict, although it does find one with a delete. It may repeat an earlier value.
+            before_rename = [each for each in before_rename if not same_value(each, before_rename[-1])]
         return _is_among(value, (*migrated, *before_rename))
 
     def replaces_copy(self, doubt: Doubt) -> bool:
