@@ -17,12 +17,12 @@ from meshnode.api.views.table_files import ExportChunk, TableExport
 from meshnode.errors import UsageError
 from meshnode.features.table_files.formats import EXPORT_FORMATS, format_of
 from meshnode.features.table_files.writers import DELIMITERS, check_format, render_delimited, render_json
-from meshnode.home.database_file import DatabaseFile
 from meshnode.home.output_file import OutputFile, check_output_path
 from meshnode.limits import KIB
 from meshnode.runtime import row_queries
 from meshnode.runtime.runtime import Runtime
-from meshnode.store.tables import queries
+from meshnode.store.log import schema_records
+from meshnode.store.tables import pending_rows, queries
 from meshnode.util.tasks import shielded
 
 T = TypeVar("T")
@@ -86,7 +86,7 @@ class ExportService:
     ) -> AsyncGenerator[ExportChunk]:
         check_format(format)
         await self._runtime.files.flush()  # include recent SQL writes to an adopted database
-        chunks = _read_chunks(self._runtime.storage.file, table, format, selected, bom=bom)
+        chunks = _read_chunks(self._runtime, table, format, selected, bom=bom)
         thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-export")
         try:
             while chunk := await asyncio.wrap_future(thread.submit(next, chunks, None)):
@@ -98,9 +98,9 @@ class ExportService:
 
 
 def _read_chunks(
-    file: DatabaseFile, name: str, format: str, selected: _Pages | None, *, bom: bool
+    runtime: Runtime, name: str, format: str, selected: _Pages | None, *, bom: bool
 ) -> Generator[ExportChunk]:
-    with closing(file.reader()) as reader, reader.snapshot() as tx:
+    with closing(runtime.storage.file.reader()) as reader, reader.snapshot() as tx:
         table = queries.Table(tx, *parse_table(name))
         view, count = row_queries.table_view(tx, table.entry, _ALL_ROWS), 0
 
@@ -111,9 +111,19 @@ def _read_chunks(
                 yield row
 
         rows = _all_rows(table) if selected is None else _selected_rows(selected)
+        is_adopted = table.entry.no in pending_rows.adopted_tables(tx) or any(
+            each.file for each in schema_records.definitions_of(tx, table.entry.schema, table.entry.name)
+        )
+        if is_adopted:
+            from meshnode.features.history.table_history import TableHistory  # slow to import
+            from meshnode.features.table_files.adopted_rows import with_file_values
+
+            history = TableHistory(tx, name, runtime.membership(tx))
+            rows = with_file_values(history, rows, every_column=format in DELIMITERS)
         if format in DELIMITERS:
             names = [column.name for column in (*view.key, *view.columns)]
-            cells = table.sql_rows(names) if selected is None else (_cells(table, row, names) for row in rows)
+            in_bulk = selected is None and not is_adopted
+            cells = table.sql_rows(names) if in_bulk else (_cells(table, row, names) for row in rows)
             text = render_delimited(view, counted(cells), format, bom=bom)
         else:
             text = render_json(counted(rows), format)
@@ -145,7 +155,7 @@ def _cells(table: queries.Table, row: RowView, names: Sequence[str]) -> Sequence
     A cell cannot be left out of a delimited file, and null would overwrite the column's default.
     """
     values = row.key | row.columns
-    stored = table.get(row.key) if row.unmaterialized else None
+    stored = table.get(row.key) if any(name not in values for name in row.unmaterialized) else None
     if stored and set(row.unmaterialized) <= set(stored.unmaterialized):
         values = table.sql_values(stored.key) | values
     return [values.get(name) for name in names]
