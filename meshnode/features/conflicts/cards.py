@@ -133,6 +133,8 @@ class Card:
         subject = _SUBJECTS.get(lead.kind) or f"different values for {lead.column}"
         if self._lacks_parent:
             subject = "belongs to a missing row"
+        elif lead.is_suspected_delete:
+            subject = "may have been deleted"
         elif lead.kind is Kind.SAME_ID:
             subject = f"same id as {self._causes.name(lead.rival)}"
         elif lead.kind is Kind.UNIQUE and lead.detail.clashing:
@@ -164,8 +166,7 @@ class Card:
         explanation = record.detail.text
         if kind is Kind.CELL and record.active:  # the file holds a value back: "not shown: the edit is from an older…"
             return f"One value is {explanation}."
-        is_files_delete = kind is Kind.DELETE and record.detail.first.value is None
-        if is_files_delete and explanation:  # the delete is only suspected: "shown again: it was missing…"
+        if self._lead.is_suspected_delete:  # "shown again: it was missing…"
             return f"The row is {explanation}."
         return ""
 
@@ -277,7 +278,8 @@ class Card:
         """Offer to keep the row with everything that depends on it, or to delete all that."""
         causes, entries, row = self._causes, self._group.entries, self._group.row
         gone = is_gone(causes, self._group)
-        edits = [each.write for each in entries if each.row == row and each.kind is Kind.DELETE]
+        deletes = (each for each in entries if each.row == row and each.kind is Kind.DELETE)
+        edits = [each.write for each in deletes if not each.is_suspected_delete]
         edits = [side for side in edits if any(side.event_id)]  # a value that only a file had has a zero ID
         # A row comes back with the edits of all devices, so where they overlap the latest should decide.
         ordered = sorted(entries, key=lambda each: (each.kind is Kind.DELETE, each.write.rank), reverse=True)

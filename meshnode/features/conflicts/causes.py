@@ -95,6 +95,13 @@ class Entry(msgspec.Struct, frozen=True):
         return self.sides[1] if self.sides[0].is_write else self.sides[0]
 
     @property
+    def is_suspected_delete(self) -> bool:
+        """Whether a file merely lacked the row, with no record of a delete or of a concurrent edit."""
+        if self.kind is not Kind.DELETE or isinstance(self.record, Conflict):
+            return False
+        return self.detail.first.value is None and bool(self.detail.text)
+
+    @property
     def is_undecided(self) -> bool:
         """Whether a side can still be chosen.
 
@@ -282,6 +289,8 @@ class Causes:
         match entry.kind:
             case Kind.CELL:
                 text = self._cell_summary(entry)
+            case Kind.DELETE if entry.is_suspected_delete:
+                text = f"{first}'s file lacked {self.phrase(row)}"
             case Kind.DELETE:
                 # A side without an event ID is a row that a file still had, and not a write.
                 did = "edited" if any(entry.write.event_id) else "kept"

@@ -241,3 +241,14 @@ async def test_a_merged_row_is_decided_before_its_author_has_synced(tmp_path, ow
         await k.mesh.heal()
         await k.assert_settled()
         assert k.agreed(TAGS) == [f"quick {color}"]
+
+
+async def test_a_row_missing_from_a_released_file_is_not_called_edited(tmp_path):
+    async with kitchen(tmp_path) as k:
+        await k.lap.release_file(k.paths[1])
+        execute(k.paths[1], "DELETE FROM ingredients WHERE name = 'yeast'")
+        await k.lap.adopt_file(k.paths[1])
+        await k.sync()
+        card = await k.card("yeast")
+        assert card.summary.startswith("lap's file lacked the ingredient “yeast”.")
+        assert "edit" not in repr(card)
