@@ -13,7 +13,7 @@ from meshnode.errors import CorruptStateError
 from meshnode.features.adoption.migrations.mesh_schema import MeshSchema
 from meshnode.features.adoption.migrations.report import is_behind
 from meshnode.features.definitions.compatibility import definition_of
-from meshnode.features.mismatches.comparison import HERE, MismatchBuilder, compare, describe, name_of
+from meshnode.features.mismatches.comparison import HERE, UPGRADE, MismatchBuilder, compare, describe, name_of
 from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, offered_to
 from meshnode.model.formatting import pluralize, quoted
 from meshnode.model.policy import DAY_MS, TableClass
@@ -136,11 +136,12 @@ def _missing_table(
     if absent is not None:
         message = f"{lacks} has removed it, and {has} still has it"
         advice = f"add the table again on {lacks}, or remove it on {has} too"
+        if absent.file is not None:  # a release and a migration that drops the table are announced alike
+            advice = f"if the file was released on {lacks}, adopt it again; otherwise {UPGRADE}"
     else:
         message = f"{has} has it and {lacks} does not" + (", or keeps it private" if is_here else "")
         advice = f"add the table on {lacks}, or leave it out of that device's `scope`"
-    if absent is None or absent.file is None:  # no migration of the application would bring the table
-        report = MismatchBuilder(report.table, report.site, report.device)
+    report = replace(report, adopted=False)  # keep this advice, since an upgrade alone may not bring the table
     here, there = (describe(present), "") if is_here else ("", describe(present))
     yield report.mismatch("table", message, advice, here=here, there=there, elsewhere=is_here and absent is None)
 

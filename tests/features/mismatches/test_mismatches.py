@@ -117,6 +117,9 @@ async def test_adopted_tables_differ_only_between_files(tmp_path: Path) -> None:
             assert (found.name, found.table, found.column) == (other, TABLE, "due")
             assert found.advice == "upgrade the application on the device that is behind"
         await mismatches(hub)
+        await b.release_file(tmp_path / "b.db")
+        (found,) = await mismatches(a, "table")
+        assert found.advice.startswith("if the file was released on b, adopt it again; otherwise upgrade")
 
 
 @pytest.mark.slow
