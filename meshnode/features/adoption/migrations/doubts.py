@@ -1,6 +1,9 @@
 """Decide, from the log, about values that were found after a migration and differ from the mesh's.
 
 Such a value is harmless if another device's migration produced it too. Otherwise a user may have typed it.
+
+A *doubt* is such a value (`ours`) together with the mesh's (`theirs`). It has no column if the mesh has deleted the
+row. A *sweep* is a migration's update of a whole column, which is *confirmed* once two devices have made it.
 """
 
 from __future__ import annotations
@@ -38,10 +41,10 @@ class Doubt(NamedTuple):
 
 
 def settle(workspace: Workspace, doubts: Sequence[Doubt]) -> Iterator[LocalChange]:
-    """Yield the changes that keep the real conflicts, and that let an edit replace what a migration made."""
+    """Judge the doubts, and yield the changes to sign: real conflicts, and edits that replace a migration's value."""
     by_table: dict[int, dict[bytes, list[Doubt]]] = {}
-    for each in doubts:
-        by_table.setdefault(each.row[0], {}).setdefault(each.row[1], []).append(each)
+    for doubt in doubts:
+        by_table.setdefault(doubt.row[0], {}).setdefault(doubt.row[1], []).append(doubt)
     for table_no, by_key in by_table.items():
         for key, events in whole_rows.histories(workspace.tx, table_no, list(by_key)):
             yield from _settle_row(workspace, (table_no, key), by_key[key], events)
@@ -56,7 +59,7 @@ def _settle_row(workspace: Workspace, row: RowId, doubts: list[Doubt], events: S
         wins, is_conflict = _History(workspace.provenance(table), workspace.bindings[table.no], others).decide(doubt)
         if wins and doubt.column is not None:
             changes.append(table.change(events[-1].key or {}, {doubt.column: doubt.ours.value}))
-        if doubt.replaces is not None:
+        if doubt.replaces is not None:  # the ID of an earlier conflict that this doubt takes over
             conflict_store.resolve(workspace.tx, doubt.replaces, "a migration converted the winning value")
         # A conflict stays local if no event can carry it, or if a confirmed sweep may yet end it.
         if is_conflict and (stored is None or doubt.replaces or (doubt.sweep and not wins)):
@@ -87,7 +90,7 @@ class _History:
         harmless = all(
             self.is_harmless(name, value, is_deleted=column is None) for name, value in doubt.changed.items()
         )
-        if column is None or not doubt.contests:  # signing has picked the winner already
+        if column is None or not doubt.contests:  # the winner is settled; only the conflict is in question
             return _Decision(wins=False, is_conflict=not harmless)
         if self.replaces_copy(doubt):  # theirs is an outdated copy from before a rename
             return _Decision(wins=True, is_conflict=False)
