@@ -1,4 +1,8 @@
-"""List the mismatches between this device's tables and the definitions that active members published."""
+"""List the mismatches between this device's tables and the definitions that active members published.
+
+A definition has a `file` if the table is *adopted* from an application's own database. It is `raw` if devices must opt
+in to replicating the table.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +40,7 @@ RECENT_MS: Final = 30 * DAY_MS  # reports of ignored columns expire, since an ol
 
 def find_mismatches(mesh: MeshSnapshot) -> list[MismatchView]:
     """Return all mismatches, ordered by table and member."""
-    found: list[MismatchView] = []
+    mismatches: list[MismatchView] = []
     try:
         published, schemas = _published(mesh), cache(lambda: MeshSchema(mesh.tx))
         ours, unusable = _own_tables(mesh, published.get(mesh.own, {}))
@@ -46,19 +50,21 @@ def find_mismatches(mesh: MeshSnapshot) -> list[MismatchView]:
                 theirs = published.get(member.site, {})
                 # A device that only stores the rows of an adopted table publishes no definition of it.
                 comparable = {name: each for name, each in ours.items() if name in theirs or name not in in_files}
-                found += _mismatches_with(mesh, member.site, comparable, theirs, schemas)
-        found += mismatches_from_events(mesh, published)
+                mismatches += _mismatches_with(mesh, member.site, comparable, theirs, schemas)
+        mismatches += mismatches_from_events(mesh, published)
     except CorruptStateError:  # `check` and `doctor` report the damage, and status must still answer
-        return found
-    usable = (each for each in found if each.table not in unusable)  # those have their own report
+        return mismatches
+    usable = (each for each in mismatches if each.table not in unusable)  # those have their own report
     return sorted(usable, key=lambda each: (each.table, each.name, each.site))
 
 
 def _published(mesh: MeshSnapshot) -> dict[bytes, dict[str, TableDefinition]]:
+    """Return the published definitions by site and table name, preferring one that was not removed."""
     by_site: dict[bytes, dict[str, TableDefinition]] = {}
     for site, definition in schema_records.definitions(mesh.tx):
         tables, name = by_site.setdefault(site, {}), name_of(definition)
-        if name not in tables or not definition.removed:  # a plain and a token-keyed table share a name
+        # A table whose ids SQLite assigns is published separately from an ordinary table of the same name.
+        if name not in tables or not definition.removed:
             tables[name] = definition
     return by_site
 
@@ -175,6 +181,7 @@ def mismatches_from_events(mesh: MeshSnapshot, published: Mapping[bytes, Contain
 
 
 def _ignored_column(report: MismatchBuilder, ignored: held.IgnoredColumn) -> MismatchView:
+    """Report a column whose incoming values this device has ignored. OTHER_COLUMNS stands for several at once."""
     name = ignored.name
     column = "further columns" if name == held.OTHER_COLUMNS else f"column {quoted(name)}"
     message = f"{report.device} writes {column}, and {HERE} has ignored {pluralize(ignored.values, 'value')} of it"
