@@ -74,7 +74,8 @@ def own_cells(entry: Entry, value: Value) -> Values:
 def _editable_column(entry: Entry) -> str | None:
     """Return the column in which the user may enter a value, or None.
 
-    If a constraint covers several, text is preferred to a number, which is often a parent's id.
+    For a row that breaks a constraint, this is one of the constraint's columns outside the key. Text is preferred to a
+    number, which is often a parent's id.
     """
     if entry.kind not in (Kind.UNIQUE, Kind.INVALID):
         return entry.column
@@ -84,7 +85,12 @@ def _editable_column(entry: Entry) -> str | None:
 
 
 class Card:
-    """One group of conflicts, within one transaction."""
+    """One group of conflicts, within one transaction.
+
+    `_scope.workspace` gives access to the adopted file that shows the table, and is None if there is no usable one. An
+    `_Option` *picks* a side or value in some conflicts, and *dismisses* others, which closes them without a write.
+    Conflicts between *origins* are about devices that each keep their own version of a row.
+    """
 
     def __init__(self, scope: Scope, group: Group) -> None:
         self._scope = scope
@@ -131,6 +137,7 @@ class Card:
     def _title(self) -> str:
         lead, row = self._lead, self._group.row
         subject = _SUBJECTS.get(lead.kind) or f"different values for {lead.column}"
+        # An orphan's card is normally about its missing parent, but here that parent is unknown.
         if self._lacks_parent:
             subject = "belongs to a missing row"
         elif lead.is_suspected_delete:
@@ -178,19 +185,20 @@ class Card:
             raise UsageError("it is already settled")
         if value is not UNSET:
             cells = own_cells(self._lead, value)
+            # The user's value also ends the group's other conflicts about this cell.
             same_cell = self._group.entries[1:] if self._lead.kind is Kind.CELL else ()
             label = f"Use {brief(value) or 'your value'}"
             return _Option(VALUE, label, effect="", picks=[Pick(self._lead, cells)], dismisses=same_cell)
         options = list(self._options())
         if isinstance(choice, bytes):
-            found = [each for each in options if choice in each.sites]
-            problem = "that device wrote more than one side" if found else "no choice takes that device's side"
+            matching = [each for each in options if choice in each.sites]
+            problem = "that device wrote more than one side" if matching else "no choice takes that device's side"
         else:
-            found = [each for each in options if each.name == choice or (choice == CURRENT and each.is_current)][:1]
+            matching = [each for each in options if each.name == choice or (choice == CURRENT and each.is_current)][:1]
             problem = f"it has no choice {quoted(choice)}, only {', '.join(each.name for each in options)}"
-        if len(found) != 1:
+        if len(matching) != 1:
             raise UsageError(problem)
-        return found[0]
+        return matching[0]
 
     def _plan(self, option: _Option) -> Plan:
         """Work out an option's writes without signing them. Raises UsageError if it cannot be carried out."""
@@ -218,9 +226,11 @@ class Card:
         phrases, kind = self._causes.phrases, self._lead.kind
         if kind not in (Kind.CELL, Kind.DELETE, Kind.ORPHAN):
             return
+        # A choice about a cell does not say that it may restore the row. The others name all of the group's rows.
         mentioned = set() if kind is Kind.CELL else {self._group.row, *(each.row for each in self._group.entries)}
         if restored := [row for row in plan.restored if row not in mentioned]:
             yield f"Also restores {'' if kind is Kind.CELL else 'what was deleted with it: '}{phrases(restored)}."
+        # A preview skips expensive searches for children, so it cannot name them.
         if plan.has_uncounted:
             yield "Also restores the rows that belong to it and were deleted with it."
         if plan.left_deleted:
@@ -254,8 +264,9 @@ class Card:
     def _for_cell(self) -> Iterator[_Option]:
         """Offer each version of the cell, its current value if that is none of them, and the user's own value."""
         row, column, entries = self._group.row, self._lead.column or "", self._group.entries
-        found = candidates(self._causes, self._group)
-        for each in found:
+        versions = candidates(self._causes, self._group)
+        for each in versions:
+            # The text is empty if the value is no longer available, or does not fit in a sentence.
             text = self._causes.value_text(row, column, each.loaded.value) if each.loaded.kept else ""
             text = text or f"{each.owner} version"
             effect = f"Leaves {column} as {text}" if each.shown else f"Changes {column} to {text}"
@@ -267,16 +278,18 @@ class Card:
         if self._causes.is_missing(row) or self._lacks_file():
             return  # no other value can be written
         now = self._causes.values(row).get(column)
-        if not any(each.shown for each in found):
+        if not any(each.shown for each in versions):
             picks, effect = [Pick(self._lead, {column: now})], f"Leaves {column} as it is now, on every device."
             yield _Option("keep", "Keep the later version", effect, picks, entries[1:], is_current=True)
-        start = next((each for each in (now, *(each.loaded.value for each in found)) if each is not None), None)
+        start = next((each for each in (now, *(each.loaded.value for each in versions)) if each is not None), None)
         if column not in self._causes.parent_names(row, {column: start}):  # a user cannot type a foreign key
             yield from _value_option("Write another value", f"Sets {column} to what you enter, on every device.", start)
 
     def _for_delete(self) -> Iterator[_Option]:
         """Offer to keep the row with everything that depends on it, or to delete all that."""
         causes, entries, row = self._causes, self._group.entries, self._group.row
+        # `gone` means that the application does not see the row. That also holds for a hidden orphan of an unknown
+        # parent (`_lacks_parent`), which has not been deleted yet.
         gone = is_gone(causes, self._group)
         deletes = (each for each in entries if each.row == row and each.kind is Kind.DELETE)
         edits = [each.write for each in deletes if not each.is_suspected_delete]
@@ -313,6 +326,7 @@ class Card:
                 f"Gives {loser} the {' and '.join(values)}, and shows it{children} beside {winner} on every device."
             )
             yield _Option("both", "Keep both", effect, [Pick(lead, hidden.side if by_rule else cells)])
+        # This keeps the present state, so it is pointless once the conflict is closed.
         if self._is_open():
             effect = f"Leaves {loser}{children} hidden on every device. {_RECOVERABLE}"
             yield _version_option(shown, f"Show only {winner}", effect, self._group.entries[1:])
@@ -350,6 +364,7 @@ class Card:
             yield _Option("keep", "Keep the valid version", effect, [Pick(lead, valid)], is_current=True)
         elif self._has_valid_version():
             effect = f"Shows {self._phrase} on every device as it was before the refused change."
+            # For a row that fails its checks, picking the refused side restores its last valid version.
             yield _Option("keep", "Restore the last valid version", effect, [Pick(lead, refused)])
         if workspace is not None and (column := _editable_column(lead)):
             effect = f"Sets {column} to what you enter, and shows the corrected {self._noun} on every device."
@@ -381,6 +396,7 @@ class Card:
                 yield _version_option(each, f"Use {each.owner} version", effect)
 
     def _has_valid_version(self) -> bool:
+        """Return whether a row that its adopted file refuses has an earlier version that could be restored."""
         workspace, row = self._scope.workspace, self._lead.row
         base = base_rows.get(self._causes.tx, row)
         return bool(workspace and base and repairs.last_valid_version(workspace, row, base) is not None)
@@ -392,6 +408,7 @@ class Card:
             return "each stays inside the other"
         if lead.kind is Kind.CELL or not is_gone(self._causes, self._group):
             return "what is shown now stays"
+        # If an orphan's parent is unknown, the card is about the orphan itself, which is only hidden.
         if lead.kind in (Kind.DELETE, Kind.ORPHAN) and not self._lacks_parent:
             return f"the {self._noun} stays deleted"
         return f"{self._causes.device(lead.sides[0])}'s {self._noun} stays hidden"
@@ -403,6 +420,7 @@ class Card:
 
     def _lacks_file(self) -> bool:
         """Return whether the row belongs to an adopted file that cannot be used now, so no new value can be checked."""
+        # A conflict about a cell is either between two events (`Conflict`), or was recorded by an adopted file.
         is_of_file = self._group.row[0] in self._scope.context.adopted or not isinstance(self._lead.record, Conflict)
         return is_of_file and self._scope.workspace is None
 
@@ -418,6 +436,7 @@ def _version_option(version: Candidate, label: str, effect: str, dismisses: Sequ
 
 def _value_option(label: str, effect: str, start: Any) -> Iterator[_Option]:
     """Yield the choice of a value of the user's own, unless the value to start from cannot be typed."""
+    # `reference_in` detects text that refers to an attachment.
     is_text = isinstance(start, str) and len(start) <= _EDITABLE and "\0" not in start and not reference_in(start)
     if is_text or isinstance(start, int | float):
         yield _Option(VALUE, label, effect, value=start)

@@ -68,6 +68,7 @@ class Entry(msgspec.Struct, frozen=True):
             kind = Kind.DELETE if record.column is None else Kind.CELL
             return cls(record, kind, (record.table_no, record.key_bytes), record.column, (record.ours, record.theirs))
         detail = record.detail
+        # An "incomplete" row is what a concurrent edit has left of a deleted one.
         if detail.kind in (file_conflicts.VALUE, "incomplete"):
             kind = Kind.DELETE if detail.column is None else Kind.CELL
         else:
@@ -108,6 +109,7 @@ class Entry(msgspec.Struct, frozen=True):
         That is so even after a conflict is resolved, if it is `active` and still hides a row that is not a duplicate.
         """
         if isinstance(self.record, Conflict):
+            # The engine watches a conflict until it is closed. Acknowledging it does not end that.
             return self.record.watched
         return self.record.status is not Status.RESOLVED or (self.record.active and self.kind is not Kind.DUPLICATE)
 
@@ -128,7 +130,11 @@ class Group(msgspec.Struct, frozen=True):
 
 
 class Causes:
-    """Groups and describes the conflicts of one snapshot."""
+    """Groups and describes the conflicts of one snapshot.
+
+    An *orphan* is a row that a file hides because its parent is missing. A *cycle* is made by concurrent moves that put
+    rows inside each other. A file's conflict is `active` while its row is still hidden or invalid.
+    """
 
     def __init__(self, tx: Tx, membership: Membership, *, thorough: bool = False) -> None:
         self.tx = tx
@@ -153,11 +159,11 @@ class Causes:
 
     def groups(self, named: Sequence[Entry]) -> list[Group]:
         """Return the groups of some conflicts, in their order, each with all the open conflicts of its cause."""
-        members: dict[str, dict[bytes, Entry]] = {self.group_id(each): {} for each in named}
+        by_group_id: dict[str, dict[bytes, Entry]] = {self.group_id(each): {} for each in named}
         for entry in (*named, *self._related(named)):
-            if (found := members.get(self.group_id(entry))) is not None:
-                found[entry.record.id] = entry
-        return [self._group(each) for each in members.values()]
+            if (group := by_group_id.get(self.group_id(entry))) is not None:
+                group[entry.record.id] = entry
+        return [self._group(each) for each in by_group_id.values()]
 
     def is_missing(self, row: RowId) -> bool:
         """Return whether a row is deleted, or hidden in its file."""
@@ -208,11 +214,14 @@ class Causes:
             needed = (parent for reference, parent in self.family.parents(row) if reference.on_delete != "SET NULL")
             return next(filter(self.is_missing, needed), None)
         except _UNREADABLE:
+            # Damaged data must not keep the conflict from being listed.
             return None
 
     def _hiding_conflict(self, row: RowId) -> Entry | None:
         """Return the conflict that keeps a row out of its file, or None."""
         for entry in (Entry.of(each) for each in file_conflicts.of_row(self.tx, row) if each.active):
+            # The file still shows the row if only a cell is held back, if it was merged into a duplicate, or if an
+            # earlier valid version, the second side, stands in for it.
             shows_valid_version = entry.kind is Kind.INVALID and entry.sides[1].is_write
             if entry.kind not in (Kind.CELL, Kind.DUPLICATE) and not shows_valid_version:
                 return entry
@@ -232,6 +241,7 @@ class Causes:
     def phrase(self, row: RowId) -> str:
         """Name a row in a sentence: `the recipe “Bread”`."""
         noun = self.noun(row)
+        # If the table's name gives no noun, say "the TABLE row".
         return f"the {f'{self.table(row)} row' if noun == 'row' else noun} {self.name(row)}"
 
     def phrases(self, rows: Iterable[RowId]) -> str:
@@ -239,10 +249,10 @@ class Causes:
         by_table, parts = defaultdict(list), []
         for row in rows:
             by_table[row[0]].append(row)
-        for found in by_table.values():
-            names = ", ".join(map(self.name, found[:_NAMED_ROWS])) + (", …" if len(found) > _NAMED_ROWS else "")
-            plural = self.table(found[0]) + (" rows" if self.noun(found[0]) == "row" else "")
-            parts.append(self.phrase(found[0]) if len(found) == 1 else f"{len(found):,} {plural} ({names})")
+        for group in by_table.values():
+            names = ", ".join(map(self.name, group[:_NAMED_ROWS])) + (", …" if len(group) > _NAMED_ROWS else "")
+            plural = self.table(group[0]) + (" rows" if self.noun(group[0]) == "row" else "")
+            parts.append(self.phrase(group[0]) if len(group) == 1 else f"{len(group):,} {plural} ({names})")
         return " and ".join(parts)
 
     def values(self, row: RowId) -> dict[str, Any]:
@@ -253,7 +263,10 @@ class Causes:
             return queries.key_of(row[1])
 
     def parent_names(self, row: RowId, cells: dict[str, Any]) -> dict[str, str]:
-        """Return the names of the rows that a row would refer to with these cells, by column."""
+        """Return the names of the rows that a row would refer to with these cells, by column.
+
+        Foreign keys of several columns are left out. The result is empty if the data is unreadable.
+        """
         try:
             found = self.family.parents(row, cells)
             return {each.columns[0]: self.name(parent) for each, parent in found if len(each.columns) == 1}
@@ -319,6 +332,7 @@ class Causes:
         return f"{text}."
 
     def _cell_summary(self, entry: Entry) -> str:
+        """Say what each device wrote. Omit the values if one is unavailable or too long, or if they look the same."""
         column, (first, second) = entry.column or "", map(self.device, entry.sides)
         one, other = (self.value_text(entry.row, column, side.value) if side.kept else "" for side in entry.sides)
         if one and other and one != other:
@@ -345,6 +359,7 @@ class Causes:
 
     def _clash(self, entry: Entry) -> str:
         """Name the unique value that two rows share: `the name “Bread”`."""
+        # `clashing` has the unique columns, and is empty if none were recorded.
         values = entry.detail.first.value
         cells = (f"{name} {self.value_text(entry.row, name, values.get(name))}" for name in entry.detail.clashing)
         return f"the {' and '.join(cells) or ('same id' if entry.kind is Kind.SAME_ID else 'same value')}"
