@@ -223,7 +223,7 @@ def commit_schema_records(context: Context, tx: Tx, *, peer: bytes, records: Seq
 def verify_frame(context: Context, frame: ReceivedFrame) -> Sequence[VerificationResult]:
     """Verify the signatures of a frame's events. Safe on any thread."""
     snapshot = context.snapshot
-    if snapshot is None or not isinstance(frame.content, BatchFrame):
+    if not isinstance(frame.content, BatchFrame):
         return ()
     return verify_untrusted(
         frame.content.events,

@@ -102,7 +102,7 @@ class RepairJob:
         # The job spans transactions. Start it again if it is gone, or if the table has changed in between.
         work = context.pending.jobs.get(_WORK)
         if not (isinstance(work, _RowRepair) and work.fits(entry, destination)):
-            readable = [key for key in sorted(keys) if _is_readable(tx, entry, table_no, key)]
+            readable = [key for key in sorted(keys) if _prepare_to_recompute(tx, entry, table_no, key)]
             work = context.pending.jobs[_WORK] = _RowRepair(context, tx, entry, destination, keys=readable)
         more = work.step(tx)
         if not more:
@@ -141,7 +141,7 @@ def _restore_log_columns(context: Context, tx: Tx, position: int) -> None:
     event_log.restore_columns(tx, position, context.sites.number(tx, event.site), table_no, event)
 
 
-def _is_readable(tx: Tx, entry: TableEntry, table_no: int, key_bytes: bytes) -> bool:
+def _prepare_to_recompute(tx: Tx, entry: TableEntry, table_no: int, key_bytes: bytes) -> bool:
     """Return whether a row can be recomputed, deleting its stored state if that is unreadable.
 
     If events may have been evicted, the log cannot replace that state. It is then kept, and the result is False.
