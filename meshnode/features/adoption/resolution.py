@@ -31,7 +31,7 @@ from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden, Role
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.signing import create_row
 from meshnode.features.adoption.sync.workspace import Workspace
-from meshnode.model.conflict import SITE_OF_RANK, Status
+from meshnode.model.conflict import Status
 from meshnode.model.event import Cell, Event
 from meshnode.model.hlc import Rank
 from meshnode.store.log import event_log
@@ -105,18 +105,18 @@ def keep_former_values(workspace: Workspace, row: RowId, chosen: Rank, cells: Va
     for name, former in workspace.former_names(workspace.tables[row[0]]).items():
         if former in columns or not {name, former} <= cells.keys() or same_value(cells[name], cells[former]):
             continue
-        if not _was_carried_over(workspace.tx, row, chosen[SITE_OF_RANK], name, former, cells[former]):
+        if not _was_carried_over(workspace.tx, row, name, former, cells[former]):
             old, new = Version(chosen, cells[former]), Version(chosen, cells[name])
             file_conflicts.keep_value(workspace.tx, row, name, old, new, workspace.now_ms)
 
 
-def _was_carried_over(tx: Tx, row: RowId, site: bytes, name: str, former: str, value: Cell) -> bool:
-    """Return whether a site wrote `value` under a column's new name, after the last write under its former one."""
+def _was_carried_over(tx: Tx, row: RowId, name: str, former: str, value: Cell) -> bool:
+    """Return whether `value` was written under a column's new name, after the last write under its former one."""
     for event in reversed(whole_rows.history(tx, *row)):
         written = event.columns or {}
         if former in written:
             break
-        if event.site == site and name in written and same_value(written[name], value):
+        if name in written and same_value(written[name], value):
             return True
     return False
 

@@ -149,15 +149,17 @@ def test_a_chosen_row_keeps_both_values_of_a_renamed_column():
     assert play(deleted_row_with_values_under_both_names, "migrations", schema=schema).findings == []
 
 
-def test_a_chosen_row_has_no_conflict_with_a_value_that_its_author_replaced_after_a_rename():
+@pytest.mark.parametrize("migrates_first", [True, False])
+def test_a_chosen_row_has_no_conflict_with_a_value_that_its_author_replaced_after_a_rename(migrates_first):
     async def script(mesh):
-        a, b = mesh.members
+        a, b, c = mesh.members
         await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v1')")
-        await act(mesh, a, "sync", "cut")
+        await act(mesh, b, "sync", "cut")
         await mesh.execute(a, "UPDATE t0 SET a = 'v2'")
         await asyncio.sleep(10)
-        await act(mesh, a, "migrate")
-        await asyncio.sleep(10)
+        for device in (a, c) if migrates_first else (c, a):
+            await act(mesh, device, "migrate")
+            await asyncio.sleep(10)
         await mesh.execute(a, "UPDATE t0 SET title = 'v3'")
         await asyncio.sleep(1)
         await mesh.execute(b, "DELETE FROM t0")
@@ -169,7 +171,7 @@ def test_a_chosen_row_has_no_conflict_with_a_value_that_its_author_replaced_afte
         assert await a.node.conflicts() == []
 
     schema = Schema([Table("text", ("t0", "t0")), Table("text", ("t0", "t0"))], [("rename", "t0")])
-    assert play(script, "migrations", schema=schema).findings == []
+    assert play(script, "migrations", devices=3, schema=schema).findings == []
 
 
 async def rename_while_the_file_waits_to_be_matched(mesh):
