@@ -187,3 +187,20 @@ async def rename_while_the_file_waits_to_be_matched(mesh):
 def test_a_choice_follows_a_rename_in_a_file_without_a_base():
     schema = Schema([Table("text", ("t0", "t0")), Table("text", ("t0", "t0"))], [("rename", "t0")])
     assert play(rename_while_the_file_waits_to_be_matched, "migrations", schema=schema).findings == []
+
+
+@pytest.mark.slow
+def test_a_delete_has_not_seen_an_edit_under_the_former_name_of_a_column():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(b, "INSERT INTO t0 (id, a) VALUES ('edited', 'v1'), ('seen', 'v2')")
+        await act(mesh, a, "sync", "migrate")
+        await mesh.execute(a, "UPDATE t0 SET title = 'v3' WHERE id = 'seen'")
+        await mesh.execute(b, "UPDATE t0 SET a = 'v4' WHERE id = 'edited'")
+        await asyncio.sleep(1)
+        await mesh.execute(a, "DELETE FROM t0")
+        await asyncio.sleep(1)
+        assert [each.key["id"] for each in await a.node.conflicts()] == ["edited"]
+
+    schema = Schema([Table("text", ("t0", "t0"))] * 2, [("rename", "t0")])
+    assert play(script, "migrations", schema=schema).findings == []

@@ -26,7 +26,7 @@ from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.migrations.conversions import Conversions
 from meshnode.features.adoption.migrations.versions import Order
 from meshnode.features.adoption.sync import limits
-from meshnode.features.adoption.sync.store_rows import StoreRow
+from meshnode.features.adoption.sync.store_rows import StoreRow, read_cell
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import PAYLOAD_COLUMNS
 from meshnode.model.blobs import fits_reference
@@ -115,9 +115,7 @@ class FileView:
             self._unseen[column] = rank
             return True
         # Ours has lost. Share it only if it is an edit, rather than an outdated value.
-        return (column in written_by_app or self._is_only_in_file(column, value)) and self._add_lost_values(
-            {column: value}
-        )
+        return (column in written_by_app or self._is_unlogged(column, value)) and self._add_lost_values({column: value})
 
     def _share_restored_row(self, delete: Rank) -> bool:
         """Try to make the cells that the changes bring back concurrent with their delete. Return success."""
@@ -137,7 +135,7 @@ class FileView:
         if state.exists and delete[SITE_OF_RANK] == self._workspace.context.site:
             return False  # an upsert by the deleter would make what is left of the row pass for a whole one
         return self._add_lost_values(
-            {name: each for name, each in row.items() if name in written_by_app or self._is_only_in_file(name, each)}
+            {name: each for name, each in row.items() if name in written_by_app or self._is_unlogged(name, each)}
         )
 
     def _add_lost_values(self, cells: Values) -> bool:
@@ -154,8 +152,8 @@ class FileView:
         context = self._workspace.context
         return may_write(context) and derives_conflict_with(context, self._workspace.tx, rank)
 
-    def _is_only_in_file(self, column: str, value: Any) -> bool:
-        """Return whether only the file has a value. One that the log has too may merely be outdated."""
+    def _is_unlogged(self, column: str, value: Any) -> bool:
+        """Return whether no event has this value in the column. One that the log has too may merely be outdated."""
         logged = ((each.columns or {}).get(column) for each in self._history)
         return value is not None and not any(same_value(value, each) for each in logged)
 
@@ -181,10 +179,29 @@ class FileView:
         changed = differing(stored.values, self._shown, list(written))
         cells = {name: (stored.state.columns[name], stored.values[name]) for name in changed}
         conversions = Conversions(self._workspace, self._row, stored)
-        for name, (rank, value) in {**cells, **self._edits_in_newer_columns()}.items():
+        for name, (rank, value) in {
+            **cells,
+            **self._edits_in_newer_columns(),
+            **self._edits_under_former_names(),
+        }.items():
             # A migration's conversion of a value that the file showed is no edit.
             if not conversions.yields_to_file(name, rank, value, self._shown):
                 yield name, rank
+
+    def _edits_under_former_names(self) -> dict[str, tuple[Rank, Any]]:
+        """Return the rank and value of each edit that reaches a renamed column only once its author has migrated."""
+        workspace, table, edits = self._workspace, self._table, {}
+        for name, former in workspace.bindings[table.no].renamed.items():
+            rank = self._stored.state.columns.get(former)
+            if rank is None or former in table.app.columns:
+                continue
+            definition = workspace.mesh.table(table.schema, table.name).by_site.get(rank[SITE_OF_RANK])
+            if definition is None or all(column.name != former for column in definition.columns):
+                continue
+            value = read_cell(workspace.tx, table, self._stored, former)
+            if not same_value(value, self._shown.get(name)) and self._is_unlogged(name, value):
+                edits[former] = (rank, value)
+        return edits
 
     def _edits_in_newer_columns(self) -> dict[str, tuple[Rank, Any]]:
         """Return the rank and value of each edit in a column that the file will only get with a later migration."""
