@@ -13,8 +13,8 @@ from meshnode.home.config import Config
 
 def receipt_lines(receipt: ConfigReceipt, format_value: Callable[[Any], str]) -> Iterator[str]:
     """Yield one line per changed setting, then whether the running node applied the changes."""
-    for name, each in receipt.changed.items():
-        yield f"{name}: {format_value(each.before)} -> {format_value(each.after)}"
+    for name, change in receipt.changed.items():
+        yield f"{name}: {format_value(change.before)} -> {format_value(change.after)}"
     if not receipt.changed:
         yield "nothing changed: config.toml already has these values"
     applied = [name for name in receipt.changed if name not in (*receipt.restart_required, *receipt.overridden)]
@@ -27,8 +27,8 @@ def receipt_lines(receipt: ConfigReceipt, format_value: Callable[[Any], str]) ->
         yield "the running node did not confirm the change: see `meshnode config show`"
     if receipt.restart_required:
         yield f"restart to apply: {', '.join(receipt.restart_required)}"
-    if kept := [name for name in receipt.overridden if name in receipt.changed]:
-        yield f"overridden by startup options: {', '.join(kept)}"
+    if overridden := [name for name in receipt.overridden if name in receipt.changed]:
+        yield f"overridden by startup options: {', '.join(overridden)}"
 
 
 def database_warning(receipt: ConfigReceipt, home: Path) -> str:
@@ -37,11 +37,11 @@ def database_warning(receipt: ConfigReceipt, home: Path) -> str:
         return ""
     from meshnode.home.directory import Home  # most changes do not need it
 
-    each = receipt.changed["database"]
-    path = Home(home, Config(database=each.after)).database_path
+    change = receipt.changed["database"]
+    path = Home(home, Config(database=change.after)).database_path
     if path.exists():
         return ""
     return (
         f"{path} does not exist: stop the node and move the database there, or undo with "
-        f"`meshnode config set database {shlex.quote(each.before)}`; the node cannot start until then"
+        f"`meshnode config set database {shlex.quote(change.before)}`; the node cannot start until then"
     )

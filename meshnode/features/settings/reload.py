@@ -83,7 +83,10 @@ class LiveConfig:
             return receipt_of(done, result)
 
     async def _reload(self, named: Iterable[str]) -> ReloadView:
-        """Apply the file as it is on disk, so that the result describes exactly that file."""
+        """Apply the file as it is on disk, so that the result describes exactly that file.
+
+        For the `named` settings, the file's values replace startup options, unless that needs a restart.
+        """
         try:
             parsed = await asyncio.to_thread(self._read)
         except ConfigError as error:
@@ -134,6 +137,7 @@ class LiveConfig:
         return True
 
     async def _record_notice(self, why: str) -> None:
+        """Record why the file was refused, unless the current notice already gives that reason."""
         if self._notice_reason == why:
             return
         text = f"{why}; the previous settings remain in effect"

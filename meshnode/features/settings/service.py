@@ -66,6 +66,7 @@ class SettingsService:
     async def set_policy(self, setting: PolicyName, value: PolicyValue) -> PolicyView:
         if setting not in POLICY:
             raise ConfigError(f"unknown policy setting {quoted(setting)}: choose from {', '.join(POLICY)}")
+        # Settings hold lists, but a caller may pass any sequence, such as a tuple.
         plain = [*value] if isinstance(value, Sequence) and not isinstance(value, str | bytes) else value
         await self.set_config({setting: plain})
         return await self.policy()
@@ -139,6 +140,7 @@ def receipt_of(done: FileChange, result: ReloadView | None = None) -> ConfigRece
             for name in SETTINGS
             if getattr(before, name) != getattr(after, name)
         },
+        # The digests differ if the reload failed, or if another program changed the file before it.
         reloaded=result is not None and result.digest == digest,
         restart_required=() if result is None else result.restart_required,
         overridden=() if result is None else result.overridden,

@@ -63,10 +63,11 @@ class DiscoveryService:
         if self._mesh.network is not None:
             scan = await self._mesh.network.finder.look(seconds)
             return replace(scan, isolation_reason=mdns_off_reason(await self._config()) or scan.isolation_reason), ""
-        if self._runtime.running:
+        if self._runtime.running:  # running, but set offline
             interfaces = select_interfaces(self._mesh.settings.config)
             return DiscoverySnapshot(OFFLINE_MESSAGE, interfaces, isolation_reason=OFFLINE_MESSAGE), OFFLINE_MESSAGE
 
+        # The node is stopped, so browse with a temporary mDNS listener.
         def read(tx: Tx) -> MeshKeys:
             own = meta.read_bytes(tx, meta.SITE)
             membership = self._runtime.membership(tx)
@@ -84,7 +85,10 @@ async def discover_without_node(config: Config, seconds: float) -> DiscoverView:
 
 
 def discover_view(scan: DiscoverySnapshot, mesh: MeshSnapshot | None, disabled_reason: str) -> DiscoverView:
-    """Build the report. `disabled_reason` is empty unless all dialing is disabled."""
+    """Build the report. `mesh` is None if this device is in no mesh.
+
+    `disabled_reason` is empty unless all dialing is disabled.
+    """
     members = [] if mesh is None else mesh.others()
     by_member: dict[bytes, list[AnnouncementView]] = {member.site: [] for member in members}
     non_members: list[AnnouncementView] = []
@@ -108,12 +112,14 @@ def discover_view(scan: DiscoverySnapshot, mesh: MeshSnapshot | None, disabled_r
             for each in members
             if mesh is not None
         ),
+        # `scan.dialing` is keyed by site for members, and by address for the `peers` setting.
         peers=tuple(
             _static_peer_view(name, scan, disabled_reason) for name in scan.dialing if isinstance(name, DialAddress)
         ),
         strangers=tuple(non_members),
         own=tuple(own),
         deaf=scan.isolation_reason,
+        # Interface patterns that match nothing. The test drops empty notes and those already in `discovery`.
         notes=tuple(
             note for note in map(scan.selection.describe_unmatched, (ALLOW, DENY)) if note not in scan.discovery
         ),
@@ -214,7 +220,7 @@ def _dial_view(reason: DialReason, skip_reason: str, peer: PeerState) -> DialVie
 
 
 def dial_words(reason: DialReason, peer: PeerState) -> str:
-    """Describe a dial state for the user."""
+    """Describe a dial state for the user, without past failures if the target is connected or is this node."""
     words = [_WORDS[reason.state](reason, peer)]
     if reason.failures and reason.state not in _SETTLED:
         words.append(f"{_counted(reason.failures, 'failure', 'failures')} so far")
@@ -230,6 +236,7 @@ def _counted(number: int, one: str, several: str) -> str:
 
 
 def _describe_link(reason: DialReason, peer: PeerState) -> str:
+    """Describe an open connection. Its transport is "lan" for QUIC, and otherwise the kind of iroh path."""
     if peer.address is None:
         return "connected"
     direction = "" if peer.opened_by_us else " (incoming)"

@@ -97,7 +97,7 @@ def read_stored_metrics(mesh: MeshSnapshot) -> StoredMetrics:
         offered = offered_to(tx, member.site, mesh.peer_states.get(member.site, _NO_PEER_STATE))
         oldest = None
         is_confirmed_by_report = peer.reported_ms is not None and not peer.behind  # it synced through other members
-        if member.cutoff is None and not is_confirmed_by_report:
+        if member.cutoff is None and not is_confirmed_by_report:  # a retired member has no lag
             oldest = oldest_unacknowledged_ms(tx, member.site, PATH, offered, mesh.now_ms)
         lag_ms[member.site.hex()] = 0 if oldest is None else max(mesh.now_ms - oldest, 0)
     return StoredMetrics(

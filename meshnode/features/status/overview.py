@@ -32,7 +32,11 @@ SOFTWARE: Final = f"meshnode/{__version__}"
 
 
 def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, encrypted: bool) -> Status:
-    """Build the status. `incarnation` comes from the home and is None if unreadable (profile §8)."""
+    """Build the status of a stopped node. A running node then fills in its own fields.
+
+    `incarnation` is the id by which a copied or restored database is detected (profile §8). It comes from the home, and
+    is None if unreadable.
+    """
     tx, site, member = mesh.tx, mesh.own, mesh.membership.by_site.get(mesh.own)
     lagging, move_marker = lagging_groups(mesh), read_move_marker(home)
     tables, mismatches = row_queries.table_views(tx), find_mismatches(mesh)
@@ -84,7 +88,8 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
 def read_peers(mesh: MeshSnapshot) -> list[PeerView]:
     """Return the peers with the states that they have in the status, without building the rest of it."""
     peers, retired = peer_views(mesh), mesh.membership.retired(mesh.own) is not None
-    if not any(peer.linked and peer.groups for peer in peers):  # then no table problem can matter
+    # Table problems matter only to a connected peer with `groups`, whose watermarks differ from this device's.
+    if not any(peer.linked and peer.groups for peer in peers):
         return with_peer_states(peers, {}, {}, [], retired=retired)
     unusable = {entry.text: why for entry, why in queries.registered_tables(mesh.tx) if isinstance(why, str)}
     mismatches = find_mismatches(mesh)[:MISMATCHES_SHOWN]

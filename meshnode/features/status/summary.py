@@ -31,6 +31,7 @@ def with_states(status: Status) -> Status:
         return replace(status, state=states.NEEDS_ATTENTION, summary=problem.text)
     if work := next(_unfinished_work(status), ""):
         return replace(status, state=states.SYNCING, summary=f"Syncing: {work}.")
+    # An unreachable node runs in an application without a control socket, so its connections are unknown.
     offline = [peer for peer in peers if peer.state == states.OFFLINE and status.reachable]
     caveat = f", apart from any new changes on {_names(offline)} (offline)" if offline else ""
     return replace(status, state=states.UP_TO_DATE, summary=f"Up to date{caveat}.")
@@ -44,7 +45,11 @@ def with_peer_states(
     *,
     retired: bool,
 ) -> list[PeerView]:
-    """Fill in each peer's state. If this device is `retired`, nothing remains to be synced."""
+    """Fill in each peer's state. If this device is `retired`, nothing remains to be synced.
+
+    `unusable` gives the reason why each such table cannot sync. `held` counts the events that wait for each missing
+    table.
+    """
     has_connection = any(peer.linked for peer in peers)
     described = []
     for peer in peers:
@@ -158,9 +163,9 @@ def _table_problem(
             return f"{pluralize(held[group.table], 'event')} held for table {group.table}, which is missing here"
         # The peer has received everything and still has not applied it, so its table may be missing or differ.
         if group.side == "behind" and not peer.behind and not peer.unconfirmed:
-            for each in mismatches:
-                if (each.site, each.table) == (peer.site, group.table) and each.kind in ("table", "key"):
-                    return each.message
+            for mismatch in mismatches:
+                if (mismatch.site, mismatch.table) == (peer.site, group.table) and mismatch.kind in ("table", "key"):
+                    return mismatch.message
     return ""
 
 
