@@ -38,6 +38,7 @@ class Converter:
 
     def convert(self, row: RawRow) -> RowChange:
         """Return the change that a row stands for. Raises UsageError if it is invalid."""
+        # Only a typed format (JSON) can mean an empty string as a key.
         for name in self._key_names:
             if not row.typed and (row.values[name] is None or is_blank(row.values[name])):
                 raise UsageError(f"the key column {name!r} is empty")
@@ -52,13 +53,14 @@ class Converter:
         column, kind = self._columns[name]
         if isinstance(raw, BadCell):
             raise UsageError(f"column {name!r}: {raw.problem}")
-        if isinstance(raw, MarkedText):
+        if isinstance(raw, MarkedText):  # the file marks it as text, whatever the column's type
             check_decoded(raw.text, name)
             return None if raw.text.strip() in self._options.null else raw.text
         if isinstance(raw, str):
             check_decoded(raw, name)
             if raw.strip() in self._options.null:
                 return None
+            # A JSON string is parsed only for an INTEGER or REAL column, and not with --mixed-types.
             if kind in ("text", "any") or (typed and (self._options.mixed_types or kind not in ("integer", "real"))):
                 return raw
         try:
@@ -73,7 +75,8 @@ class Converter:
             raise
 
     def _parse(self, text: str, column: ColumnView, kind: str) -> Any:
-        """Convert text for a column that is not a text column."""
+        """Convert text for a column whose affinity, `kind`, is not text. Blank text is null. Raises UsageError."""
+        # Fast paths for the most common numbers.
         if kind == "integer" and SIMPLE_INTEGER.fullmatch(text):
             return int(text)
         if kind == "real" and self._options.decimal != "," and SIMPLE_REAL.fullmatch(text):
@@ -86,7 +89,7 @@ class Converter:
             return parse_column_value(literal[1] if literal else bare, column)
         if bare.lower() in BOOLEANS and (kind == "integer" or "BOOL" in column.type.upper()):
             return int(BOOLEANS[bare.lower()])
-        if not holds_numbers(column):
+        if not holds_numbers(column):  # such as a DATE column
             return parse_column_value(text, column)
         number = plain_number(bare, self._options.decimal or ".")
         if kind == "integer":
@@ -98,7 +101,10 @@ class Converter:
         return parse_column_value(number or text, column)
 
     def _fit(self, value: Any, column: ColumnView, kind: str, *, typed: bool) -> Any:
-        """Convert a value that has a type in the file."""
+        """Convert a value other than text for a column of the affinity `kind`. Raises UsageError.
+
+        The value comes from JSON if `typed`, and otherwise usually from a worksheet.
+        """
         is_key = column.name in self._key_names
         is_whole = isinstance(value, float) and value.is_integer() and abs(value) <= EXACT_FLOAT
         if kind == "text" and isinstance(value, int | float) and not typed:  # as the worksheet shows it

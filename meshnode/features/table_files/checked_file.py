@@ -42,12 +42,12 @@ class CheckedFile:
         self.table = table or TableView(table=report.table, key=key, columns=[])
 
     def check(self) -> Iterator[int]:
-        """Report bad rows and duplicate keys, and infer a new table's types. Yield the rows read from time to time."""
+        """Report bad rows and duplicate keys, and infer a new table's types. Yield the row count as progress."""
         if self.is_new:
             yield from self._infer()
         report, converter, valid = self._report, Converter(self.table, self._options), 0
         rows = self._source.rows(ColumnMatcher(self.table, self._options))
-        keeps_strings = self._options.mixed_types  # of JSON, even in a column for numbers
+        keeps_strings = self._options.mixed_types  # JSON strings are then not parsed, so have no decimal mark
         decimals = DecimalCheck(self.table, likely=self._source.delimiter == ";")
         with closing(SeenKeys()) as seen:
             for report.checked, row in enumerate(rows, 1):
@@ -58,8 +58,8 @@ class CheckedFile:
                     report.refuse(change)
                 else:
                     valid += 1
-                    if (first := seen.add(change.key, row.line)) is not None:
-                        report.duplicate(row.line, key_text(change.key), first)
+                    if (first_line := seen.add(change.key, row.line)) is not None:
+                        report.duplicate(row.line, key_text(change.key), first_line)
                 if report.checked % ROWS_PER_STEP == 0:
                     yield report.checked
         decimals.finish()

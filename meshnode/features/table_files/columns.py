@@ -21,7 +21,7 @@ _IGNORED: Final = re.compile(r"^['#]|[\s_\-\u200b\ufeff]")
 
 def folded(name: str) -> str:
     """Return a name without case, spaces, underscores and hyphens."""
-    if len(name) > _FOLDED_CHARACTERS:
+    if len(name) > _FOLDED_CHARACTERS:  # the search for a header also tries huge cells of data
         return name
     return _IGNORED.sub("", unicodedata.normalize("NFKC", name).casefold())
 

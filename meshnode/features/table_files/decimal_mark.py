@@ -33,9 +33,10 @@ class DecimalCheck:
             if comma is None and point is not None:  # such as 1.5, which settles the whole column
                 del self._undecided[name]
                 self._doubts.pop(name, None)
-            elif comma is None or (row.typed and kind == "numeric"):
+            elif comma is None or (row.typed and kind == "numeric"):  # not a number, or JSON text that stays text
                 continue
             elif point is None or "," in text or kind == "integer" or self._likely:
+                # Such as 1,5 or 1,234, or 1.234 where it may mean 1234.
                 self._doubts.setdefault(name, (row.line, text))
 
     def finish(self) -> None:

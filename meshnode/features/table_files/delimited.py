@@ -20,39 +20,41 @@ def read_records(
     """Yield the file's records, or those `within` its first characters. `padded` strips spaces around cells."""
     csv.field_size_limit(text_input.LINE_CHARACTERS)
     with open_text(file, encoding) as text:
-        lines, taken = Lines(first_lines(text, within) if within else text), list[str]()
+        lines, record_lines = Lines(first_lines(text, within) if within else text), list[str]()
         reader = None
         while True:
             # After an error, a new reader continues with the next line.
             reader = reader or csv.reader(
-                _recording(lines, taken, delimiter), delimiter=delimiter, strict=True, skipinitialspace=padded
+                _recording(lines, record_lines, delimiter), delimiter=delimiter, strict=True, skipinitialspace=padded
             )
-            first = lines.number + 1
-            taken.clear()
+            first_line = lines.number + 1
+            record_lines.clear()
             try:
                 cells = next(reader)
             except StopIteration:
                 return
             except TooLongError as error:
-                if taken and not within:  # reading on could take the rest of the cell for rows
-                    raise UnreadableError(first, f"{error}: check that the quoted field in it is closed") from error
+                if record_lines and not within:  # reading on could take the rest of the cell for rows
+                    raise UnreadableError(
+                        first_line, f"{error}: check that the quoted field in it is closed"
+                    ) from error
                 reader = None
-                yield BadRow(first, str(error))
+                yield BadRow(first_line, str(error))
             except csv.Error as error:
                 reader = None
                 if delimiter == "\t":  # many programs write TSV without quoting, so a quote is just a character
-                    lines.unread(taken[1:], after=first)
-                    yield FileRecord(first, taken[0].rstrip("\r\n").split("\t"))
+                    lines.unread(record_lines[1:], after=first_line)
+                    yield FileRecord(first_line, record_lines[0].rstrip("\r\n").split("\t"))
                 else:
-                    yield BadRow(first, _problem(str(error)))
+                    yield BadRow(first_line, _problem(str(error)))
             else:
-                if len(taken) > 1 or len(taken[0]) > text_input.CHUNK:
+                if len(record_lines) > 1 or len(record_lines[0]) > text_input.CHUNK:
                     reader = None  # frees its buffer, of four bytes for each character
-                quoted = _quoted("".join(taken), cells, padded=padded)
-                taken.clear()
+                quoted = _quoted("".join(record_lines), cells, padded=padded)
+                record_lines.clear()
                 if padded:
                     cells = [cell if quoted and quoted[at] else cell.strip() for at, cell in enumerate(cells)]
-                yield FileRecord(first, cells, quoted)
+                yield FileRecord(first_line, cells, quoted)
 
 
 def _recording(lines: Lines, taken: list[str], delimiter: str) -> Iterator[str]:
@@ -68,6 +70,7 @@ def _recording(lines: Lines, taken: list[str], delimiter: str) -> Iterator[str]:
         if taken:  # the line continues a quoted cell
             delimiters += _count_delimiters('"' + line, delimiter)
         else:
+            # A shorter line cannot reach the limit.
             delimiters = _count_delimiters(line, delimiter) if size >= ROW_CELLS else 0
         if delimiters >= ROW_CELLS:
             raise TooLongError(f"{ROW_CELLS} cells")

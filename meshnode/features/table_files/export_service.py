@@ -84,6 +84,7 @@ class ExportService:
     async def _chunks(
         self, table: str, format: str, selected: _Pages | None, *, bom: bool
     ) -> AsyncGenerator[ExportChunk]:
+        """Yield the text of the `selected` rows, or of all rows for None, reading them on one dedicated thread."""
         check_format(format)
         await self._runtime.files.flush()  # include recent SQL writes to an adopted database
         chunks = _read_chunks(self._runtime, table, format, selected, bom=bom)
@@ -100,6 +101,7 @@ class ExportService:
 def _read_chunks(
     runtime: Runtime, name: str, format: str, selected: _Pages | None, *, bom: bool
 ) -> Generator[ExportChunk]:
+    """Yield the text of the `selected` rows, or of all rows for None. `bom` adds a byte order mark to CSV and TSV."""
     with closing(runtime.storage.file.reader()) as reader, reader.snapshot() as tx:
         table = queries.Table(tx, *parse_table(name))
         view, count = row_queries.table_view(tx, table.entry, _ALL_ROWS), 0
@@ -111,8 +113,9 @@ def _read_chunks(
                 yield row
 
         rows = _all_rows(table) if selected is None else _selected_rows(selected)
+        # If any member has the table in an adopted file, export cells without a value as that file shows them.
         is_adopted = table.entry.no in pending_rows.adopted_tables(tx) or any(
-            each.file for each in schema_records.definitions_of(tx, table.entry.schema, table.entry.name)
+            definition.file for definition in schema_records.definitions_of(tx, table.entry.schema, table.entry.name)
         )
         if is_adopted:
             from meshnode.features.history.table_history import TableHistory  # slow to import
@@ -156,6 +159,7 @@ def _cells(table: queries.Table, row: RowView, names: Sequence[str]) -> Sequence
     """
     values = row.key | row.columns
     stored = table.get(row.key) if any(name not in values for name in row.unmaterialized) else None
+    # `row` may be from the past. SQL shows the defaults only if none of these columns has been written since.
     if stored and set(row.unmaterialized) <= set(stored.unmaterialized):
         values = table.sql_values(stored.key) | values
     return [values.get(name) for name in names]

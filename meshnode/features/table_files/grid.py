@@ -47,11 +47,12 @@ class Grid:
             named = iter(columns.match([name for name in header.names if name.strip()]))
         except UsageError as error:
             raise UnreadableError(header.record.line, str(error)) from error
+        # By position in the file. None stands for an unnamed or ignored column.
         self._columns = [next(named) if name.strip() else None for name in header.names]
         self._named = [(at, column) for at, column in enumerate(self._columns) if column is not None]
         self._unnamed = [at for at, name in enumerate(header.names) if not name.strip()]
         self._text_at = [at for at, column in enumerate(self._columns) if column and affinity(column.type) == "text"]
-        self._quotes_text = bool(header.record.quoted and all(header.record.quoted))
+        self._quotes_text = bool(header.record.quoted and all(header.record.quoted))  # as `export` does
         self._extra: int | None = None  # empty cells that every record has beyond the header
 
     def rows(self, records: Iterable[FileRecord | BadRow]) -> Iterator[RawRow | BadRow]:
@@ -63,7 +64,7 @@ class Grid:
             self._warn(self._header.record.line, "this line is the header; the text above it was skipped")
         footer: list[FileRecord] = []
         after_blank = has_rows = labels_are_data = False
-        doubtful: int | None = None  # the line from which every imported row could be a note
+        possible_note_line: int | None = None  # the line from which every imported row could be a note
         for record in records:
             if record.line <= self._header.record.line:
                 continue
@@ -77,30 +78,35 @@ class Grid:
                 if has_rows and self._belongs_to_footer(footer, record, filled, after_blank=after_blank):
                     footer.append(record)
                     continue
+                # Too little evidence for a footer: import the row, but warn if no ordinary row follows.
                 could_be_note = has_rows and (
                     self._is_note(record, filled, set_apart=True)
-                    or (doubtful and len(filled) == 1)
+                    or (possible_note_line and len(filled) == 1)
                     or (not labels_are_data and _has_label(record))
                 )
                 # If even the first row has a label such as "Source:", labels do not mark notes in this file.
                 labels_are_data = labels_are_data if has_rows else _has_label(record)
-                doubtful = (doubtful or (footer or [record])[0].line) if could_be_note else None
+                possible_note_line = (possible_note_line or (footer or [record])[0].line) if could_be_note else None
             yield from map(self._row, footer)
             footer.clear()
             after_blank, has_rows = False, True
             yield self._row(record) if isinstance(record, FileRecord) else record
-        if doubtful and self._options.footer != "keep":
-            self._warn(doubtful, "the rows from here on were read as data, but may be a note")
+        if possible_note_line and self._options.footer != "keep":
+            self._warn(possible_note_line, "the rows from here on were read as data, but may be a note")
         yield from map(self._row, self._footer_to_import(footer))
 
     def _is_header(self, record: FileRecord) -> bool:
+        """Return whether the record repeats the header, as in concatenated files. A single cell could be data."""
         first, names = record.cells[0], self._header.names
         return len(names) > 1 and record.cells[1:] == names[1:] and str(first).lstrip("\ufeff") == names[0]
 
     def _belongs_to_footer(
         self, footer: list[FileRecord], record: FileRecord, filled: list[Any], *, after_blank: bool
     ) -> bool:
-        """Return whether the record starts or continues a footer. Any lone cell, such as a link, continues one."""
+        """Return whether the record starts or continues a footer. Any lone cell, such as a link, continues one.
+
+        `footer` has the records held back so far, and `filled` the record's non-blank cells.
+        """
         fits = (
             (bool(footer) and len(filled) == 1 < len(self._columns))
             or self._is_note(record, filled, set_apart=after_blank)
@@ -109,7 +115,11 @@ class Grid:
         return fits and len(footer) < FOOTER_RECORDS and sum(len(str(cell)) for cell in filled) <= _NOTE_CHARACTERS
 
     def _is_note(self, record: FileRecord, filled: list[Any], *, set_apart: bool) -> bool:
-        """Return whether the record is a lone cell of prose. Directly below the data, it takes more evidence."""
+        """Return whether the record's non-blank cells, `filled`, are a lone cell of prose.
+
+        Unless a blank row sets it apart from the data, that takes more evidence. Quoting like that of `export`, which
+        writes no notes, then rules it out.
+        """
         if len(filled) > 1 or len(self._columns) == 1 or isinstance(filled[0], BadCell):
             return False
         text = str(filled[0])[:_NOTE_CHARACTERS].strip()
@@ -118,7 +128,7 @@ class Grid:
         return (text.endswith(":") or bool(_NOTE_TEXT.match(text))) and not self._exported_quoting(record)
 
     def _is_totals(self, record: FileRecord, filled: list[Any]) -> bool:
-        """Return whether the record starts with a label such as "Total", in place of a key."""
+        """Return whether the first non-blank cell, `filled[0]`, is a label such as "Total" in place of a key."""
         if not (isinstance(filled[0], str) and TOTALS_LABEL.fullmatch(filled[0])):
             return False
         cells = zip(self._columns, record.cells, strict=False)
@@ -137,11 +147,13 @@ class Grid:
         )
 
     def _row(self, record: FileRecord) -> RawRow | BadRow:
+        """Map a record's cells to their columns, or return a BadRow if it has the wrong number of cells."""
         cells, width = record.cells, len(self._columns)
-        if self._extra is None:
+        if self._extra is None:  # the first row shows how many trailing delimiters this file's rows have
             self._extra = len(cells) - width if len(cells) > width and all(map(is_blank, cells[width:])) else 0
         if len(cells) != width and not self._fits(cells):
             return BadRow(record.line, f"{len(cells)} fields, but the header has {width}")
+        # A value in a column without a name refuses the whole file, except with --ignore-unknown.
         for at in (*self._unnamed, *range(width, len(cells))):
             if at < len(cells) and not is_blank(cells[at]):
                 try:
@@ -161,6 +173,7 @@ class Grid:
         width = len(self._columns)
         if len(cells) < width:
             return self._ragged or all(at in self._unnamed for at in range(len(cells), width))
+        # `_extra` is the number of surplus empty cells in the first row.
         return self._ragged or (len(cells) - width == self._extra and all(map(is_blank, cells[width:])))
 
     def _exported_quoting(self, record: FileRecord) -> list[bool] | None:
@@ -168,6 +181,7 @@ class Grid:
         if not self._quotes_text or len(record.cells) != len(self._columns):
             return None
         quoted, cells = record.quoted or [False] * len(record.cells), record.cells
+        # In a text column, `export` leaves only null and blobs unquoted.
         bare = (cells[at] for at in self._text_at if cells[at] and not quoted[at])
         return quoted if all(map(BLOB_LITERAL.fullmatch, bare)) else None
 
@@ -175,6 +189,7 @@ class Grid:
         """Read a cell as `export` wrote it: text is quoted, and a bare cell is a blob, a number or null."""
         untyped = affinity(column.type) == "any"
         if quoted[at]:
+            # Remove a leading apostrophe only where `export` would have added it to mark the cell as text.
             if cell.startswith(MARK) and needs_mark(cell, column, is_key=column.name in self._matcher.key_names):
                 return MarkedText(cell[1:])
             # Some programs quote every cell, and then quotes do not prove that it is text.
@@ -195,7 +210,7 @@ class Grid:
 
 
 def _has_label(record: FileRecord) -> bool:
-    """Return whether the record starts like a note, which may have its text in further cells."""
+    """Return whether the record starts with a label such as "Source:". Without the colon, it must stand alone."""
     first = record.cells[0]
     found = _NOTE_LABEL.match(first) if isinstance(first, str) else None
     return found is not None and (found[0].endswith((":", "：")) or len(record.filled()) == 1)

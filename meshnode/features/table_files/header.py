@@ -26,7 +26,11 @@ class Header(msgspec.Struct, frozen=True):
 
     @property
     def rank(self) -> tuple[bool, bool, int, int]:
-        """Orders candidates. A lone cell that names the key may be a title, so wider records come first."""
+        """The sort key of this candidate; the highest wins.
+
+        Naming the whole key counts most. A lone cell that does so may be a title, so wider records come first. Next is
+        the number of names `known` to the table, or of cells if there is none. The earlier line breaks ties.
+        """
         if self.missing_key is None:
             return True, len(self.record.filled()) > 1, self.known, -self.record.line
         return False, self.known > 0, self.known or len(self.record.filled()), -self.record.line
@@ -54,10 +58,11 @@ def find_header(records: Iterable[FileRecord | BadRow], columns: ColumnMatcher) 
             names = ["" if isinstance(cell, BadCell) else str(cell) for cell in record.cells]
             known = sum(columns.find(name) is not None for name in names)
             header = Header(record, names, columns.missing_key(names), known, titles)
+            # Once a record names the key, only one that names more of the table's columns replaces it.
             if best is None or (header.rank > best.rank and (best.missing_key is not None or known > best.known)):
                 best = header
             if best.missing_key is None and best.known == len(best.record.filled()) > 1:
-                break
+                break  # every cell names a column
         else:
             continue
         titles += 1
@@ -65,10 +70,11 @@ def find_header(records: Iterable[FileRecord | BadRow], columns: ColumnMatcher) 
 
 
 def best_header(found: Iterable[Header | BadRow | None]) -> Header:
-    """Return the best of several readings of a file. Raises UnreadableError if none has a header."""
+    """Return the best of the headers found with each delimiter or in each worksheet. Raises UnreadableError."""
     found = list(found)
     best = max((each for each in found if isinstance(each, Header)), key=lambda header: header.rank, default=None)
     bad = next((each for each in found if isinstance(each, BadRow)), None)
+    # If the best names none of the table's columns, the unreadable record may be the real header.
     if best is not None and (best.known or bad is None):
         return best
     if bad is not None:

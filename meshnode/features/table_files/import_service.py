@@ -50,6 +50,7 @@ class ImportService:
         if options.dry_run:
             write = partial(write_batches, self._try_rows)
         with await asyncio.to_thread(open_input, Path(file)) as opened:
+            # With `spool_key`, the file is an encrypted temporary copy of the input.
             content = opened if spool_key is None else read_spool(opened, spool_key)
             async with aclosing(import_file(self._node, table, content, str(file), options, write)) as steps:
                 async for step in steps:
@@ -66,7 +67,7 @@ class ImportService:
             await self._transact(attempt)
 
     async def _write_atomically(self, file: CheckedFile, report: TableImportBuilder) -> AsyncGenerator[None]:
-        """Write all rows in one transaction, reading the file on the writer thread."""
+        """Write all rows in one transaction, reading the file on the writer thread. Yield when progress is due."""
         abandoned = threading.Event()
         batch: RowBatch = []
 
@@ -88,6 +89,7 @@ class ImportService:
             report.rows = 0
             if isinstance(error, (*NOT_ABOUT_A_ROW, UnreadableError)) or not batch:
                 raise
+            # `batch` is the one that failed. Retry it without committing, to report its bad rows.
             await write_batch(self._try_rows, batch, report)
             if not report.refused:  # the row conflicts with another one in the file
                 report.refuse(BadRow(batch[0][0], f"in this or one of the next {len(batch) - 1} rows: {error}"))

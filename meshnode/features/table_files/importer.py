@@ -45,11 +45,11 @@ async def import_file(
     try:
         async for _ in _on_thread(checked.check()):
             yield report.view()
-        writes_nothing = report.refused and (options.atomic or not report.total)
+        writes_nothing = report.refused and (options.atomic or not report.total)  # `total` counts the valid rows
         if not writes_nothing:
             if checked.is_new:
                 await _create(node, checked.table, report, dry_run=options.dry_run)
-            if checked.is_new and options.dry_run:
+            if checked.is_new and options.dry_run:  # there is no table to try the rows on
                 report.rows = report.total
             else:
                 async with aclosing((write or partial(write_batches, node.import_rows))(checked, report)) as steps:

@@ -27,16 +27,17 @@ class TypeInference:
         self._typed = False
 
     def add(self, row: RawRow) -> None:
-        """Note the values in a row."""
+        """Record the kind of each value in a row, such as "integer" or "text"."""
         self._typed = row.typed
         for name, value in row.values.items():
             kinds = self._kinds[name]
+            # One text makes a column TEXT, except in JSON (`typed`), where mixed kinds make it untyped.
             is_decided = "text" in kinds and not row.typed
             if not is_decided and (kind := self._kind(value, typed=row.typed)):
                 kinds.add(kind)
 
     def table(self, columns: ColumnMatcher) -> TableView:
-        """Return the table for the columns that the file named."""
+        """Return the table for the columns that the file named. A key cannot be REAL, so it becomes TEXT."""
         key = [ColumnView(name=name, type=self._type(name).replace("REAL", "TEXT")) for name in columns.key_names]
         names = (name for name in columns.by_name if name not in columns.key_names)
         others = [ColumnView(name=name, type=self._type(name)) for name in names]
@@ -52,7 +53,10 @@ class TypeInference:
         return "" if self._typed else "TEXT"  # an untyped column keeps each JSON value's own type
 
     def _kind(self, value: Any, *, typed: bool) -> str | None:
-        """Classify a value, or return None if it says nothing. A "large" integer would lose digits as a REAL."""
+        """Classify a value, or return None if it says nothing. A "large" integer would lose digits as a REAL.
+
+        If `typed`, as in JSON, a string is text even if it looks like a number.
+        """
         if value is None or isinstance(value, BadCell):
             return None
         if isinstance(value, str):
@@ -64,6 +68,7 @@ class TypeInference:
         return "real" if isinstance(value, float) else "blob" if isinstance(value, bytes) else "text"
 
     def _text_kind(self, text: str) -> str | None:
+        """Classify stripped text by the value that it spells, or return None if it is empty."""
         if not text:
             return None
         if self._options.decimal != "," and SIMPLE_REAL.fullmatch(text):
@@ -72,6 +77,7 @@ class TypeInference:
             return "integer"
         # Without --decimal, either mark makes a number here, so that the check of the file then asks for the flag.
         number = next(filter(None, (plain_number(text, mark) for mark in self._options.decimal or ".,")), None)
+        # Phone numbers, postal codes and long ids would lose characters as numbers.
         if number is None or _CODE.match(text) or len(number) > 24:
             return "text"
         return self._kind(int(number), typed=False) if whole_part(number) == number else "real"

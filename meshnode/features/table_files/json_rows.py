@@ -30,8 +30,9 @@ def read_json(file: BinaryIO, encoding: str, columns: ColumnMatcher, warn: Warn)
             raise cannot_read(1, error) from error
     with open_text(file, encoding, newline=None) as text:
         first = True
-        for found in _Document(text).items() if spans_lines else _lines(text):
-            for row in [found] if isinstance(found, BadRow) else _objects(*found, columns, warn):
+        for item in _Document(text).items() if spans_lines else _lines(text):
+            # `item` is an overlong line, or the line number and text of one JSON value.
+            for row in [item] if isinstance(item, BadRow) else _objects(*item, columns, warn):
                 if isinstance(row, RawRow):
                     yield _matched(row, columns, first=first)
                     first = False
@@ -63,7 +64,7 @@ def _objects(line: int, source: str, columns: ColumnMatcher, warn: Warn) -> Iter
     items = [value]
     if isinstance(value, dict):
         lists = [name for name, item in value.items() if isinstance(item, list) and item and isinstance(item[0], dict)]
-        if len(lists) == 1 and columns.missing_key(value) is not None:
+        if len(lists) == 1 and columns.missing_key(value) is not None:  # an object with the table's key is a row
             items = value[lists[0]]
             warn(line, f"the rows were read from {lists[0]!r}")
     for item in items:
@@ -142,6 +143,7 @@ class _Document:
         self._at = to
 
     def _read_more(self) -> bool:
+        """Drop the consumed text and extend the buffer. Return False at the end of the file."""
         rest = self._buffer[self._at :]
         if len(rest) > text_input.LINE_CHARACTERS:
             raise UnreadableError(

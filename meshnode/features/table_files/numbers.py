@@ -27,13 +27,13 @@ def plain_number(text: str, decimal: str) -> str | None:
     text = text.strip()
     if not text.isascii():
         text = text.translate(_TO_ASCII)
-    if negative := _ACCOUNTING.fullmatch(text):
+    if negative := _ACCOUNTING.fullmatch(text):  # such as (3) or 3-
         text = f"-{negative[1] or negative[2]}"
     if decimal == ",":
         text = text.translate(_SWAP_MARKS)
     if _PLAIN.fullmatch(text):
         return text
-    grouped = _GROUPED.fullmatch(text)
+    grouped = _GROUPED.fullmatch(text)  # group 1 is the thousands separator
     return text.replace(grouped[1], "") if grouped else None
 
 

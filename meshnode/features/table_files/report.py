@@ -28,7 +28,7 @@ class TableImportBuilder(msgspec.Struct):
     _warnings: dict[str, int] = {}  # the first line of each message
 
     def refuse(self, row: BadRow) -> None:
-        """Count a bad row."""
+        """Count a bad row, and list it if there is room. A problem marked `once` is listed only for its first row."""
         self.refused += 1
         if len(self._problems) < PROBLEMS_LISTED and not (row.once and row.problem in self._listed):
             self._problems.append(ImportProblem(line=row.line, message=row.problem))

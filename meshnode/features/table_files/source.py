@@ -84,35 +84,37 @@ class Source:
     def _delimited_rows(self, columns: ColumnMatcher) -> Iterator[RawRow | BadRow]:
         """Try each delimiter, with and without padding, and read the file in the way that gives the best header."""
         options, file, encoding = self._options, self._file, self._encoding
+        # A .tsv name only makes the tab win ties, whereas --format tsv allows no other delimiter.
         usual = sorted(USUAL_DELIMITERS, key=lambda each: each != "\t") if self._format == "tsv" else USUAL_DELIMITERS
         delimiters = options.delimiter or ("\t" if options.format == "tsv" else usual)
-        found = {}
+        headers = {}
         for delimiter in delimiters:
             for padded in (False, True):
                 records = read_records(file, encoding, delimiter, padded=padded, within=HEADER_CHARACTERS)
-                found[delimiter, padded] = find_header(records, columns)
+                headers[delimiter, padded] = find_header(records, columns)
                 records.close()
-        header = best_header(found.values())
-        self.delimiter, padded = next(layout for layout, each in found.items() if each is header)
+        header = best_header(headers.values())
+        self.delimiter, padded = next(layout for layout, each in headers.items() if each is header)
         # Spaces in cells are data, unless the header shows that the file puts them after delimiters.
         padded = padded or any(name.startswith(" ") and name.strip() for name in header.names[1:])
-        if padded and isinstance(stripped := found[self.delimiter, True], Header):
+        if padded and isinstance(stripped := headers[self.delimiter, True], Header):
             header = stripped
         records = read_records(file, encoding, self.delimiter, padded=padded)
         return Grid(header, columns, options, self._warn).rows(records)
 
     def _worksheet_rows(self, columns: ColumnMatcher) -> Iterator[RawRow | BadRow]:
+        """Read the worksheet that --sheet names, or else the visible one with the best header."""
         book, wanted = self._workbook, self._options.sheet
         if wanted is not None and wanted not in book.sheets:
             raise UnreadableError(1, f"no worksheet {wanted!r}: pass --sheet with one of {_listed(book.sheets)}")
         sheets = book.visible if wanted is None else [wanted]
-        found = {sheet: find_header(book.records(sheet), columns) for sheet in sheets}
-        fitting = [sheet for sheet, each in found.items() if isinstance(each, Header) and each.missing_key is None]
+        headers = {sheet: find_header(book.records(sheet), columns) for sheet in sheets}
+        fitting = [sheet for sheet, each in headers.items() if isinstance(each, Header) and each.missing_key is None]
         if len(fitting) > 1:
             raise UnreadableError(1, f"several worksheets fit the table: pass --sheet with one of {_listed(fitting)}")
-        header = best_header(found.values())
-        sheet = next(sheet for sheet, each in found.items() if each is header)
-        if sum(each is not None for each in found.values()) > 1:
+        header = best_header(headers.values())
+        sheet = next(sheet for sheet, each in headers.items() if each is header)
+        if sum(each is not None for each in headers.values()) > 1:  # a blank worksheet gives None
             self._warn(header.record.line, f"only the worksheet {sheet!r} was read")
         book.warn_about(sheet, header.record.line, self._warn)
         return Grid(header, columns, self._options, self._warn, ragged=True).rows(book.records(sheet))

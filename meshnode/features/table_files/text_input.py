@@ -37,9 +37,10 @@ def detect_encoding(file: BinaryIO) -> str:
     """Return the file's Unicode encoding. Raises UnreadableError for a legacy one, which cannot be told reliably."""
     file.seek(0)
     first = file.read(4)
-    for marks, encoding in _MARKS:
+    for marks, encoding in _MARKS:  # byte order marks
         if first.startswith(marks):
             return encoding
+    # UTF-16 without a mark shows as alternating zero bytes
     for pattern, encoding in _UNMARKED:
         if re.match(pattern, first):
             return encoding
@@ -55,7 +56,7 @@ def _check_utf8(file: BinaryIO) -> None:
             if not chunk.isascii():
                 non_ascii = len(chunk) - len(chunk.encode("ascii", "ignore"))
                 undecoded = len(chunk) - len(chunk.encode("utf-8", "ignore").decode())
-                balance += non_ascii - 2 * undecoded
+                balance += non_ascii - 2 * undecoded  # valid non-ASCII characters minus bad bytes
                 if undecoded and first_bad is None and (found := _UNDECODED.search(chunk)):
                     # The decoder represents a bad byte as U+DC00 plus its value.
                     first_bad = line + chunk.count("\n", 0, found.start()), ord(found[0]) - 0xDC00
@@ -120,6 +121,7 @@ class Lines:
         """Return the next line, or what `pattern` matches in the text read ahead. Raises TooLongError."""
         self.number += 1
         try:
+            # A quoted cell can have millions of lines, so they are read ahead and matched in bulk.
             if pattern is _QUOTED_LINES and not self._ahead:
                 self._ahead = self._text.read(CHUNK) + self._text.readline(LINE_CHARACTERS)
             if self._ahead and (found := pattern.match(self._ahead, self._at)):
@@ -129,7 +131,7 @@ class Lines:
             else:
                 line = self._text.readline(LINE_CHARACTERS)
             if len(line) >= LINE_CHARACTERS and not line.endswith(("\r", "\n")):
-                while line and not line.endswith(("\r", "\n")):
+                while line and not line.endswith(("\r", "\n")):  # skip the rest, so that reading can continue
                     line = self._text.readline(MIB)
                 raise TooLongError
         except (UnicodeError, OSError) as error:  # a disk error, or a decoding error beyond surrogateescape
@@ -146,6 +148,7 @@ def first_lines(text: TextIO, characters: int) -> TextIO:
     except (UnicodeError, OSError) as error:
         if not start:  # otherwise the reader of the rows reports it, with its line
             raise cannot_read(1, error) from error
+    # If reading stopped at the limit, drop the partial last line.
     if len(start) >= characters and not (start := start[: max(start.rfind("\n"), start.rfind("\r")) + 1]).strip():
         raise UnreadableError(1, f"no header in the first {characters} characters")
     return io.StringIO(start, newline="")

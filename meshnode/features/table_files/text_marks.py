@@ -30,5 +30,5 @@ def needs_mark(text: str, column: ColumnView, *, is_key: bool) -> bool:
         return True  # it would pass for a blank row, a repeated header or a totals row
     kind = affinity(column.type)
     if kind != "numeric":
-        return kind not in ("text", "any")
+        return kind not in ("text", "any")  # in INTEGER, REAL and BLOB columns, `import` parses all text
     return text.strip().lower() in ("", *BOOLEANS) or any(plain_number(text, mark) for mark in ".,")

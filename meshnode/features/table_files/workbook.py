@@ -74,6 +74,8 @@ class Workbook:
             listed = ", ".join(cells for _, cells in merged[:_RANGES_LISTED])
             more = f" and {len(merged) - _RANGES_LISTED} more" if len(merged) > _RANGES_LISTED else ""
             warn(merged[0][0], f"merged cells ({listed}{more}) are empty except for the first: unmerge and fill them")
+        # The workbook asks to be recalculated on opening. `has_results` means that some formula has a result other than
+        # 0, which programs that cannot calculate store for all.
         wants_calculation = self._wants_calculation or scan.wants_calculation
         if scan.has_results and wants_calculation:
             warn(header_line, "the results of formulas may be out of date: recalculate and save the workbook")
@@ -89,11 +91,13 @@ class _RowReader:
         self._uncalculated: dict[int, int] = {}  # by column, the last line that a formula without a result fills
 
     def read(self, row: Element, next_line: int) -> FileRecord:
+        """Convert a row element. Rows and cells without a position (`r`) follow the previous one."""
         line = int(float(row.get("r", next_line)))
         if line < next_line:
             raise ValueError(f"row {line} is out of order")
         if line > SHEET_ROWS:
             raise UnreadableError(line, f"the worksheet has more than {SHEET_ROWS} rows")
+        # By column, the last line that a formula without a usable result fills.
         self._uncalculated = {column: last for column, last in self._uncalculated.items() if last >= line}
         values: dict[int, Any] = {}
         column = size = 0
@@ -101,7 +105,7 @@ class _RowReader:
             column = coordinate_to_tuple(name)[1] if (name := cell.get("r")) else column + 1
             self._note_formula(cell, column, line)
             if column in self._uncalculated and not cell.findtext("v", "").strip("0."):
-                continue
+                continue  # an empty or zero value (`v`) is a placeholder, and becomes a BadCell below
             if (value := self._cells.value(cell, name or _cell_name(column, line))) != "":
                 values[column] = value
             # Many cells can refer to one large shared string.
@@ -116,6 +120,7 @@ class _RowReader:
         """If a cell's formula has no usable stored result, mark the cells that it fills, for `read` to reject."""
         if (formula := cell.find("f")) is None:
             return
+        # `_calculated` is False if the sheet's results are placeholders. `v` is the result and `t` its type.
         if self._calculated and (cell.findtext("v") or cell.get("t") in ("str", "inlineStr")):  # text may be empty
             return
         right = bottom = None

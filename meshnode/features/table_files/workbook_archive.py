@@ -34,7 +34,8 @@ class CheckedArchive(zipfile.ZipFile):
         self._loaded = 0
 
     def read(self, name: str | zipfile.ZipInfo, pwd: bytes | None = None) -> bytes:
-        """Return a whole part for openpyxl, which can read Strict Open XML except for one namespace."""
+        """Return a whole part for openpyxl, replacing the one namespace of Strict Open XML that it cannot read."""
+        # Worksheets and shared strings (`sst`) may be far larger than other parts, so they are only streamed.
         if self.scan(name if isinstance(name, str) else name.filename).root in ("worksheet", "sst"):
             raise ValueError(f"{name} has the wrong content")
         return super().read(name, pwd).replace(_STRICT_REL_NS, REL_NS.encode())
@@ -101,6 +102,7 @@ class PartScan:
         self._bytes += len(chunk)
         if self._bytes - self._parser.CurrentByteIndex > TAG_BYTES:  # the parser waits for the end of a tag
             raise self._exceeded(f"{TAG_BYTES // MIB} MiB in one XML tag")
+        # `_item_depth` is 0 outside an item.
         if self._item_depth and self._bytes - self._item_start > IMPORTED_ROW_BYTES:
             raise self._exceeded(f"{IMPORTED_ROW_BYTES // MIB} MiB in one row")
         if not self._item_depth and self._bytes - self._bytes_in_items > LAYOUT_BYTES:
@@ -109,7 +111,7 @@ class PartScan:
     def _start(self, tag: str, attributes: dict[str, str]) -> None:
         name = tag.rpartition(" ")[2]
         self._depth += 1
-        if self._item_depth:
+        if self._item_depth:  # 0 outside an item
             self._start_in_item(name)
         elif (self.root, self._depth, name) in _ITEMS:
             self._start_item()
@@ -150,7 +152,7 @@ class PartScan:
             self.wants_calculation = attributes.get("fullCalcOnLoad") in ("1", "true")
 
     def _end(self, _tag: str) -> None:
-        self._parser.CharacterDataHandler = None
+        self._parser.CharacterDataHandler = None  # set only while reading a formula's result
         if self._depth == self._item_depth:
             self._item_depth = 0
             self._bytes_in_items += self._parser.CurrentByteIndex - self._item_start

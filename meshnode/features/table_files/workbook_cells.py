@@ -37,8 +37,9 @@ class CellReader:
 
     def __init__(self, book: Any, strings: Iterable[Element]) -> None:
         self._epoch = book.epoch
-        # One emoji makes a `str` take four bytes for every character.
+        # Kept as UTF-8, because one emoji makes a `str` take four bytes for every character.
         self._strings = [_rich_text(each).encode(errors="surrogatepass") for each in strings]
+        # Number formats by id. The workbook's custom formats are numbered after the built-in ones.
         codes = {**BUILTIN_FORMATS, **_LOCAL_FORMATS, **dict(enumerate(book._number_formats, BUILTIN_FORMATS_MAX_SIZE))}
         formats = {number: _parse_format(code) for number, code in codes.items()}
         self._formats = {at: formats.get(style.numFmtId, _GENERAL) for at, style in enumerate(book._cell_styles)}
@@ -62,6 +63,7 @@ class CellReader:
         format = self._formats.get(int(cell.get("s") or 0), _GENERAL)
         if kind == "n" and not format.is_date:
             number = float(text) if "." in text or "e" in text.lower() else int(text)
+            # A zero-padded format such as 00000 gives text, to keep the leading zeros.
             return str(number).zfill(format.digits) if format.digits and isinstance(number, int) else number
         try:
             return _date_text(self._date(kind, text, format), format)
@@ -85,13 +87,15 @@ def _parse_format(code: str) -> _Format:
     """Classify an Excel number format, such as `00000` (zero-padded), `d/m/yy` (date) or `[h]:mm` (duration)."""
     if re.fullmatch("0{2,255}", code):
         return _Format(digits=len(code))
+    # Ignore literal text, colours and locales, and the sections after the one for positive numbers.
     codes = _DECORATION.sub(" ", code.lower()).partition(";")[0]
-    if re.search("[0#]", codes) or not _DATE_CODE.search(codes):
+    if re.search("[0#]", codes) or not _DATE_CODE.search(codes):  # 0 and # are digit placeholders
         return _GENERAL
     return _Format(is_date=True, is_duration="[" in codes, has_hours="h" in codes)
 
 
 def _date_text(value: datetime.date | datetime.time | datetime.timedelta, format: _Format) -> str:
+    """Format as ISO 8601, or a duration as H:MM:SS. Midnight is left out unless the cell's format shows hours."""
     if isinstance(value, datetime.datetime):
         return value.isoformat(" ") if format.has_hours or value.time() != datetime.time() else value.date().isoformat()
     if not isinstance(value, datetime.timedelta):
@@ -107,6 +111,7 @@ def _rich_text(element: Element) -> str:
 
 
 def _unescaped(text: str) -> str:
+    """Decode the `_xHHHH_` escapes of Open XML."""
     if "_x" not in text:
         return text
     # An escape is a UTF-16 code unit, so an emoji takes two.

@@ -47,7 +47,7 @@ def render_delimited(table: TableView, rows: Iterable[Sequence[Any]], format: st
 
 def _cell(value: Any, column: ColumnView, is_key: bool) -> str:
     if type(value) is float:
-        value = presentable(value)
+        value = presentable(value)  # an infinity becomes text
     if isinstance(value, str):
         return _quote(MARK + value if needs_mark(value, column, is_key=is_key) else value)
     if isinstance(value, bytes):
