@@ -18,6 +18,7 @@ class Change(Generic[T]):
 
     def __init__(self, row_type: RowType[T], view: ChangeView, now: RowView | None) -> None:
         self._row_type = row_type
+        # `now` is the current row. What an offline edit has left of a deleted row reads as absent.
         self._hidden = now is not None and row_type.hides(now)
         self._now = None if self._hidden else now
         self.view = view

@@ -59,11 +59,14 @@ def snapshot_cursor() -> ChangeCursor:
 
 
 def read_next_page(tx: Tx, cursor: ChangeCursor, wanted: Wanted, limit: int) -> tuple[list[ChangeView], ChangeCursor]:
-    """Return the next page and the cursor after it. The cursor is unchanged at the end of the feed."""
+    """Return the next page and the cursor after it. The cursor is unchanged at the end of the feed.
+
+    `wanted` selects tables by name. `cursor.rows` is the position within a snapshot, or None outside one.
+    """
     if cursor.rows is None and queries.oldest_change(tx) <= cursor.seq + 1:
         if page := queries.changes_since(tx, cursor.seq, limit, PAGE_BYTES):
-            own = meta.read_bytes(tx, meta.SITE)
-            page_views = [_change_view(each, own) for each in page if wanted(table_text(each.schema, each.table))]
+            own_site = meta.read_bytes(tx, meta.SITE)
+            page_views = [_change_view(each, own_site) for each in page if wanted(table_text(each.schema, each.table))]
             return page_views, ChangeCursor(page[-1].seq)
         if is_retained(tx, cursor.seq):  # the page is empty because the feed has ended, not because of damage
             return [], cursor
@@ -101,9 +104,12 @@ def _next_snapshot_page(
 def _snapshot_rows(
     tx: Tx, seq: int, place: RowPlace, wanted: Wanted, at_once: int
 ) -> Iterator[tuple[RowPlace, ChangeView]]:
-    """Yield every known row, including deleted and withheld ones."""
+    """Yield each row after `place`, even if deleted or withheld, as its position and a change numbered `seq`."""
+    # An unusable table comes with a reason instead of its definition.
     registered = [
-        (found.no, entry) for entry, found in queries.registered_tables(tx) if isinstance(found, ReplicatedTable)
+        (definition.no, entry)
+        for entry, definition in queries.registered_tables(tx)
+        if isinstance(definition, ReplicatedTable)
     ]
     for number, entry in sorted(registered, key=lambda each: each[0]):
         if number < place.table_no or not wanted(entry.text):

@@ -38,14 +38,14 @@ class ChangeFeed:
         check_sequence_number(since)
         if self._closed():
             return
-        named = None if table is None else table_text(*parse_table(table))
-        if named is not None and named not in {
+        table_name = None if table is None else table_text(*parse_table(table))
+        if table_name is not None and table_name not in {
             view.table for view in await self._storage().read(row_queries.table_views)
         }:
-            raise NotFoundError(f"table {quoted(named)} is not registered: add it first")
+            raise NotFoundError(f"table {quoted(table_name)} is not registered: add it first")
         cursor = await self._storage().read(lambda tx: change_cursor.begin(tx, since))
         storage, prefetched = self._storage(), None
-        read = partial(_read_page, named, with_rows)
+        read = partial(_read_page, table_name, with_rows)
         while not self._closed():
             changed = storage.changed.listen()
             previous_cursor = cursor
@@ -67,7 +67,7 @@ class ChangeFeed:
                     changed = storage.changed.listen()
                     if latest_seq is None or storage.last_change() != latest_seq:
                         break  # most notifications concern delivery to peers and add no change
-            prefetched = prefetch.found
+            prefetched = prefetch.found  # the page and the cursor after it, if the writer has read them
 
 
 def check_sequence_number(since: int | None) -> None:

@@ -110,7 +110,7 @@ def type_name(hint: Any) -> str:
 
 
 def _common_codec(values: Sequence[Any]) -> FieldCodec | None:
-    """Return a codec for all these values, or None. Mixed types need a column that converts nothing."""
+    """Return a codec for all these values, or None. Mixed types need BLOB affinity, which converts nothing."""
     kinds = set(map(type, values))
     if len(kinds) == 1:
         return FIELD_CODECS.get(kinds.pop())

@@ -30,7 +30,10 @@ class Indexes(NamedTuple):
 def parse_indexes(
     row_type: RowType[Any], key: Sequence[str], indexes: Sequence[Names] | None, search: Names | None
 ) -> Indexes:
-    """Check the arguments of `Table.create`. Raises UsageError, or RowError for an unknown field."""
+    """Check the arguments of `Table.create`. Raises UsageError, or RowError for an unknown field.
+
+    None, which keeps the existing indexes of that kind, is passed through. `search` names the full-text fields.
+    """
     ordinary = None if indexes is None else [_fields(row_type, "indexes", each) for each in _listed("indexes", indexes)]
     if ordinary and not all(ordinary):
         raise UsageError("each entry of `indexes` needs at least one field")
@@ -45,14 +48,14 @@ def set_indexes(tx: Tx, sqlite: ModuleType, name: tuple[str, str], indexes: Inde
     table = queries.Table(tx, *name).destination
     if table.no in tx.adopted and any(indexes):
         raise RegistrationError(f"table {table.text!r} belongs to an adopted file: create its indexes there, with SQL")
-    row_states.index_resurrected(tx)
+    row_states.index_resurrected(tx)  # lets typed reads find partly deleted rows without a scan
     try:
         if indexes.ordinary is not None:
             _set_ordinary(tx, table, indexes.ordinary)
         if indexes.search is not None:
             search_index.declare(tx, table, indexes.search)
     except sqlite.Error as error:
-        if not is_row_level(error):
+        if not is_row_level(error):  # a failure of the database, not of the statement
             raise
         raise RegistrationError(f"SQLite cannot index table {table.text!r}: {error}") from error
 

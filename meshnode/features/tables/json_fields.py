@@ -92,7 +92,7 @@ def _is_convertible(info: Any, seen: set[int]) -> bool:
     if isinstance(info, tuple):
         return all(_is_convertible(each, seen) for each in info)
     if not isinstance(info, msgspec.inspect.Type | msgspec.inspect.Field) or id(info) in seen:
-        return True
+        return True  # a plain attribute of a node, such as a name, or a node that was already visited
     seen.add(id(info))
     return _is_convertible(msgspec.structs.astuple(info), seen)
 

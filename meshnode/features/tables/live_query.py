@@ -102,7 +102,10 @@ async def run_once(prepare: Callable[[], LiveQuery]) -> tuple[LiveQuery, list[An
 async def live_rows(
     host: QueryHost, sql: str, params: Params, row: type[Any], misfit: MismatchHandler | None = None
 ) -> AsyncGenerator[list[Any]]:
-    """Yield the current result, then each different one, until the node closes."""
+    """Yield the current result, then each different one, until the node closes.
+
+    `row` is the row type. A row that does not fit it is skipped if there is a `misfit` handler to report it to.
+    """
     if host._ended():
         return
     changed, loop = host.storage.changed, asyncio.get_running_loop()
@@ -120,6 +123,7 @@ async def live_rows(
             took = loop.time() - began
             if result is not None:
                 yield result
+            # The application's writes to unreplicated tables send no notification, so those are polled.
             await ChangeNotifier.wait(notified, LOOK_S if query.reads_local_tables else None)
             if not host._ended():
                 await asyncio.sleep(max(REST_S, took))  # coalesces a burst of writes
@@ -199,13 +203,13 @@ class LiveQuery:
 
     def poll(self) -> list[Any] | None:
         """Return the rows, or None if they are unchanged. Raises UsageError if SQLite rejects the query."""
-        if self._stamp_when_closed is not None:
+        if self._stamp_when_closed is not None:  # `poll_and_close` closed the file
             self._reader = self._file.reader()
             self._version = self._stamp_when_closed = None
         try:
             return self._poll_once()
         except UsageError as error:
-            if self._add_aliases(str(error.__cause__ or "")):
+            if self._add_aliases(str(error.__cause__ or "")):  # the query uses a column's former name
                 return self.poll()
             if not (self._other_files and "no such table" in str(error)):
                 raise
@@ -232,7 +236,7 @@ class LiveQuery:
             if self._version is not None and not self._may_differ(tx, self._version, version):
                 self._version = version
                 return None
-            shadowed = self._shadow_tables(tx)
+            shadowed = self._shadow_tables(tx)  # whether temporary typed views stand in for tables
             with time_limit(tx, self._limits.seconds) if self._limits else nullcontext():
                 self.columns, rows = self._run(tx)
             # Only the typed views read this internal table, which must not make the query rerun at every commit.
@@ -308,7 +312,7 @@ class LiveQuery:
                 if len(rows) > LIVE_ROWS:
                     raise UsageError(f"{short_sql(self._sql)} returns more than {LIVE_ROWS} rows; add a LIMIT")
         except (self._file.sqlite.Error, self._file.sqlite.Warning) as error:
-            if self._ended:
+            if self._ended:  # `interrupt` caused the error, not the caller's SQL
                 raise
             what = "only a SELECT can be run here" if "not authorized" in str(error) else str(error)
             raise UsageError(f"{short_sql(self._sql)}: {what}") from error
@@ -327,14 +331,16 @@ class LiveQuery:
         """Cover the query's tables with temporary views of the same name. Return whether any needed one.
 
         A view fills in the row type's defaults, leaves out partly deleted rows, and adds former column names.
+
+        Also record these tables in `_tables`, and the row type's key in `_key_names`.
         """
         shadowed, self._tables = False, []
-        if not migrations.is_present(tx):
+        if not migrations.is_present(tx):  # an adopted file has no table registry
             return shadowed
         for entry in TableNumbers().registered(tx):
             if not typed_sql.mentions(self._sql, entry.text):
                 continue
-            if not (self._row_type.fields or renames.read(tx, entry.no)):
+            if not (self._row_type.fields or renames.read(tx, entry.no)):  # dict rows need only former names
                 continue
             try:
                 table = queries.Table(tx, entry.schema, entry.name)
@@ -369,7 +375,7 @@ def _version(tx: Tx) -> _Version:
 
 
 def _mesh_tables(tx: Tx) -> dict[str, int]:
-    """Map the SQL name of each registered table to its number."""
+    """Map the SQL name of each registered table to its number. Empty in an adopted file, which has no registry."""
     found = TableNumbers().registered(tx) if migrations.is_present(tx) else []
     return {each.text: each.no for each in found if each.no is not None}
 

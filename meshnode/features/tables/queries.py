@@ -82,6 +82,7 @@ def explain_row(tx: Tx, schema: str, name: str, key: Values) -> RowExplanation |
     if stored is None:
         return None
     state, row, horizon = stored.state, stored.row, table.entry.horizon
+    # A row that is not in its table may still have its values in the log.
     values = row.columns if row is not None else table.recalled(state)
     return RowExplanation(
         table=table.entry.text,

@@ -20,7 +20,7 @@ from meshnode.store.tables.whole_rows import needs_delete_first
 
 
 def insert_over(context: Context, table: ReplicatedTable, state: RowState, change: LocalChange) -> list[LocalChange]:
-    """Return the changes that replace a deleted or incomplete row."""
+    """Return `change`, preceded by a delete if peers would otherwise take it for an edit of the deleted row."""
     if _writes_every_column(table, change) or not needs_delete_first(state, context.site):
         return [change]
     return [LocalChange(change.schema, change.table, change.key, None, missing_ok=True), change]
@@ -32,11 +32,12 @@ def marking_inserts(context: Context, tx: Tx, changes: Sequence[LocalChange]) ->
     if all(_writes_every_column(table, each) for each in changes):
         yield from changes
         return
+    # An invalid key matches no state here, and is reported when it is written.
     keys = [cbor.encode(dict(each.key)) if table.resolves(each.key) else b"" for each in changes]
     states = row_states.load(tx, table.no, keys)
     for key, change in zip(keys, changes, strict=True):
         state, _ = states.pop(key, (None, None))
-        if state is None or state.exists or change.columns is None:
+        if state is None or state.exists or change.columns is None:  # a new or live row, a repeated key, or a delete
             yield change
         else:
             yield from insert_over(context, table, state, change)

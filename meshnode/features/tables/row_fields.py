@@ -100,6 +100,7 @@ def _pydantic_field(python: type, name: str, hint: Any, info: Any) -> Field:
 
 
 def _default(value: Any, factory: Any, missing: Any) -> Callable[[], Any] | None:
+    """Return a function that gives a field's default, or None. `missing` is the library's marker for "not set"."""
     if factory is not missing:
         return cast("Callable[[], Any]", factory)
     return None if value is missing else lambda: value

@@ -46,9 +46,9 @@ class RowPages:
         self._order = parse_order(order_by, condition.row_type)
         self._remaining = limit
         self._skip = offset
-        self._after: tuple[Scalar, ...] | None = None
-        self._source: str | None = None
-        self._columns: list[str] = []
+        self._after: tuple[Scalar, ...] | None = None  # the key of the last row returned
+        self._source: str | None = None  # the cached FROM clause
+        self._columns: list[str] = []  # the table's columns when `_source` was built
 
     @property
     def may_be_slow(self) -> bool:
@@ -76,6 +76,7 @@ class RowPages:
         return [row_view(row) for row in page]
 
     def _keys(self, tx: Tx, table: ReplicatedTable) -> Any:
+        """Return a cursor over the matching keys after the previous page. The FROM clause, `_source`, is cached."""
         order = [quote(name) + (" DESC" if descending else "") for name, descending in self._order]
         if self._source is None:
             self._source = _source(tx, table, self._condition, " ".join(order))
@@ -151,9 +152,10 @@ def _select_keys(
     order: Sequence[str] = (),
     after: tuple[Scalar, ...] | None = None,
 ) -> Any:
+    """Return a cursor over the matching keys above `after`. `source` is the FROM clause and `order` has SQL terms."""
     key = ", ".join(_key_aliases(table))
     where = _where_term(condition) + ("" if after is None else f" AND ({key}) > ({', '.join('?' * len(after))})")
-    typed_sql.prepare(tx)  # a later page may be on another connection
+    typed_sql.prepare(tx)  # defines the SQL functions; a later page may be on another connection
     sql = f"SELECT {key} FROM {source} WHERE {where} ORDER BY {', '.join((*order, key))}"  # noqa: S608
     return tx.execute(sql, (*condition.parameters, *(after or ())))
 

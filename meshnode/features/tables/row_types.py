@@ -73,6 +73,7 @@ class RowType(Generic[T]):
         return self._field_names.get(column, column)
 
     def _with_field_names(self, row: R) -> R | RowView:
+        """Return the row with its renamed columns under the names that the fields use."""
         if not self._field_names:
             return row
         return RowView(
@@ -235,6 +236,7 @@ class RowType(Generic[T]):
                     f"the column is declared {column.declared}, which does not preserve {field.kind.name} values; "
                     f"declare it {field.kind.sql} or change the field's type",
                 )
+        # Internal key columns belong to the protocol, and need no field.
         missing = [
             each.name for each in destination.key if not (each.name in self._by_column or is_internal(each.name))
         ]

@@ -133,6 +133,7 @@ def check_patches(tx: Tx, schema: str, writes: Sequence[RequestedWrite]) -> None
 
     An attached application checks this itself, because it sends its writes to the node without their row types.
     """
+    # Skip tables in which this transaction may insert the row again before patching it.
     inserted = {write.table for write in writes if write.intent in (Intent.UPSERT, Intent.PUT)}
     for write in writes:
         is_plain_patch = write.intent is Intent.PATCH and write.base is None
@@ -188,7 +189,7 @@ class _Plan:
             return [change]  # the engine reports the invalid key
         row_id = (destination.no, cbor.encode(key))
         before = self._rows[row_id] if row_id in self._rows else _load_row(table, key, write.row_type)
-        if write.base is None:
+        if write.base is None:  # later edits of these cells must not be merged with earlier ones
             self._rule_edits.overwrite(row_id, change.columns)
         if write.intent is Intent.DELETE:
             self._rows[row_id] = _Planned(None)
@@ -219,28 +220,33 @@ class _Plan:
     ) -> list[LocalChange]:
         """Plan the deletion of those of the rows that no earlier write has deleted."""
         rows = [((table.no, cbor.encode(without_internal(key))), key) for key in keys]
-        gone = _Planned(None)
+        deleted = _Planned(None)
         changes = [
-            LocalChange(write.schema, write.table, key, None) for row_id, key in rows if self._rows.get(row_id) != gone
+            LocalChange(write.schema, write.table, key, None)
+            for row_id, key in rows
+            if self._rows.get(row_id) != deleted
         ]
-        self._rows.update((row_id, gone) for row_id, _ in rows)
+        self._rows.update((row_id, deleted) for row_id, _ in rows)
         return changes
 
     def _plan_edit(
         self, write: RequestedWrite, table: queries.Table, change: LocalChange, row_id: RowId, before: _Planned
     ) -> list[LocalChange]:
-        """Plan a write of the columns that differ from its base, as if it had been made offline."""
+        """Plan a write of the columns that differ from its base, as if it had been made offline.
+
+        `before` is the row as this transaction's earlier writes leave it, and `stored` the row in the database.
+        """
         base, stored = write.base or {}, table.find(change.key)
         if any(name in base and not _same(base[name], value) for name, value in change.key.items()):
             raise UsageError(
                 f"the base of this write to table {write.table!r} has another key; leave it out to copy a row"
             )
-        merged = table.destination.merged_columns
+        rule_columns = table.destination.merged_columns
         columns = {}
         for name, value in write.columns.items():
             is_edited = name not in change.key and not (name in base and _same(base[name], value))
             # Under a merge rule, an edit counts even if the cell has that value: two devices may each have added 1.
-            has_rule = name in merged and name in base
+            has_rule = name in rule_columns and name in base
             if is_edited and (before.row is None or _differs(before.row, name, value, write) or has_rule):
                 columns[name] = value
         if not columns:
@@ -256,7 +262,7 @@ class _Plan:
             stale = {name: base.get(name) for name in stored.state.cleared(columns)}
             change = replace(change, key=queries.key_of(stored.key_bytes))  # with the deleted row's token
         else:
-            with_rule = [name for name in columns if name in merged and name in base]
+            with_rule = [name for name in columns if name in rule_columns and name in base]
             conflicts = conflict_store.derived(self._tx, row_id[0], stored.key_bytes) if with_rule and stored else []
             in_conflict = {each.column for each in conflicts}
             for name in with_rule:
@@ -269,7 +275,7 @@ class _Plan:
         if stored is not None and stored.row is not None:
             overwritten = [name for name in columns if name in stale or name not in with_rule]  # not merged by a rule
             stale |= self._collect_unseen(write, table, stored, overwritten, seen={**base, **stale})
-        self._context.pending.stale_edits += not merged.isdisjoint(stale)
+        self._context.pending.stale_edits += not rule_columns.isdisjoint(stale)
         # The base shows only the winners, so the edit ends no conflict.
         change = replace(change, columns=columns, view=View(stale, edits=None))
         return _with_defaults(change, table.destination, before.row, write)
@@ -289,6 +295,7 @@ class _Plan:
         assert stored.row is not None
         ranks = stored.state.columns
         changed = [name for name in overwritten if name in ranks and _differs(stored.row, name, seen.get(name), write)]
+        # `listed_columns` leaves out those with the merge rule `latest`, which never have conflicts.
         self.unseen.add_cells(table, stored, [name for name in changed if name in table.destination.listed_columns])
         return {name: seen.get(name) for name in changed if ranks[name][SITE_OF_RANK] != self._context.site}
 
@@ -347,9 +354,10 @@ def _differs(row: queries.Row, name: str, wanted: Scalar, write: RequestedWrite)
     """Return whether an upsert changes a column. A field that was read and left unchanged does not."""
     if name in row.columns and name not in row.cleared and _same(row.columns[name], wanted):
         return False
-    if write.row_type is None or not write.row_type.fields:
+    if write.row_type is None or not write.row_type.fields:  # dict rows read as they are stored
         return True
     try:
+        # Reading may have changed the value, for example by filling in the field's default.
         return not _same(write.row_type.rewritten(name, row), wanted)
     except RowError:
         return True

@@ -44,7 +44,8 @@ class RuleEdits:
         edits[name] = edit
         values = (edit.base, edit.value, edit.current)
         is_long = any(isinstance(each, str) and len(each) > INLINE_MERGE_CHARACTERS for each in values)
-        # The base may have a losing edit that this one undoes. Only sums can be merged in any order.
+        # In a forked cell, this edit may undo a write that is in its base but has lost to the current value.
+        # Only sums can be merged in any order.
         cannot_merge_here = is_long or (is_forked and rule is not MergeRule.SUM)
         merged = CONFLICT if cannot_merge_here and edit.base != edit.current else merge_values(rule, *values)
         edit.columns[name] = edit.value if merged is CONFLICT else merged

@@ -69,14 +69,15 @@ class TableService:
         merge: Mapping[str, str] | None = None,
     ) -> TableView:
         schema, name = parse_table(table)
-        wanted = None if table_class is None else parse_class(table_class)
+        parsed_class = None if table_class is None else parse_class(table_class)
         rules = merge_rules.parse_rules(merge)
         spec = TableSpec(
-            schema, name, dict(key), dict(columns), own_numbers, wanted, latest_names(renamed or {}), rules
+            schema, name, dict(key), dict(columns), own_numbers, parsed_class, latest_names(renamed or {}), rules
         )
         linked = self._runtime.peers.linked
 
         def register(engine: Engine) -> bool:
+            """Register the table, and return whether that changed the replication policy."""
             before = engine.context.policy_generation
             engine.register_table(spec, linked=linked)
             return engine.context.policy_generation != before

@@ -128,7 +128,7 @@ class Table(Generic[T]):
                 raise RowError(self.name, name, f"a {fields[name].name} cannot be a key; use str, int, bytes or UUID")
         keys = {name: declared.pop(name) for name in names}
         check_renamed(self.row_type, renamed or {})
-        wanted = parse_indexes(self.row_type, names, indexes, search)
+        parsed_indexes = parse_indexes(self.row_type, names, indexes, search)
         add = partial(
             self._host.add_table, self.name, own_numbers=own_numbers, table_class=table_class, renamed=renamed
         )
@@ -136,14 +136,15 @@ class Table(Generic[T]):
             await add(keys, declared, merge=merge)
         except RegistrationError:
             # The table may exist with other columns, from another version of the application. If so, extend it.
-            found = await self._host.storage.read(self._definition)
-            if found is None:
+            existing = await self._host.storage.read(self._definition)
+            if existing is None:
                 raise
-            missing = missing_columns(self.row_type, names, found, renamed or {})
-            await add({column.name: column.declared for column in found.key if column.name in keys}, {})
+            missing = missing_columns(self.row_type, names, existing, renamed or {})
+            # Register the table as it is, and apply the renames, before adding columns.
+            await add({column.name: column.declared for column in existing.key if column.name in keys}, {})
             if missing or merge:
                 await self._host.alter_table(self.name, add_columns=missing, merge=merge)
-        await self._host._set_indexes((self.schema, self.plain_name), wanted)
+        await self._host._set_indexes((self.schema, self.plain_name), parsed_indexes)
         return self
 
     def _definition(self, tx: Tx) -> ReplicatedTable | None:
@@ -258,6 +259,7 @@ class Table(Generic[T]):
         pages = self._host.change_pages(since=since, table=self.name, with_rows=True)
         row_type, known = self.row_type, {field.column for field in self.row_type.fields}
         async for page in pages:
+            # Each entry pairs a change with its current row, which is None if the row is gone.
             names = {name for change in page for part in change if part is not None for name in part.columns}
             names.update(name for view, _ in page for name in view.old)
             if row_type.fields and not names <= known:  # a column may have been renamed
@@ -281,7 +283,8 @@ class Table(Generic[T]):
     def patching(self, key: Key, columns: Mapping[str, Any]) -> RequestedWrite:
         """Build the write for `patch` without applying it."""
         row_type, base = self.row_type, None
-        if isinstance(columns.get("base"), row_type.python):  # no column can hold a row of its own table
+        # The `base=` argument arrives among the columns. Its type tells it from a column named "base".
+        if isinstance(columns.get("base"), row_type.python):
             columns = dict(columns)
             base = row_type.values(columns.pop("base"))
         if not columns:

@@ -40,7 +40,7 @@ def view_for_query(tx: Tx, table: queries.Table, row_type: RowType[Any], sql: st
     Renamed columns also appear under those of their other names that are in `aliases`.
     """
     destination = table.destination
-    describes = row_type.describes(destination)
+    describes = row_type.describes(destination)  # if not, as for a joined table, its fields do not apply
     expressions = column_expressions(tx, destination, row_type.fields if describes else (), sql)
     hides = row_type.for_table(destination).hides if describes else attrgetter("incomplete")
     where = complete_rows(tx, table, hides) if row_type.fields else ""
@@ -66,10 +66,10 @@ def column_expressions(tx: Tx, table: ReplicatedTable, fields: Sequence[Field], 
     expressions = {}
     for field in fields:
         column = columns[table.current_name(field.column)]
-        # With `SELECT *`, only SQL can still tell a null from an unwritten value.
+        # `*` counts for an optional field: in the result, an unwritten cell would pass for a written null.
         if mentions(sql, column.name) or mentions(sql, field.column) or (field.optional and "*" in sql):
             value = quote(column.name)
-            if column.name in table.columns:
+            if column.name in table.columns:  # not a key column, so it may be unwritten
                 value = _with_default(tx, table, column, field)
             if field.kind is _DECIMAL:
                 value = value if column.affinity is Affinity.TEXT else f"CAST({value} AS TEXT)"
@@ -111,6 +111,7 @@ def _with_default(tx: Tx, table: ReplicatedTable, column: Column, field: Field) 
     If no cell needs that, return the plain column, which can use an index.
     """
     name, default = quote(column.name), field.stored_default()
+    # With `shows_default`, an unwritten cell holds the column's SQL default instead of null.
     if default is None and not (column.shows_default and field.optional):
         return name  # no default to fill in, and no SQL default to turn back into None
     literal = _literal(tx, default)
@@ -132,7 +133,7 @@ def _with_default(tx: Tx, table: ReplicatedTable, column: Column, field: Field) 
 
 def _literal(tx: Tx, value: Scalar) -> str:
     """Quote a value, since a view cannot have parameters."""
-    if isinstance(value, str) and "\0" in value:
+    if isinstance(value, str) and "\0" in value:  # quote() would cut the text off there
         return f"({' || char(0) || '.join(_literal(tx, part) for part in value.split(chr(0)))})"
     return str(tx.execute("SELECT quote(?)", (value,)).fetchone()[0])
 

@@ -43,10 +43,11 @@ class UnseenWrites:
         conflicts = conflict_store.watched(self._tx, table.destination.no, stored.key_bytes)
         for name in columns:
             rank = stored.state.columns[name]
+            # The other device's side of each conflict. One that is `derived` from ancestry needs no copy.
             sides = [
-                each.theirs
-                for each in conflicts
-                if each.column == name and each.status is Status.OPEN and not each.derived
+                conflict.theirs
+                for conflict in conflicts
+                if conflict.column == name and conflict.status is Status.OPEN and not conflict.derived
             ]
             if rank[SITE_OF_RANK] != self._context.site and stored.row is not None:
                 logged = lookup_values(self._tx, self._context.sites, {name: rank})
@@ -68,7 +69,7 @@ class UnseenWrites:
         if not self._found:
             return
         detector = ConflictDetector(self._context, self._tx, local=True)
-        for table, key, column, theirs in self._found:
+        for table, key, column, theirs in self._found:  # `column` is None if their write is a delete
             state = row_states.get(self._tx, table.destination.no, key)
             if state is None:
                 continue

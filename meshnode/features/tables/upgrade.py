@@ -48,9 +48,9 @@ def missing_columns(
             missing[field.column] = field.kind.sql
         elif column in taken:
             problem = SHARED_COLUMN
-        elif affinity_of(found := declared[column], strict=False).value != field.kind.sql:
+        elif affinity_of(declared_type := declared[column], strict=False).value != field.kind.sql:
             problem = (
-                f"{field.kind.name} needs a {field.kind.sql} column, but the column is {found or 'untyped'}; "
+                f"{field.kind.name} needs a {field.kind.sql} column, but the column is {declared_type or 'untyped'}; "
                 "keep the field's type, or add a field with another name"
             )
         if problem:
