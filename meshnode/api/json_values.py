@@ -59,13 +59,14 @@ def parse_json(text: str | bytes) -> Any:
 
 def check_item_count(text: str) -> None:
     """Raise UsageError if JSON has too many array items and object members, without parsing it."""
+    # Every item follows a comma or an opening bracket. Counting those in strings too gives a cheap upper bound.
     if len(text) <= JSON_ITEMS or sum(map(text.count, ",[{")) <= JSON_ITEMS:
         return
     text = text.replace("\\\\", "").replace('\\"', "")  # each remaining quote starts or ends a string
     items = quotes = 0
     for start in range(0, len(text), MIB):
         pieces = text[start : start + MIB].split('"')
-        outside_strings = "".join(pieces[quotes % 2 :: 2])
+        outside_strings = "".join(pieces[quotes % 2 :: 2])  # after an odd count, the chunk starts inside a string
         items += sum(map(outside_strings.count, ",[{"))
         quotes += len(pieces) - 1
         if items > JSON_ITEMS:
@@ -78,7 +79,7 @@ def parse_value(text: str | bytes) -> Any:
 
 
 def validate_value(value: Any) -> Any:
-    """Return the value if it is a valid column value (profile §4), or raise UsageError."""
+    """Return a valid column value (profile §4) unchanged and an attachment as its text, or raise UsageError."""
     if isinstance(value, str):
         _check_text(value)
         return value
@@ -153,12 +154,12 @@ def _bytes(text: Any) -> bytes:
 
 
 def _object_without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    found: dict[str, Any] = {}
+    members: dict[str, Any] = {}
     for name, value in pairs:
-        if name in found:
+        if name in members:
             raise ValueError(f"key {quoted(name)} appears twice in one object")
-        found[name] = value
-    return found
+        members[name] = value
+    return members
 
 
 def _reject_constant(name: str) -> NoReturn:

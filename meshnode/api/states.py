@@ -36,7 +36,11 @@ def is_delivered(peer: PeerView) -> bool:
 
 
 def peer_state(peer: PeerView, table_problem: str, *, has_connection: bool) -> tuple[str, str]:
-    """Return a peer's state and detail. A relayed report counts only while this node has some connection."""
+    """Return a peer's state and detail. `table_problem` says how its tables differ from this node's, if they do.
+
+    A disconnected peer can be up to date according to a progress report that another member relayed. That counts only
+    if this node is still connected to some member (`has_connection`).
+    """
     if peer.retired:
         return RETIRED, ""
     if peer.stuck:
@@ -52,11 +56,12 @@ def peer_state(peer: PeerView, table_problem: str, *, has_connection: bool) -> t
 def _remaining_work(peer: PeerView) -> str:
     """Describe what has yet to be sent to a peer or received from it."""
     parts, outgoing = [], LEFT_IN_FOLDER if peer.in_folder else "to send"
-    if peer.behind:
+    if peer.behind:  # events that the peer has not acknowledged
         parts.append(f"{pluralize(peer.behind, 'event')} {outgoing}")
     if peer.blobs_behind:
         blobs = "large value or attachment" if peer.blobs_behind == 1 else "large values or attachments"
         parts.append(f"{peer.blobs_behind:,} {blobs} {outgoing}")
+    # `ahead` only shows that the peer has newer events. It gives their number (`incoming`) in a large transfer.
     if peer.incoming or peer.ahead:
         parts.append(f"{pluralize(peer.incoming, 'event') if peer.incoming else 'changes'} to receive")
     return ", ".join(parts) or ("has not confirmed that it sent everything" if peer.awaits_backlog else "")
@@ -64,10 +69,11 @@ def _remaining_work(peer: PeerView) -> str:
 
 def file_state(file: AdoptedFileView) -> str:
     """Return an adopted file's state. Only `PAUSED` and `VERSIONS_DIFFER` can need the user."""
-    if file.problem and file.waits_for in ("close", "lock"):
+    if file.problem and file.waits_for in ("close", "lock"):  # the application has the file open or locked
         return IN_USE
     if file.problem:  # a wait for data from other devices ends by itself
         return SYNCING if file.waits_for in ("peer", "changeset", "content") else PAUSED
     if file.versions:  # changes wait because devices run different versions of the application
         return VERSIONS_DIFFER
+    # `unsigned` rows have yet to become events, and `pending` rows have yet to be written to the file.
     return SYNCING if file.unsigned or file.pending else UP_TO_DATE

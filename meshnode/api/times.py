@@ -36,12 +36,13 @@ def parse_time(text: str, now_ms: int | None = None) -> int:
 
 
 def _milliseconds(text: str, now_ms: int) -> int | None:
+    """Parse "now", "2 days ago", "an hour ago", Unix milliseconds or an ISO time (default UTC), or return None."""
     if text.lower() == "now":
         return now_ms
     if (ago := _AGO.fullmatch(text.lower())) and ago[2] in _UNIT_MS:
         return now_ms - round(float(ago[1] or 1) * _UNIT_MS[ago[2]])
     try:
-        if text.isascii() and text.isdigit() and len(text) > 8:  # shorter ones are dates
+        if text.isascii() and text.isdigit() and len(text) > 8:  # eight digits are a date, such as 20261201
             return int(text)
         moment = datetime.fromisoformat(text)
     except ValueError:

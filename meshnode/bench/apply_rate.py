@@ -44,27 +44,27 @@ async def apply(folder: Path, seconds: float, most: int) -> Apply:
         closing(Engine.open(file.writer(meter.timing), environment(file), key)) as engine,
         closing(VerifierPool()) as pool,
     ):
-        mesh_id, commits = engine.context.mesh_id, meter.commits.count
-        sequence = wal_sequence(home.database_path)
-        done, applying_s, cpu_s = 0, 0.0, 0.0
+        mesh_id, commits_before = engine.context.mesh_id, meter.commits.count
+        wal_before = wal_sequence(home.database_path)
+        applied, applying_s, cpu_s = 0, 0.0, 0.0
         now_ms = wall_ms()
         baseline = Baseline(Signatures(now_ms).verify)
-        while applying_s < seconds and done < most:
-            data = signed_events(author, mesh_id, done, min(TURN_EVENTS, most - done), now_ms)
+        while applying_s < seconds and applied < most:
+            events = signed_events(author, mesh_id, applied, min(TURN_EVENTS, most - applied), now_ms)
             cpu, begun = time.process_time(), time.perf_counter()
-            _apply(engine, author.site, data, pool)
+            _apply(engine, author.site, events, pool)
             taken = time.perf_counter() - begun
             applying_s, cpu_s = applying_s + taken, cpu_s + time.process_time() - cpu
             baseline.sample(SHARE * taken)
-            done += len(data)
+            applied += len(events)
             await asyncio.sleep(0)  # allow cancellation
-        synced = fsyncs(meter.commits.count - commits, sequence, wal_sequence(home.database_path))
-    cpu_s += _children_cpu_s() - children_s
+        fsync_count = fsyncs(meter.commits.count - commits_before, wal_before, wal_sequence(home.database_path))
+    cpu_s += _children_cpu_s() - children_s  # the verifier processes
     return Apply(
-        per_s=done / applying_s,
+        per_s=applied / applying_s,
         verify_per_s=baseline.per_s,
-        fsyncs_per_1000=synced / done * 1000,
-        cpu_us_per_event=cpu_s / done * 1e6,
+        fsyncs_per_1000=fsync_count / applied * 1000,
+        cpu_us_per_event=cpu_s / applied * 1e6,
     )
 
 
@@ -79,11 +79,11 @@ def _apply(engine: Engine, author: bytes, data: Sequence[bytes], pool: VerifierP
     context, snapshot = engine.context, engine.context.snapshot
     assert snapshot is not None
     verification = VerificationContext(snapshot.mesh_id, snapshot.membership, snapshot.generation)
-    coming = (pool.verify(batch, verification) for batch in batches(data, BATCH_EVENTS))
-    waiting = deque(islice(coming, WINDOW_FRAMES - 1))
-    while waiting:
-        waiting.extend(islice(coming, 1))
-        checked = waiting.popleft().result()
+    submissions = (pool.verify(batch, verification) for batch in batches(data, BATCH_EVENTS))
+    in_flight = deque(islice(submissions, WINDOW_FRAMES - 1))
+    while in_flight:
+        in_flight.extend(islice(submissions, 1))
+        checked = in_flight.popleft().result()
         context.transact(
             lambda tx, checked=checked: commit_events(  # type: ignore[misc]
                 context, tx, checked, author_stream=True, scope=Scope(), peer=author

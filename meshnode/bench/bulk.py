@@ -99,6 +99,7 @@ async def _serve_bare() -> None:
 
 
 async def _dial_bare(seconds: float, port: int) -> None:
+    """Send on a plain aioquic stream for `seconds`. The server acknowledges with its running total of bytes."""
     configuration = QuicConfiguration(is_client=True, alpn_protocols=[_ALPN], verify_mode=ssl.CERT_NONE)
     async with connect(HOST, port, configuration=configuration) as client:
         reader, writer = await client.create_stream()
@@ -141,6 +142,7 @@ async def _serve_own() -> None:
 
 
 async def _dial_own(seconds: float, port: int) -> None:
+    """Send on meshnode's endpoint for `seconds`, then send the byte total, which tells the server when to stop."""
     endpoint = await _endpoint("dial", 0, lambda _link: None)
     link = await endpoint.dial(HOST, port, expect_site=_KEYS["serve"].site)
     sent, end = 0, time.perf_counter() + seconds

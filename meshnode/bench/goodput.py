@@ -51,6 +51,7 @@ async def _stream(kind: str, seconds: float) -> float:
 
 
 async def _last_error_line(processes: list[asyncio.subprocess.Process]) -> str:
+    """Kill the processes, and return the last stderr line of the first one that printed any."""
     for process in processes:
         if process.returncode is None:
             process.kill()

@@ -50,7 +50,8 @@ def free_port() -> int:
 def environment() -> dict[str, str]:
     """Return the environment for child processes, with bytecode caching on as in a normal installation."""
     left_out = ("MESHNODE_HOME", "PYTHONDONTWRITEBYTECODE")
-    launcher = {} if sys.executable == PYTHON else {"__PYVENV_LAUNCHER__": sys.executable}  # selects the environment
+    # On Windows, PYTHON is the base interpreter, which finds the virtual environment through this variable.
+    launcher = {} if sys.executable == PYTHON else {"__PYVENV_LAUNCHER__": sys.executable}
     return {name: value for name, value in os.environ.items() if name not in left_out} | launcher
 
 

@@ -38,8 +38,9 @@ def _chart_elements(growth: Sequence[Window], ceiling: float | None) -> Iterator
             LEFT, HEIGHT // 2, "nothing was measured: run `meshnode bench` without --only, or with --only growth"
         )
         return
+    # The exponents of ten at the two ends of the x axis, at least one apart.
     decades = floor(log10(growth[0].events)), max(ceil(log10(growth[-1].events)), floor(log10(growth[0].events)) + 1)
-    step = _step(max([each.per_s for each in growth] + ([ceiling] if ceiling else [])) / _GRID)
+    step = _step(max([window.per_s for window in growth] + ([ceiling] if ceiling else [])) / _GRID)
     top = step * _GRID
 
     def x(events: float) -> float:
@@ -57,11 +58,11 @@ def _chart_elements(growth: Sequence[Window], ceiling: float | None) -> Iterator
     if ceiling:
         yield f'<path d="M{LEFT} {y(ceiling):.1f}H{WIDTH - RIGHT}" stroke="#b33" stroke-dasharray="6 4"/>'
         yield _text(WIDTH - RIGHT, y(ceiling) - 6, f"raw verify of one core: {ceiling:,.0f}", anchor="end", fill="#b33")
-    points = [(x(each.events), y(each.per_s)) for each in growth]
+    points = [(x(window.events), y(window.per_s)) for window in growth]
     path = " ".join(f"{at:.1f},{height:.1f}" for at, height in points)
     yield f'<polyline points="{path}" fill="none" stroke="#26a" stroke-width="2"/>'
-    for (at, height), each in zip(points, growth, strict=True):
-        tooltip = f"<title>{each.events:,} events: {each.per_s:,.0f} per second</title>"
+    for (at, height), window in zip(points, growth, strict=True):
+        tooltip = f"<title>{window.events:,} events: {window.per_s:,.0f} per second</title>"
         yield f'<circle cx="{at:.1f}" cy="{height:.1f}" r="4" fill="#26a">{tooltip}</circle>'
 
 

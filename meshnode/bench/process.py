@@ -21,6 +21,7 @@ def cpu_s(pid: int) -> float:
         return processes.cpu_seconds(pid)
     if not sys.platform.startswith("linux"):
         return _clock(_ps(pid, "cputime"))
+    # Skip the command name, which is in parentheses and may contain spaces.
     fields = Path(f"/proc/{pid}/stat").read_text(encoding="ascii", errors="replace").rpartition(")")[2].split()
     user_ticks, system_ticks = int(fields[11]), int(fields[12])
     return (user_ticks + system_ticks) / os.sysconf("SC_CLK_TCK")
@@ -45,7 +46,7 @@ def fine_cpu_s(pid: int) -> float:
             )
             / _NS
         )
-    except OSError:
+    except OSError:  # there is no `schedstat` on this system, or a thread has just exited
         return cpu_s(pid)
 
 
@@ -59,7 +60,7 @@ def memory_mb(pid: int, *, peak: bool = False) -> float:
     for line in Path(f"/proc/{pid}/status").read_text(encoding="ascii", errors="replace").splitlines():
         if line.startswith(wanted):
             return int(line.split()[1]) * _KIB / 1e6
-    return 0.0
+    return 0.0  # a zombie process has no such line
 
 
 def _ps(pid: int, field: str) -> str:

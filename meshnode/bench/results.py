@@ -183,30 +183,31 @@ class Figures(Figure, frozen=True, kw_only=True):
 
 def ratios(figures: Figures) -> dict[str, float]:
     """Return each ratio for which this run measured both terms. Ceilings are single-core."""
-    found: dict[str, float] = {}
+    by_name: dict[str, float] = {}
     ceilings, apply, catch_up = figures.ceilings, figures.apply, figures.catch_up
     if apply is not None:
-        found["apply_to_verify"] = safe_ratio(apply.per_s, apply.verify_per_s)
+        by_name["apply_to_verify"] = safe_ratio(apply.per_s, apply.verify_per_s)
     if catch_up is not None:
-        found["catchup_to_verify"] = safe_ratio(catch_up.per_s, catch_up.verify_per_s)
+        by_name["catchup_to_verify"] = safe_ratio(catch_up.per_s, catch_up.verify_per_s)
     if figures.author is not None:
-        found["author_to_sign"] = safe_ratio(figures.author.per_s, figures.author.sign_per_s)
+        by_name["author_to_sign"] = safe_ratio(figures.author.per_s, figures.author.sign_per_s)
     if ceilings is not None and apply is not None:
-        found["apply_to_upserts"] = safe_ratio(apply.per_s, ceilings.upserts_per_s)
+        by_name["apply_to_upserts"] = safe_ratio(apply.per_s, ceilings.upserts_per_s)
     if figures.goodput is not None:
-        found["goodput_to_aioquic"] = safe_ratio(figures.goodput.own_mb_per_s, figures.goodput.bare_mb_per_s)
+        by_name["goodput_to_aioquic"] = safe_ratio(figures.goodput.own_mb_per_s, figures.goodput.bare_mb_per_s)
     if (sent := figures.attachment) is not None:
-        found["attachment_to_goodput"] = safe_ratio(sent.mb_per_s, sent.bulk_mb_per_s)
+        by_name["attachment_to_goodput"] = safe_ratio(sent.mb_per_s, sent.bulk_mb_per_s)
     if figures.iroh is not None:
-        found["iroh_to_quic"] = safe_ratio(figures.iroh.iroh_per_s, figures.iroh.quic_per_s)
+        by_name["iroh_to_quic"] = safe_ratio(figures.iroh.iroh_per_s, figures.iroh.quic_per_s)
     if figures.fan_out is not None:
-        found["fan_out_to_one"] = safe_ratio(figures.fan_out.all_cpu_s, figures.fan_out.one_cpu_s)
+        by_name["fan_out_to_one"] = safe_ratio(figures.fan_out.all_cpu_s, figures.fan_out.one_cpu_s)
     if (idle := figures.idle) is not None and idle.peers > 1:
-        found["memory_mb_per_peer"] = (idle.all_memory_mb - idle.one_memory_mb) / (idle.peers - 1)
-    grown = [window for window in figures.growth if window.events >= GROWTH_FROM]
-    if len(grown) > 1:
-        found["growth_last_to_first"] = safe_ratio(grown[-1].per_s, grown[0].per_s)
-    return found
+        by_name["memory_mb_per_peer"] = (idle.all_memory_mb - idle.one_memory_mb) / (idle.peers - 1)
+    # With a smaller log, startup dominates the rate.
+    steady_windows = [window for window in figures.growth if window.events >= GROWTH_FROM]
+    if len(steady_windows) > 1:
+        by_name["growth_last_to_first"] = safe_ratio(steady_windows[-1].per_s, steady_windows[0].per_s)
+    return by_name
 
 
 def safe_ratio(part: float, whole: float) -> float:
@@ -217,10 +218,10 @@ def safe_ratio(part: float, whole: float) -> float:
 def median_result(rounds: Sequence[F]) -> F:
     """Return the median of each numeric field over the rounds."""
     first = rounds[0]
-    numbers = {name: [getattr(each, name) for each in rounds] for name in first.__struct_fields__}
-    exact = {name: median(found) for name, found in numbers.items() if isinstance(found[0], int | float)}
-    kept = {name: type(getattr(first, name))(value) for name, value in exact.items()}
-    return msgspec.structs.replace(first, **kept)
+    by_field = {name: [getattr(each, name) for each in rounds] for name in first.__struct_fields__}
+    medians = {name: median(values) for name, values in by_field.items() if isinstance(values[0], int | float)}
+    typed_medians = {name: type(getattr(first, name))(value) for name, value in medians.items()}
+    return msgspec.structs.replace(first, **typed_medians)
 
 
 def latency_summary(taken_ms: Sequence[float]) -> LiveResult:

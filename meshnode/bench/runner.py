@@ -95,6 +95,12 @@ class _PairRound:
 
 @dataclass(slots=True)
 class _Run:
+    """One benchmark run of the `wanted` scenarios. `verifying` samples the raw signature verification rate.
+
+    The *pair* scenarios share two node processes: `a` writes and `b` receives. Among them, `growth` measures how the
+    catch-up rate changes with the size of the log.
+    """
+
     plan: BenchPlan
     wanted: frozenset[str]
     folder: Path
@@ -103,7 +109,8 @@ class _Run:
     begun: float = field(default_factory=time.perf_counter)
 
     async def all(self) -> Figures:
-        plan, found = self.plan, Figures(machine=machine(), rounds=self.plan.rounds)
+        """Run the wanted scenarios and return their results."""
+        plan, figures = self.plan, Figures(machine=machine(), rounds=self.plan.rounds)
         standalone: dict[str, Callable[[Path], Awaitable[Figure]]] = {
             "ceilings": self._ceilings,
             "goodput": lambda _folder: goodput(plan.stream_s),
@@ -118,13 +125,13 @@ class _Run:
         for name in SCENARIOS:
             if name in standalone and name in self.wanted:
                 rounds = [await self._round(name, standalone[name], number) for number in self._rounds]
-                found = msgspec.structs.replace(found, **{name.replace("-", "_"): median_result(rounds)})
+                figures = msgspec.structs.replace(figures, **{name.replace("-", "_"): median_result(rounds)})
             elif name == "start" and self.wanted & _PAIR_SCENARIOS:  # these share two nodes, so they run together
-                found = await self._pairs(found)
-        if found.ceilings is not None:  # this rate stands for the whole run, so it is sampled after every round
-            ceilings = msgspec.structs.replace(found.ceilings, verify_per_s=self.verifying.per_s)
-            found = msgspec.structs.replace(found, ceilings=ceilings)
-        return msgspec.structs.replace(found, seconds=time.perf_counter() - self.begun)
+                figures = await self._pairs(figures)
+        if figures.ceilings is not None:  # this rate stands for the whole run, so it is sampled after every round
+            ceilings = msgspec.structs.replace(figures.ceilings, verify_per_s=self.verifying.per_s)
+            figures = msgspec.structs.replace(figures, ceilings=ceilings)
+        return msgspec.structs.replace(figures, seconds=time.perf_counter() - self.begun)
 
     @property
     def _rounds(self) -> range:
@@ -155,22 +162,23 @@ class _Run:
         return msgspec.structs.replace(found, growth=growth, growth_run=run)
 
     async def _pair_round(self, number: int) -> _PairRound:
-        plan, found = self.plan, _PairRound()
+        """Run one round of the wanted pair scenarios on new nodes."""
+        plan, result = self.plan, _PairRound()
         names = ", ".join(name for name in SCENARIOS if name in self.wanted & _PAIR_SCENARIOS)
         async with self._round_folder(names, number) as folder, pair(folder) as both:
             if "start" in self.wanted:
-                found.start = median_result([await start(both) for _ in range(plan.starts)])
+                result.start = median_result([await start(both) for _ in range(plan.starts)])
             else:
                 await both.b.start()
             if "live" in self.wanted:
-                found.live_control = await live(both, plan.live_writes)
+                result.live_control = await live(both, plan.live_writes)
             if self.wanted & {"catch-up", "growth"}:
-                found.catch_up, found.growth = await catch_up(both, plan.catch_up_events, plan.load_s, plan.ceiling_s)
-        return found
+                result.catch_up, result.growth = await catch_up(both, plan.catch_up_events, plan.load_s, plan.ceiling_s)
+        return result
 
     @asynccontextmanager
     async def _round_folder(self, name: str, number: int) -> AsyncIterator[Path]:
-        """Announce a round and yield its temporary folder."""
+        """Announce a round and yield its temporary folder. Afterwards, sample the verification rate."""
         await asyncio.sleep(0)  # allow cancellation between rounds
         which = f", round {number + 1} of {self.plan.rounds}" if self.plan.rounds > 1 else ""
         self.on_progress(f"{time.perf_counter() - self.begun:6.1f} s  {name}{which}")

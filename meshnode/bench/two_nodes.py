@@ -162,50 +162,52 @@ async def live(
     """
     a, b = both.a.client, both.b.client
     await both.b.linked(1)
-    taken: list[float] = []
+    latencies_ms: list[float] = []
     changes = cast("AsyncGenerator[ChangeView, None]", b.changes())
-    waiting = asyncio.ensure_future(anext(changes))
+    next_change = asyncio.ensure_future(anext(changes))
     try:
-        while not waiting.done():  # until the subscription is active
+        while not next_change.done():  # until the subscription is active
             await a.put(TABLE, {"id": "warm-up"}, values(0))
-            await asyncio.wait({waiting}, timeout=0.1)
-        if until is None:
+            await asyncio.wait({next_change}, timeout=0.1)
+        if until is None:  # otherwise this would also wait for the other work
             await a.wait(timeout_s=TIMEOUT_S)
-        while (number := len(taken)) < writes or (until is not None and not until.done()):
+        while (number := len(latencies_ms)) < writes or (until is not None and not until.done()):
             await asyncio.sleep(pause_s)
             async with fail_on_timeout(TIMEOUT_S, "the other node did not receive a write"):
                 key = {"id": f"live-{number}"}
                 begun = time.perf_counter()
                 await a.put(TABLE, key, values(number))
-                while (await waiting).key != key:
-                    waiting = asyncio.ensure_future(anext(changes))
-                taken.append((time.perf_counter() - begun) * 1000)
+                while (await next_change).key != key:  # skip the warm-up rows and the previous write
+                    next_change = asyncio.ensure_future(anext(changes))
+                latencies_ms.append((time.perf_counter() - begun) * 1000)
     finally:
-        waiting.cancel()
-        await asyncio.wait({waiting})
+        next_change.cancel()
+        await asyncio.wait({next_change})
         await changes.aclose()
-    return latency_summary(taken)
+    return latency_summary(latencies_ms)
 
 
 def windows(samples: Sequence[Sample]) -> tuple[Window, ...]:
-    """Return the catch-up rate just before each log size, ending with the total."""
+    """Return the catch-up rate just before each log size, ending with the total. A sample is (seconds, events)."""
     total = samples[-1][1]
     sizes = [FIRST_SIZE * factor * 10**power for power in range(4) for factor in SIZES]
-    found = []
+    rates = []
     for size in [*(each for each in sizes if each < total), total]:
         window_events = min(max(size // 10, WINDOW_EVENTS), size // 2)
         start_s, start_count = _first_sample_with(samples, size - window_events)
         end_s, end_count = _first_sample_with(samples, size)
-        if end_s > start_s:
-            found.append(Window(events=size, per_s=(end_count - start_count) / (end_s - start_s)))
-    return tuple(found)
+        if end_s > start_s:  # both ends of the window may fall on one sample
+            rates.append(Window(events=size, per_s=(end_count - start_count) / (end_s - start_s)))
+    return tuple(rates)
 
 
 def _first_sample_with(samples: Sequence[Sample], events: int) -> Sample:
+    """Return the first (seconds, event count) sample that reaches `events`, or else the last one."""
     return next((each for each in samples if each[1] >= events), samples[-1])
 
 
 async def _write_backlog(both: NodePair, events: int, load_s: float) -> None:
+    """Write `events` rows on node `a`, or as many as it manages in `load_s` seconds."""
     end = time.perf_counter() + load_s
     for first in range(0, events, TRANSACTION_ROWS):
         count = min(TRANSACTION_ROWS, events - first)

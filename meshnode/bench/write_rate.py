@@ -17,16 +17,16 @@ async def author(folder: Path, seconds: float) -> Author:
     """Write in transactions of 500 for `seconds`, then one row at a time for as long."""
     home = await create_founder_home(folder)
     async with open_local(home, writing=True) as node:
-        commits, sequence = node.storage.meter.commits, wal_sequence(home.database_path)
+        commits, wal_before = node.storage.meter.commits, wal_sequence(home.database_path)
         baseline = Baseline(Signatures(wall_ms()).sign)
-        before, done, taken = commits.count, 0, 0.0
+        commits_before, done, taken = commits.count, 0, 0.0
         while taken < seconds:
             begun = time.perf_counter()
             await node.import_rows(TABLE, [row(number) for number in range(done, done + TRANSACTION_ROWS)])
             batch_s = time.perf_counter() - begun
             done, taken = done + TRANSACTION_ROWS, taken + batch_s
             baseline.sample(SHARE * batch_s)
-        synced = fsyncs(commits.count - before, sequence, wal_sequence(home.database_path))
+        fsync_count = fsyncs(commits.count - commits_before, wal_before, wal_sequence(home.database_path))
         rate = done / taken
         singles, begun = 0, time.perf_counter()
         while (taken := time.perf_counter() - begun) < seconds:
@@ -37,7 +37,7 @@ async def author(folder: Path, seconds: float) -> Author:
     return Author(
         per_s=rate,
         sign_per_s=baseline.per_s,
-        fsyncs_per_1000=synced / done * 1000,
+        fsyncs_per_1000=fsync_count / done * 1000,
         single_per_s=singles / taken,
         event_bytes=size,
     )

@@ -51,7 +51,7 @@ class ConflictView(View, frozen=True, kw_only=True):
     @property
     def value(self) -> Value:
         """The cell's current value, unless it was omitted from this view."""
-        if self.shown == "neither":
+        if self.shown == "neither":  # for example, a later write has replaced both sides
             return self.other
         return self.ours.value if self.shown == "ours" else self.theirs.value
 

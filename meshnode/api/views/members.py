@@ -63,6 +63,6 @@ class LeaveView(View, frozen=True, kw_only=True):
 
 def only_authority(views: Sequence[MemberView]) -> MemberView | None:
     """Return the sole authority if there is exactly one and the mesh has other active members, else None."""
-    authorities = [view for view in views if view.seniority is not None]
+    authorities = [view for view in views if view.seniority is not None]  # only authorities have a seniority
     others = [view for view in views if not view.retired and view not in authorities]
     return authorities[0] if len(authorities) == 1 and others else None

@@ -67,7 +67,9 @@ def exposition(metrics: Iterable[MetricView]) -> str:
     for metric in metrics:
         lines.append(f"# HELP {metric.name} {metric.help}".replace("\\", "\\\\").replace("\n", "\\n"))
         lines.append(f"# TYPE {metric.name} {metric.kind}")
-        lines.extend(f"{metric.name}{each.suffix}{_labels(each)} {_number(each.value)}" for each in metric.samples)
+        lines.extend(
+            f"{metric.name}{sample.suffix}{_labels(sample)} {_number(sample.value)}" for sample in metric.samples
+        )
     return "\n".join(lines) + "\n"
 
 
