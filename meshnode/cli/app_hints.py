@@ -20,10 +20,11 @@ def with_app(text: str, app: str | None) -> str:
 
 @contextmanager
 def suggest_app(app: str | None, command: str, output: str | None) -> Iterator[None]:
-    """Apply `with_app` to the messages that a command prints inside the block."""
+    """Add `--app` to the suggested commands in what `command` prints inside the block."""
     if app is None:
         yield
         return
+    # Stored values, generated files and JSON must reach standard output unchanged.
     verbatim = command in _VERBATIM or output in ("json", "jsonl")
     stdout = sys.stdout if verbatim else cast(TextIO, _HintStream(sys.stdout, app))
     with redirect_stdout(stdout), redirect_stderr(cast(TextIO, _HintStream(sys.stderr, app))):

@@ -50,9 +50,9 @@ async def find_table(operations: Operations | ReadOnlyNode, text: str) -> TableV
 async def find_key(
     operations: Operations | ReadOnlyNode, text: str, fields: list[str], command: str, *, any_origin: bool = False
 ) -> tuple[str, Values]:
-    """Return the name of a registered table and the row key in `fields`. Raises UsageError for a non-key column.
+    """Return the name of the table `text` and the row key in `fields`. Raises UsageError for a non-key column.
 
-    With `any_origin`, the key may leave out its origin column.
+    With `any_origin`, the key may leave out the origin column, which says which device's version of a row is meant.
     """
     table = await find_table(operations, text)
     values = parse_fields(fields, table)

@@ -230,15 +230,15 @@ async def open_for_config(
     from meshnode.control.client import ControlClient
 
     home = _home_without_config(options)
-    found = await _running(home)
-    if command is None or found is not None:
-        yield home, found
+    running = await _running(home)
+    if command is None or running is not None:
+        yield home, running
         return
-    taken = await acquire_lock_or(home.lock_path, command, lambda: ControlClient.connect(home))
-    if isinstance(taken, ControlClient):
-        yield home, taken
+    lock_or_client = await acquire_lock_or(home.lock_path, command, lambda: ControlClient.connect(home))
+    if isinstance(lock_or_client, ControlClient):  # a node started in the meantime
+        yield home, lock_or_client
         return
-    with taken:
+    with lock_or_client:
         yield home, None
 
 

@@ -52,7 +52,7 @@ def merge_home(options: argparse.Namespace, command: str, start: Callable[..., A
 
 
 def print_joined(joined: JoinView, output: str, *, running: bool = False) -> None:
-    """Print the new membership and the next step."""
+    """Print the new membership and the next steps, which include starting the node unless it is `running`."""
     lines = [
         f"This device ({printable(joined.name)!r}, site {joined.short}) is now a member of mesh {joined.mesh_tag}, "
         f"admitted by {printable(joined.inviter_name)!r} (site {joined.inviter[:8]}).",
@@ -69,7 +69,11 @@ async def ask_about_code(name: str, code: str) -> bool:
 
 
 def _agrees_to_leave(options: argparse.Namespace) -> bool:
-    """Ask at a terminal if the mesh has other members. Elsewhere the node refuses, with the same explanation."""
+    """Return whether the user agrees to leave the mesh's other members behind. Raises UsageError if they decline.
+
+    Returns False without asking if there is no --merge, no terminal or no other member. The node then refuses the join
+    if it would leave members behind.
+    """
     if not (options.merge and sys.stdin.isatty()):
         return False
     members = connect.run_with(connect.open_for_inspection(options), lambda node: node.members())

@@ -29,6 +29,7 @@ def peer_lines(peers: Iterable[PeerView]) -> Iterator[str]:
         if peer.via and peer.reported_ms is not None:
             reported = UP_TO_DATE if is_delivered(peer) else "not in sync"
             yield f"{_label(peer)}: {reported}, reported through {printable(peer.via)} {ago(peer.reported_ms)}"
+        # Watermarks trail acknowledgements even in a healthy mesh, so a gap alone is not reported.
         if peer.groups_behind and peer.behind:
             largest = _largest_gap(peer, "behind", "no progress reported")
             yield f"{_label(peer)}: {_groups(peer.groups_behind)} behind{largest}{age}"
@@ -38,7 +39,7 @@ def peer_lines(peers: Iterable[PeerView]) -> Iterator[str]:
 
 
 def own_lines(status: Status) -> Iterator[str]:
-    """Yield a line for each group in which this node is behind, with the reason."""
+    """Yield a line for each running catch-up, then for the first groups in which this node is behind, and why."""
     yield from map(_catch_up_line, status.catching_up)
     for view in status.lagging[:_OWN_LINES]:
         gap = "nothing applied" if view.gap_ms is None else f"{span(view.gap_ms)} behind"
@@ -57,6 +58,7 @@ def span(ms: int) -> str:
 
 
 def _catch_up_line(view: CatchUpView) -> str:
+    """Describe a catch-up, in which a peer sends the current rows (the phase `state`) and then their history."""
     if view.phase == "state":
         phases = (
             f"current rows {view.percent}% ({view.done:,} of {pluralize(view.total, 'event')}), history not started"

@@ -40,14 +40,15 @@ class Limit(logging.Filter):
     def filter(self, record: logging.LogRecord) -> bool:
         """Pass at most LINES lines per event and peer in each period, and tell the next how many were dropped."""
         line = line_of(record)
+        # A committed batch names its source as `lane` instead of `peer`.
         subject = (line.event.value, str(line.values.get("peer") or line.values.get("lane") or ""))
         if subject not in self._seen and len(self._seen) >= SUBJECTS:
             subject = ("", "")  # all further subjects share one limit, which bounds memory
-        since, lines = self._seen.get(subject, (record.created, 0))
-        if record.created - since >= PAUSE_S or record.created < since:  # or the clock was set back
+        period_start, lines = self._seen.get(subject, (record.created, 0))
+        if record.created - period_start >= PAUSE_S or record.created < period_start:  # or the clock was set back
             record.__dict__["left_out"] = max(lines - LINES, 0)
-            since, lines = record.created, 0
-        self._seen[subject] = (since, lines + 1)
+            period_start, lines = record.created, 0
+        self._seen[subject] = (period_start, lines + 1)
         return lines < LINES
 
 
@@ -62,6 +63,7 @@ class TextLines(logging.Formatter):
     """`2026-12-01T09:30:00.125Z INFO link-up peer=1eed29b1 address=192.0.2.7:4747`; tracebacks are indented."""
 
     def format(self, record: logging.LogRecord) -> str:
+        # The number of similar lines that the rate limit dropped.
         left_out = f" left_out={_left_out(record)}" if _left_out(record) else ""
         lines = [f"{_time(record)} {record.levelname} {line_of(record)}{left_out}"]
         return "\n".join(lines + [f"    {printable(each)}" for each in _trace(self, record)])

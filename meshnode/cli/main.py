@@ -31,7 +31,7 @@ _NUMBER_ERROR = re.compile(r"^argument (\S.*?): invalid (int|float) value: (.*)$
 
 
 def _reword_number_error(found: re.Match[str]) -> str:
-    """Reword an argparse error that names a Python type."""
+    """Reword an argparse error that names a Python type. The groups are the option, the type and the value."""
     return f"{found[1]} takes {'a whole number' if found[2] == 'int' else 'a number'}, not {found[3]}"
 
 
@@ -54,7 +54,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command line and return its exit code."""
     _use_utf8()
     _disable_core_dumps()
-    if arguments is None:
+    if arguments is None:  # run as a program, so process-wide settings are ours to change
         gc.set_threshold(20_000)  # Python's default of 700 would collect after every few rows
         atexit.register(gc.freeze)  # collecting the loaded modules at exit would take a fifth of a short command's time
     words = list(sys.argv[1:] if arguments is None else arguments)
@@ -93,7 +93,7 @@ def _checked_app(options: argparse.Namespace) -> str | None:
         raise UsageError("--app and --home both select the node's folder: use only one")
     from meshnode.home.app_home import app_home
 
-    app_home(options.app)
+    app_home(options.app)  # raises for an invalid name
     return str(options.app)
 
 
@@ -174,7 +174,7 @@ def _one_line(error: Exception) -> str:
 def _use_utf8() -> None:
     """Write UTF-8 regardless of the locale."""
     for stream in (sys.stdout, sys.stderr):
-        reconfigure = getattr(stream, "reconfigure", None)
+        reconfigure = getattr(stream, "reconfigure", None)  # a replaced stream, such as a StringIO, has none
         if reconfigure is not None:
             reconfigure(encoding="utf-8", errors="backslashreplace")
 

@@ -43,6 +43,7 @@ def passphrase_from_options(options: argparse.Namespace) -> Passphrase:
 
 
 def _passphrase(options: argparse.Namespace) -> Passphrase:
+    """Choose the source: a descriptor, a new passphrase (--passphrase), or a prompt if the keys are protected."""
     number = options.passphrase_fd
     if number is not None:
         return Passphrase(lambda: read_descriptor(number, "--passphrase-fd"))
@@ -90,7 +91,7 @@ def prompt_hidden(question: str) -> str | None:
 @contextmanager
 def _interruptible() -> Iterator[None]:
     """Let Ctrl-C interrupt a prompt even when an event loop handles signals."""
-    if threading.current_thread() is not threading.main_thread():
+    if threading.current_thread() is not threading.main_thread():  # only the main thread can set a handler
         yield
         return
     before = signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -60,7 +60,10 @@ def read_answer(question: str) -> str:
 
 
 async def ask_async(question: str) -> bool | None:
-    """Ask without blocking the event loop. Cancellation leaves the question on screen."""
+    """Ask a yes/no question without blocking the event loop. Return None at end of input.
+
+    Cancellation leaves the question on screen.
+    """
     print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
     loop = asyncio.get_running_loop()
     answered: asyncio.Future[bytes] = loop.create_future()
@@ -83,6 +86,7 @@ async def ask_async(question: str) -> bool | None:
 
 
 def _read_line() -> bytes:
+    """Read one line byte by byte, which leaves later lines for the next prompt. Empty at end of input."""
     line = b""
     while not line.endswith(b"\n") and len(line) < _LINE_BYTES:
         try:
@@ -96,6 +100,7 @@ def _read_line() -> bytes:
 
 
 def _answer(line: bytes) -> bool | None:
+    """Return whether the typed line means yes, or None at end of input."""
     if not line or not sys.stdin.isatty():
         print(file=sys.stderr)  # no echoed Enter ended the prompt's line
     if not line:

@@ -291,7 +291,7 @@ COMMANDS: Final = (
 
 
 def commands_by_group() -> dict[str, list[CommandSpec]]:
-    """Return the commands under each group title, in display order."""
+    """Return the commands under each help title: first `LEADING_SECTIONS`, then the rest by their group."""
     unlisted = {spec.name: spec for spec in COMMANDS}
     sections = {title: [unlisted.pop(name) for name in names.split()] for title, names in LEADING_SECTIONS.items()}
     for group, title in GROUP_TITLES.items():

@@ -11,7 +11,7 @@ VARIABLE = "NOTIFY_SOCKET"
 
 def notify(state: str, environment: Mapping[str, str]) -> None:
     """Send a state such as `READY=1` if NOTIFY_SOCKET is set. Errors are ignored."""
-    address = environment.get(VARIABLE, "")
+    address = environment.get(VARIABLE, "")  # a socket's path, or `@` and its name in the abstract namespace
     if address[:1] not in ("/", "@") or not hasattr(socket, "AF_UNIX"):
         return
     with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sending:

@@ -45,18 +45,20 @@ class TerminalTable:
                 self._widths = widths
                 yield from self._row(self._names, widths)
                 yield from self._row(["─" * width for width in widths], widths)
-        if self._as_records and not rows and not self._started:
+        if self._as_records and not rows and not self._started:  # an empty table still shows its column names
             yield from self._wrap(GAP.join(self._names), self._width)
         for row in rows:
             yield from self._record(row) if self._as_records else self._row(row, self._widths)
             self._started = True
 
     def _fits(self, rows: Sequence[Cells]) -> bool:
+        """Return whether column widths have been chosen and these rows fit them without splitting a word."""
         return bool(self._widths) and all(
             _least_width(text) <= width for row in rows for text, width in zip(row, self._widths, strict=True)
         )
 
     def _row(self, cells: Cells, widths: Sequence[int]) -> Iterator[str]:
+        """Yield the lines of one row, wrapping each cell. A column of width 0 is hidden."""
         columns = [(self._wrap(text, width), width) for text, width in zip(cells, widths, strict=True) if width]
         for parts in zip_longest(*(lines for lines, _ in columns), fillvalue=""):
             yield GAP.join(set_cell_size(part, width) for part, (_, width) in zip(parts, columns, strict=True)).rstrip()
@@ -65,10 +67,10 @@ class TerminalTable:
         """Yield a row as a block of names and values. The names take at most a third of the width."""
         if self._started:
             yield ""
-        label = max(min(max(map(cell_len, self._names)), self._width // 3), 2)
+        name_width = max(min(max(map(cell_len, self._names)), self._width // 3), 2)
         for name, text in zip(self._names, row, strict=True):
             if text:
-                yield from self._row((name, text), (label, max(self._width - label - len(GAP), 2)))
+                yield from self._row((name, text), (name_width, max(self._width - name_width - len(GAP), 2)))
 
     def _wrap(self, text: str, width: int) -> list[str]:
         if cell_len(text) <= width:

@@ -44,18 +44,18 @@ class CompletionKind:
 
 def argument_kinds(command: Command, command_names: Sequence[str]) -> tuple[tuple[CompletionKind, ...], bool]:
     """Return the kind of each positional argument, and whether the last one repeats."""
-    found = [_kind(command, each.name, each.choices, command_names) for each in command.arguments]
+    kinds = [_kind(command, each.name, each.choices, command_names) for each in command.arguments]
     if command.name == "config set":
-        return (found[0], CompletionKind(ANYTHING)), True  # a setting, then its value
-    return tuple(found), bool(command.arguments) and command.arguments[-1].many
+        return (kinds[0], CompletionKind(ANYTHING)), True  # a setting, then its value
+    return tuple(kinds), bool(command.arguments) and command.arguments[-1].many
 
 
 def option_kind(command: Command, option: Option, command_names: Sequence[str]) -> CompletionKind | None:
     """Return the kind of an option's value, or None if it takes no value."""
     if option.value is None:
         return None
-    place = _BY_COMMAND.get((command.name, option.flags[-1]))
-    return CompletionKind(place) if place else _kind(command, option.value, option.choices, command_names)
+    override = _BY_COMMAND.get((command.name, option.flags[-1]))  # for options whose metavar is ambiguous
+    return CompletionKind(override) if override else _kind(command, option.value, option.choices, command_names)
 
 
 def _kind(command: Command, name: str, choices: tuple[str, ...], command_names: Sequence[str]) -> CompletionKind:

@@ -1,6 +1,9 @@
 """Generates completion scripts by inserting a table of commands into each shell's template.
 
 Names chosen by peers reach the shell as lines of text. The scripts quote them and never evaluate them.
+
+For each command, the table has `values`, the kind of each option's value, `places`, the kind of each positional
+argument, and `more`, which is 1 if the last argument repeats.
 """
 
 from __future__ import annotations
@@ -23,7 +26,7 @@ class CommandCompletion:
     commands: tuple[tuple[str, str], ...]
     options: tuple[tuple[str, str], ...]
     values: tuple[tuple[str, CompletionKind], ...]
-    places: tuple[CompletionKind, ...]
+    places: tuple[CompletionKind, ...]  # one per positional argument
     repeats: bool
 
 
@@ -38,14 +41,16 @@ def entries(root: Command) -> Iterator[CommandCompletion]:
     """Yield an entry for the program, then one for each command."""
     commands = [each.name for each in root.commands]
     for command in all_commands(root):
-        values = [(flag, option_kind(command, option, commands)) for option in command.options for flag in option.flags]
-        known, repeats = argument_kinds(command, commands)
+        option_kinds = [
+            (flag, option_kind(command, option, commands)) for option in command.options for flag in option.flags
+        ]
+        positional_kinds, repeats = argument_kinds(command, commands)
         yield CommandCompletion(
             command.name,
             tuple((each.words[-1], each.about) for each in command.commands),
             tuple((flag, option.about) for option in command.options for flag in option.flags),
-            tuple((flag, kind) for flag, kind in values if kind is not None),
-            known,
+            tuple((flag, kind) for flag, kind in option_kinds if kind is not None),
+            positional_kinds,
             repeats,
         )
 

@@ -23,7 +23,7 @@ def completion_words(kind: str, home: str | None) -> list[str]:
     try:
         path = _database(Path(home).expanduser().absolute() if home else default_home())
         with path.open("rb") as file:
-            if file.read(len(_HEADER)) != _HEADER:
+            if file.read(len(_HEADER)) != _HEADER:  # an encrypted database has no SQLite header
                 return []
         uri = sqlite_uri(path, "ro", immutable=not path.with_name(f"{path.name}-wal").exists())
         with closing(sqlite3.connect(uri, uri=True, timeout=0)) as connection:

@@ -69,6 +69,7 @@ def _membership(keyring: list[dict[str, Any]]) -> Membership:
 
 
 def _member(entry: dict[str, Any]) -> Member:
+    """Build a member that has always had the entry's role. Record ids are placeholders, since there are no records."""
     public_key = bytes.fromhex(entry["public_key"])
     retired = entry.get("retired")
     return Member(

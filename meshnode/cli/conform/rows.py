@@ -33,6 +33,7 @@ def run_merge(vectors: dict[str, Any], report: VectorReport) -> None:
 
 
 def _orders(scenario: dict[str, Any]) -> Iterator[list[bytes]]:
+    """Yield every permutation of a short scenario, and for any scenario some random orders that repeat events."""
     events = [bytes.fromhex(text) for text in scenario["events"]]
     if len(events) <= _ORDERS_WHOLE:
         yield from (list(order) for order in itertools.permutations(events))
@@ -44,6 +45,7 @@ def _orders(scenario: dict[str, Any]) -> Iterator[list[bytes]]:
 
 
 def _apply(engine: Engine, scenario: dict[str, Any], order: list[bytes], *, as_one: bool) -> None:
+    """Create the scenario's table with untyped columns, and deliver the events, in one batch if `as_one`."""
     columns = dict.fromkeys(scenario["columns"], "")
     engine.register_table(TableSpec("main", _TABLE, dict.fromkeys(scenario["key"], ""), columns))
     if scenario["horizon"] is not None:
@@ -59,7 +61,7 @@ def _check(engine: Engine, scenario: dict[str, Any]) -> None:
     selected = ", ".join(quote(name) for name in names)
     context = engine.context
     with context.transaction() as tx:
-        found = [dict(zip(names, row, strict=True)) for row in tx.execute(f"SELECT {selected} FROM {_TABLE}")]  # noqa: S608
+        unmatched_rows = [dict(zip(names, row, strict=True)) for row in tx.execute(f"SELECT {selected} FROM {_TABLE}")]  # noqa: S608
         table_no = context.tables.number(tx, context.tables.entry(tx, "main", _TABLE))
         for row in scenario["rows"]:
             key = {name: decode_value(value) for name, value in row["key"]}
@@ -69,15 +71,16 @@ def _check(engine: Engine, scenario: dict[str, Any]) -> None:
                 raise CaseFailedError(f"no state is stored for row {key}")
             states = {name: _state(stored[0], name) for name in scenario["columns"]}
             expect(f"the states of {key}", states, {name: each["state"] for name, each in row["columns"].items()})
-            matching = [values for values in found if all(same_value(values[name], key[name]) for name in key)]
+            matching = [values for values in unmatched_rows if all(same_value(values[name], key[name]) for name in key)]
             expect(f"the SQL rows of {key}", len(matching), int(row["exists"]))
             for values in matching:
-                found.remove(values)
+                unmatched_rows.remove(values)
                 _check_values(values, row["columns"])
-    expect("the other SQL rows", found, [])
+    expect("the other SQL rows", unmatched_rows, [])
 
 
 def _check_values(values: dict[str, Any], columns: dict[str, Any]) -> None:
+    """Compare a SQL row's `values` with the vector's `columns`. SQLite stores a boolean as an integer."""
     for name, column in columns.items():
         value = None if column["value"] is None else decode_value(column["value"])
         wanted = int(value) if isinstance(value, bool) else value
@@ -86,7 +89,7 @@ def _check_values(values: dict[str, Any], columns: dict[str, Any]) -> None:
 
 
 def _state(state: Any, name: str) -> str:
-    """Return a column's state as defined in profile §5."""
+    """Return whether a column has a value, was cleared by a delete, or was never written (profile §5)."""
     if name in state.columns:
         return "value"
     return "cleared" if state.tombstone is not None else "unmaterialized"

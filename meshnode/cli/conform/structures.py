@@ -34,11 +34,13 @@ def run_records(vectors: dict[str, Any], report: VectorReport) -> None:
             expect("the signer", record.signer.hex(), case["signer"])
             for name, wanted in decode_value(case["payload"]).items():
                 expect(name, _tuples_to_lists(getattr(record.body, name)), wanted)
+            # A binding carries its signer's key, so it must also verify without `keys`.
             if case["content_type"] == BINDING:
                 expect("the bound site", open_binding_untrusted(data, mesh_id)[1].hex(), case["signer"])
 
 
 def _public_keys_in(records: list[dict[str, Any]]) -> list[tuple[bytes, bytes]]:
+    """Return (site id, public key) for each record that carries a key."""
     payloads = [decode_value(record["payload"]) for record in records]
     keys = [payload["public_key"] for payload in payloads if "public_key" in payload]
     return [(site_id_of(key), key) for key in keys]
@@ -60,6 +62,7 @@ def run_frames(vectors: dict[str, Any], report: VectorReport) -> None:
 
 
 def _check_frame(value: dict[str, Any], data: bytes) -> None:
+    """Check that `value` encodes to `data`, and survives a round trip through the parser for its type, `t`."""
     expect("the encoding", cbor.encode(value), data)
     if value["t"].startswith("pair"):
         frame: frames.Frame = decode_pairing_untrusted(data)
@@ -75,19 +78,19 @@ def run_pairing(vectors: dict[str, Any], report: VectorReport) -> None:
     """Check the transcript, proofs, frames and invite text."""
     part = {name: bytes.fromhex(text) for name, text in vectors.items() if name not in ("about", "frames", "invite")}
     inviter, joiner = SiteKey.from_seed(part["inviter"]), SiteKey.from_seed(part["joiner"])
-    ends = proofs.PairingParties(
+    parties = proofs.PairingParties(
         part["mesh_id"], inviter.site, part["inviter_spki"], joiner.public_key, part["joiner_spki"]
     )
-    t = part["transcript"]
+    transcript = part["transcript"]
     with report.case("transcript"):
-        expect("the transcript", proofs.transcript(ends, part["nonce_i"], part["nonce_j"]), t)
+        expect("the transcript", proofs.transcript(parties, part["nonce_i"], part["nonce_j"]), transcript)
     with report.case("joiner's proof"):
-        expect("the joiner's mac", proofs.joiner_mac(part["secret"], t), part["mac_joiner"])
-        expect("the joiner's signature", proofs.joiner_signature(joiner, t), part["sig"])
-        proof = proofs.Proof(ends, t, joiner.public_key, part["mac_joiner"], part["sig"])
+        expect("the joiner's mac", proofs.joiner_mac(part["secret"], transcript), part["mac_joiner"])
+        expect("the joiner's signature", proofs.joiner_signature(joiner, transcript), part["sig"])
+        proof = proofs.Proof(parties, transcript, joiner.public_key, part["mac_joiner"], part["sig"])
         expect("the proof holds", proof.holds(part["secret"]), wanted=True)
     with report.case("inviter's proof"):
-        expect("the inviter's mac", proofs.inviter_mac(part["secret"], t), part["mac_inviter"])
+        expect("the inviter's mac", proofs.inviter_mac(part["secret"], transcript), part["mac_inviter"])
     with report.case("invite"):
         invite = parse_invite_untrusted(vectors["invite"])
         expect("the invite's text", invite.text(), vectors["invite"])

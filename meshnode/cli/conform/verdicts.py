@@ -26,6 +26,7 @@ def run_events(vectors: dict[str, Any], report: VectorReport) -> None:
         with report.case(case["name"]), fresh_engine(vectors) as engine:
             data = bytes.fromhex(case["hex"]) if case["hex"] is not None else _built(case, vectors)
             expect("the event id", blake3_256(data).hex(), case["event_id"])
+            # `given` sets up the engine, including the events that this one arrives `after`.
             given = case.get("given", {})
             _prepare(engine, vectors["table"], given)
             for earlier in given.get("after", []):
@@ -43,6 +44,7 @@ def _prepare(engine: Engine, table: dict[str, Any], given: dict[str, Any]) -> No
 
 
 def _evict_and_forget(engine: Engine, table: dict[str, Any], horizon: Any, forgotten: Any) -> None:
+    """Set the table's `horizon` and forget the row with the key `forgotten`, if the case gives them."""
     if horizon is not None:
         engine.set_horizon(table["schema"], table["name"], decode_hlc(horizon))
     if forgotten is not None:

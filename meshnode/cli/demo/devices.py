@@ -107,6 +107,7 @@ class DemoDevice:
             return None
 
     async def _answers(self) -> bool:
+        """Try to connect to the node, keep the client, and return whether it answered."""
         try:
             self._node = await ControlClient.connect(Home(self.home))
         except MeshError:

@@ -119,6 +119,7 @@ class Scenario:
         self.screen.log_step(f"[bold]nas[/bold] is [red]killed[/red] (SIGKILL) while writing, {len(written)} writes in")
 
     async def _wait_until_synced(self, what: str) -> None:
+        """Wait for every device, then log the step `what`. A timeout is only logged: the final digests decide."""
         for device in self.devices:
             result = await device.node.wait(timeout_s=WAIT_S)
             if not result.complete:

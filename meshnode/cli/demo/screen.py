@@ -22,7 +22,7 @@ LINES = 12  # log lines kept in view
 
 
 class Screen:
-    """Prints the demo's steps and, on a terminal, a live table of the nodes."""
+    """Prints the demo's steps and, on a terminal, a live table of the nodes. For JSON output it has no console."""
 
     def __init__(self, console: Console | None) -> None:
         self._console = console
@@ -31,7 +31,7 @@ class Screen:
         self._states: dict[str, Status | None] = {}
 
     def log_step(self, line: str) -> None:
-        """Log a step."""
+        """Record a step. A terminal shows it under the live table, and a pipe gets it immediately."""
         stamped = f"[dim]{time.monotonic() - self._started:5.1f} s[/dim]  {line}"
         self._lines.append(stamped)
         if self._console is not None and not self._console.is_terminal:
@@ -73,6 +73,7 @@ class Screen:
 
 
 def _cells(device: DemoDevice, status: Status | None) -> tuple[str, ...]:
+    """Return a device's row of the live table. `status` is None while its node does not answer."""
     if status is None:
         state = "[yellow]starting[/yellow]" if device.running else "[red]down[/red]"
         return (device.name, "", state, "", "", "", "")

@@ -75,17 +75,21 @@ def all_commands(command: Command) -> Iterator[Command]:
 def _command(
     parser: argparse.ArgumentParser, words: tuple[str, ...], about: str, commands: tuple[Command, ...] = ()
 ) -> Command:
+    """Convert a parser and its subparsers. `words` is the command's name, such as ("table", "add").
+
+    `about` is its one-line summary. `commands` is given only for the program itself, whose parser has no subparsers.
+    """
     notes = parser.epilog or ""
     parser.format_help()  # installs the formatter that format_usage() needs
     options, arguments = [], []
-    shared = _shared(parser)
+    global_ids = _shared(parser)
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
             commands = tuple(_command(sub, (*words, name), first_clause(sub)) for name, sub in action.choices.items())
         elif action.help == argparse.SUPPRESS:
             continue
         elif action.option_strings:
-            options.append(_option(action, shared=id(action) in shared))
+            options.append(_option(action, shared=id(action) in global_ids))
         else:
             arguments.append(_argument(action))
     usage = " ".join(parser.format_usage().split()).removeprefix("usage: ")
@@ -101,6 +105,7 @@ def _shared(parser: argparse.ArgumentParser) -> set[int]:
 
 
 def _option(action: argparse.Action, *, shared: bool) -> Option:
+    """Convert an option. `shared` marks a global one. A flag that takes no value has no placeholder."""
     choices = tuple(str(each) for each in action.choices or ())
     placeholder = _metavar(action) or "|".join(choices) or action.dest.upper()
     value = None if action.nargs == 0 else placeholder

@@ -84,7 +84,7 @@ def add_help_sections(parser: argparse.ArgumentParser) -> None:
             action._choices_actions = [  # argparse lists only the subcommands that have such an entry
                 action._ChoicesPseudoAction(sub, [], first_clause(each)) for sub, each in action.choices.items()
             ]
-    if not name:
+    if not name:  # the program's own help
         parser.description = f"{parser.description}\n\n{_command_list()}"
     parser.epilog = "\n\n".join(part for part in (parser.epilog, *sections(name)) if part)
 

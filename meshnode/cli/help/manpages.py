@@ -114,7 +114,7 @@ def _entry(term: str, text: str) -> list[str]:
 
 
 def _paragraphs(text: str, *, first: bool = True) -> list[str]:
-    """Render paragraphs, leaving indented lines verbatim."""
+    """Render paragraphs, leaving indented lines verbatim. `first` means that they directly follow a heading."""
     lines: list[str] = []
     for number, paragraph in enumerate(text.strip().split("\n\n")):
         lines += [".PP"] if number or not first else []

@@ -51,7 +51,7 @@ class ServiceStatus:
 
 
 def install(service: Service, manager: Manager, run: ToolRunner, *, now: bool) -> Done:
-    """Write and enable the service. If the manager fails, raise MeshError with the remaining steps."""
+    """Write and enable the service, and start it if `now`. A manager's failure raises MeshError with the steps left."""
     path, text = manager.path(service), manager.text(service)
     written = _read(path) != text
     if written:
@@ -147,7 +147,10 @@ def _read(path: Path) -> bytes | None:
 
 
 def _run_steps(steps: Sequence[ServiceCommand], run: ToolRunner, so_far: str) -> list[str]:
-    """Run the steps in order. If a required step fails, raise an error that lists the remaining commands."""
+    """Run the steps in order, and return a line for each that succeeded.
+
+    If a required step fails, raise an error that says what was done (`so_far`) and lists the remaining commands.
+    """
     did = []
     for at, step in enumerate(steps):
         ran = _run_step(step, run)
@@ -171,6 +174,7 @@ def _run_step(step: ServiceCommand, run: ToolRunner) -> ToolResult:
 
 
 def _step_error(ran: ToolResult, left: Sequence[ServiceCommand], so_far: str) -> MeshError:
+    """Build the error for a failed step, the first of `left`. `so_far` says what was done before it."""
     reason = " ".join((ran.message or ran.out or f"exit code {ran.code}").split())
     calls = " && ".join(_line(step) for step in left if not step.optional)
     return MeshError(f"{so_far}: `{_line(left[0])}` failed: {reason}. To finish in a login session, run `{calls}`")

@@ -39,9 +39,9 @@ def run(options: argparse.Namespace) -> int:
         raise UsageError("a backup is verified by reading it back, so FILE cannot be standard output: name a file")
     home, passphrase = connect.loaded_home(options), backup_passphrase(options)
     # A passphrase that was given for the keys also encrypts the backup, unless the backup has its own.
-    if passphrase is None and (shared := home.passphrase.said()):
-        passphrase = shared.decode("utf-8", "surrogateescape")
-    if passphrase is None and options.ask:
+    if passphrase is None and (key_passphrase := home.passphrase.said()):
+        passphrase = key_passphrase.decode("utf-8", "surrogateescape")
+    if passphrase is None and options.ask:  # --passphrase
         passphrase = new_passphrase()
     with step_progress() as report:
         view = backup(options.file, home, passphrase=passphrase, force=options.force, progress=report)

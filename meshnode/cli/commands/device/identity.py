@@ -84,17 +84,19 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _protect(options: argparse.Namespace) -> tuple[KeysView, str]:
+    """Set or change the passphrase of the keys. Return the result and its message."""
     from meshnode.features.identity.key_encryption import protect
     from meshnode.features.joining.home_files import set_aside
     from meshnode.home.key_file import is_protected
 
     async with connect.lock_stopped_home(options, "identity protect") as home:
-        number, flag = options.new_passphrase_fd, "--new-passphrase-fd"
-        if number is None and not is_protected(home.site_key_path):
-            number, flag = options.passphrase_fd, "--passphrase-fd"  # there is no old passphrase to read
+        descriptor, flag = options.new_passphrase_fd, "--new-passphrase-fd"
+        if descriptor is None and not is_protected(home.site_key_path):
+            descriptor, flag = options.passphrase_fd, "--passphrase-fd"  # there is no old passphrase to read
         home.site_key()  # ask for the current passphrase before the new one
-        passphrase = new_passphrase() if number is None else read_descriptor(number, flag)
+        passphrase = new_passphrase() if descriptor is None else read_descriptor(descriptor, flag)
         keys = protect(home, passphrase, keyring=options.keyring)
+        # Joining another mesh with --merge leaves a backup and the former recovery key in the home.
         if copies := ", ".join(map(str, set_aside(home))):
             print_note(printable(f"Warning: keys from before a merge are unchanged. Move or delete: {copies}"))
     kept = ", stored in the system keyring" if keys.keyring else ""
@@ -110,13 +112,14 @@ async def _unprotect(options: argparse.Namespace) -> tuple[KeysView, str]:
 
 
 async def _export(options: argparse.Namespace) -> tuple[MovedView, str]:
+    """Export the device. Return the result and its message."""
     from meshnode.features.identity.transfer import export_device
     from meshnode.home.key_file import is_protected
 
     async with connect.lock_stopped_home(options, "identity export") as home:
-        passphrase, number = None, options.passphrase_fd
-        if not is_protected(home.site_key_path):
-            passphrase = new_passphrase() if number is None else read_descriptor(number, "--passphrase-fd")
+        passphrase, descriptor = None, options.passphrase_fd
+        if not is_protected(home.site_key_path):  # otherwise the keys' passphrase also encrypts the file
+            passphrase = new_passphrase() if descriptor is None else read_descriptor(descriptor, "--passphrase-fd")
         moved = export_device(home, options.file, passphrase)
     warn_left_out(moved.left_out)
     return moved, (

@@ -59,8 +59,10 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _lines(view: RestoreView) -> Iterator[str]:
+    """Describe what the restore did, or would do in a dry run."""
     date = f" as of {time_text(view.created_ms)}" if view.created_ms else ""
     yield f"{'Would restore' if view.dry_run else 'Restored'} {describe(view)}{date} to {view.home}."
+    # `adopted` files are in the backup. `unchanged` files already exist here and are not replaced.
     for path in dict.fromkeys([view.database, *view.adopted, *view.unchanged]):
         stays = " (the existing file stays, and is reconciled with the mesh; --force replaces it with the backup's)"
         yield f"Database: {path}{stays if path in view.unchanged and path in view.adopted else ''}"

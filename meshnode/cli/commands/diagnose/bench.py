@@ -47,7 +47,7 @@ def run(options: argparse.Namespace) -> int:
     from meshnode.bench.runner import measure, select_scenarios
     from meshnode.util.gc_tuning import tune_gc
 
-    select_scenarios(options.only)
+    select_scenarios(options.only)  # reject an unknown name before creating any folder
     target = None if options.svg is None else _writable(options.svg)
     with tempfile.TemporaryDirectory(prefix="meshnode-bench-", dir=_folder(options.dir)) as folder:
         tune_gc()  # as `up` does

@@ -39,23 +39,26 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _print(report: CheckReport, *, repaired: bool) -> None:
+    """Print the repairs (`mendings`), the remaining differences and a summary. `repaired` means that --repair ran."""
     from meshnode.features.integrity.report import NOT_SALVAGED
 
-    for each in report.mendings:
-        line = f"{' '.join(filter(None, (each.table, each.where)))}: {each.what}"
-        print(printable(line if each.where == NOT_SALVAGED else f"repaired: {line}"), file=sys.stderr)
+    for item in report.mendings:
+        line = f"{' '.join(filter(None, (item.table, item.where)))}: {item.what}"
+        # Data that could not be salvaged is listed among the repairs, but is a loss.
+        print(printable(line if item.where == NOT_SALVAGED else f"repaired: {line}"), file=sys.stderr)
     if report.mended > len(report.mendings):
         print(f"and {report.mended - len(report.mendings)} more", file=sys.stderr)
     if report.differences:
-        print_table([to_json_builtins(each) for each in report.differences], ("table", "where", "what"))
+        print_table([to_json_builtins(item) for item in report.differences], ("table", "where", "what"))
     if report.count > len(report.differences):
         print(f"and {report.count - len(report.differences)} more", file=sys.stderr)
     verdict = "clean" if not report.count else pluralize(report.count, "difference")
     if report.mended:
         verdict = f"{report.mended} repaired, {verdict}"
-    given = f"; clocks, values and watermarks assumed correct: {report.given:,}" if report.given else ""
+    # These could not be checked, because their events are below a horizon or no longer in the log.
+    unchecked = f"; clocks, values and watermarks assumed correct: {report.given:,}" if report.given else ""
     events, rows = pluralize(report.events, "event"), pluralize(report.rows, "row")
-    print(printable(f"{verdict}: {events}, {rows} of {pluralize(report.tables, 'table')}{given}"))
+    print(printable(f"{verdict}: {events}, {rows} of {pluralize(report.tables, 'table')}{unchecked}"))
     if report.mendable and repaired:
         print("peers resend lost events while the node runs; then run `meshnode check` again", file=sys.stderr)
     elif report.mendable:
@@ -72,6 +75,7 @@ def _invite(options: argparse.Namespace) -> str:
 
 
 async def _repair(options: argparse.Namespace, invite: str) -> CheckReport:
+    """Repair through the running node, or else directly in the home. `invite` is empty without --rejoin."""
     async with connect.open_for_config(options, "check --repair") as (_, running):
         if running is not None:
             return await running.check(repair=True)

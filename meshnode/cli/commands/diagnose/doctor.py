@@ -39,14 +39,14 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Run the checks and print the findings."""
-    select_checks(options.checks)
+    select_checks(options.checks)  # reject an unknown name before opening the node
     with status_line() as show:
-        found = connect.run(_doctor(options, lambda name: show(name and f"checking {name} …")))
+        report = connect.run(_doctor(options, lambda name: show(name and f"checking {name} …")))
     if options.output in ("json", "jsonl"):
-        print_with_summary(found, "findings", options.output)
+        print_with_summary(report, "findings", options.output)
     else:
-        _print(found)
-    return CODES[found.verdict]
+        _print(report)
+    return CODES[report.verdict]
 
 
 async def _doctor(options: argparse.Namespace, tell: ProgressCallback) -> DoctorView:
@@ -72,7 +72,7 @@ async def _doctor(options: argparse.Namespace, tell: ProgressCallback) -> Doctor
 
 def _with_version_check(found: DoctorView, checks: Sequence[str]) -> DoctorView:
     """Add the comparison of this program's version with the running node's."""
-    if checks and "versions" not in checks:
+    if checks and "versions" not in checks:  # an empty selection means all checks
         return found
     findings = (*found.findings, *evaluate_program(found.software, SOFTWARE))
     return msgspec.structs.replace(found, findings=findings, verdict=worst(findings))
@@ -88,6 +88,7 @@ def _print(found: DoctorView) -> None:
 
 
 def _summary(findings: Sequence[FindingView]) -> str:
+    """Count the checks by verdict. A check with several findings counts once, under its worst."""
     checks = {finding.check for finding in findings}
     counts = Counter(worst([each for each in findings if each.check == check]) for check in checks)
     return f"{pluralize(len(checks), 'check')}: {counts[PASS]} pass, {counts[WARN]} warn, {counts[FAIL]} fail"

@@ -65,12 +65,13 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _events(options: argparse.Namespace, query: EventQuery) -> tuple[int, int]:
+    """Print the matching events. Return their number, and how many of them are invalid."""
     seen = faults = 0
-    table = options.output not in ("json", "jsonl")
+    as_table = options.output not in ("json", "jsonl")
     async with connect.open_for_reading(options) as operations:
-        rows: JsonRows | TableRows = TableRows(_COLUMNS) if table else JsonRows(options.output)
+        rows: JsonRows | TableRows = TableRows(_COLUMNS) if as_table else JsonRows(options.output)
         async for page in _pages(operations, query, options.limit):
-            shown: list[Any] = [_line(each) for each in page.events] if table else page.events
+            shown: list[Any] = [_line(each) for each in page.events] if as_table else page.events
             rows.add(shown)
             for event in page.events:
                 if event.fault:
@@ -97,6 +98,7 @@ async def _pages(
 
 
 def _line(event: EventView) -> dict[str, Any]:
+    """Return an event's table row, without the columns that the protocol adds for its own use."""
     return {
         "position": event.position,
         "id": event.id[:_SHORT_ID],

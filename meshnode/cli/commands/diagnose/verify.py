@@ -36,7 +36,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     """Compare with the peer and print the differences."""
     if options.table is not None:
-        parse_table(options.table)
+        parse_table(options.table)  # reject an invalid name before opening the node
     report = connect.run(_verify(options))
     if options.output in ("json", "jsonl"):
         print_with_summary(report, "rows", options.output)
@@ -72,10 +72,11 @@ def _print(report: VerifyReport) -> None:
 
 
 def _table_row(table: ComparedTableView) -> dict[str, object]:
+    """Summarize one table. Its `kind` says why a part was not compared: `schema`, `horizon` or `policy`."""
     differs = "" if table.equal else "yes" if table.compared else "not compared"
     note = f"{table.kind}: {table.note}" if table.kind else ""
-    later = [(table.above_here, "here"), (table.above_there, "there")]
-    in_transit = [f"{pluralize(number, 'event')} more {where}, in transit" for number, where in later if number]
+    after_cutoff = [(table.above_here, "here"), (table.above_there, "there")]
+    in_transit = [f"{pluralize(number, 'event')} more {where}, in transit" for number, where in after_cutoff if number]
     return {
         "table": table.table,
         "events": _count_text(table.events_here, table.events_there),
@@ -93,6 +94,7 @@ def _count_text(here: int, there: int) -> str:
 
 
 def _events(row: ComparedRowView) -> Iterator[str]:
+    """Yield a line for each event of the row that only one of the two nodes has."""
     for event in row.events:
         columns = ", ".join(cell(name) for name in event.columns or () if not is_internal(name))
         does = "deletes" if event.columns is None else f"writes {columns or 'no column'}"
@@ -117,6 +119,7 @@ def _footnotes(report: VerifyReport) -> Iterator[str]:
 
 
 def _verdict(report: VerifyReport) -> str:
+    """Return the last line: the differing rows by kind, what a repair exchanged, and how long it took."""
     if not any(each.compared for each in report.tables):
         parts = ["no table was compared"]
     elif report.equal:
@@ -132,8 +135,8 @@ def _verdict(report: VerifyReport) -> str:
 
 def _equal(tables: Sequence[ComparedTableView]) -> str:
     """Return "equal", qualified by anything that the comparison excluded."""
-    in_transit = sum(each.above_here + each.above_there for each in tables)
-    apart = [f"{each.kind} of {each.table}" for each in tables if each.kind]  # such as "schema of notes"
-    left_out = [f"{pluralize(in_transit, 'event')} in transit" if in_transit else "", ", ".join(apart)]
+    in_transit = sum(table.above_here + table.above_there for table in tables)
+    not_compared = [f"{table.kind} of {table.table}" for table in tables if table.kind]  # such as "schema of notes"
+    left_out = [f"{pluralize(in_transit, 'event')} in transit" if in_transit else "", ", ".join(not_compared)]
     exclusions = "; ".join(filter(None, left_out))
     return f"equal, excluding: {exclusions}" if exclusions else "equal"

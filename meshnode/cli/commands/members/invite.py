@@ -75,6 +75,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _answer(options: argparse.Namespace) -> None:
+    """Approve or deny the pending device that the command line names."""
     if options.named is None:
         raise UsageError(f"invite {options.action} needs a device; `meshnode status` shows pending requests")
     approve = options.action == "approve"
@@ -99,6 +100,7 @@ def _withdraw(options: argparse.Namespace) -> None:
     if options.named is None:
         raise UsageError("invite withdraw needs an invite id; see `meshnode invite list`")
     view = connect.write(options, "invite", lambda node: node.withdraw_invite(options.named))
+    # `view.who` is the device that was awaiting approval with this invite, if any.
     who = "" if view.who is None else f" The request from {candidate_label(view.who)} was denied."
     print_result(view, options.output, f"Invite {view.id} withdrawn.{who}")
 
@@ -118,6 +120,7 @@ _ACTIONS = {"approve": _answer, "deny": _answer, "list": _list, "withdraw": _wit
 
 
 async def _invite(options: argparse.Namespace) -> int:
+    """Create and print an invite. With --wait or --confirm, wait for a device to join. Return the exit code."""
     async with connect.open_for_writing(options, "invite") as operations:
         view = await operations.invite(
             max(1, int(options.minutes * 60_000)), confirm=options.confirm, role=options.role or MEMBER
@@ -155,6 +158,7 @@ async def _wait(operations: Operations, view: InviteView, *, as_json: bool) -> i
 async def _decide(operations: Operations, view: InviteView, who: CandidateView, *, as_json: bool) -> InvitedView:
     """Prompt for approval until the request is decided, here or by another command."""
     question = f"{candidate_label(who)} has the invite and wants to join. Approve?"
+    # Completes when the invite leaves the state `asks`, in which a device awaits approval, or on timeout.
     changed = asyncio.ensure_future(operations.invited(view.id, seen="asks", timeout_s=_WAIT_S))
     answer = asyncio.ensure_future(_no_answer() if as_json else ask_async(question))
     try:

@@ -19,9 +19,9 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Ask for confirmation, then leave the mesh."""
-    only = only_authority(connect.read(options, lambda node: node.members()))
-    last = f" {LAST_AUTHORITY_WARNING}" if only is not None and only.own else ""
-    require_yes(options, f"Leave the mesh permanently? This device can rejoin only with a new identity.{last}")
+    sole_authority = only_authority(connect.read(options, lambda node: node.members()))
+    warning = f" {LAST_AUTHORITY_WARNING}" if sole_authority is not None and sole_authority.own else ""
+    require_yes(options, f"Leave the mesh permanently? This device can rejoin only with a new identity.{warning}")
     view = connect.write(options, "leave", lambda node: node.leave())
     if options.output in ("json", "jsonl"):
         print_one(view, options.output)

@@ -59,7 +59,7 @@ def _row(view: MemberView) -> dict[str, Any]:
 def _seen(view: MemberView) -> str:
     if view.linked:
         return "connected"
-    if view.via:
+    if view.via:  # the member that relayed its latest progress report
         return f"through {view.via}"
     return "never" if view.last_seen_ms is None else _minute(view.last_seen_ms)
 

@@ -65,6 +65,7 @@ async def _list_devices(options: argparse.Namespace) -> int:
 
 
 async def _open(options: argparse.Namespace) -> int:
+    """Open this node to nearby pairing until a device joins, pairing fails or the user interrupts."""
     as_json = options.output in ("json", "jsonl")
     async with connect.open_for_writing(options, "nearby") as operations:
         opened = await operations.nearby_open(max(1, int(options.minutes * 60_000)))
@@ -83,8 +84,8 @@ async def _print_instructions(operations: Operations, opened: NearbyView, minute
     print(f"{printable(repr(status.name))} (site {status.short}) is open to one nearby device for {minutes:g} minutes.")
     if opened.announced != "on":
         print(f"Other devices may not find it by name (discovery: {printable(opened.announced)}).")
-    at = opened.addresses[0] if opened.addresses else ""
-    print(f"On that device: `meshnode pair {status.short}`, or `meshnode pair {at}`", flush=True)
+    address = opened.addresses[0] if opened.addresses else ""
+    print(f"On that device: `meshnode pair {status.short}`, or `meshnode pair {address}`", flush=True)
 
 
 async def _wait_for_join(operations: Operations, *, as_json: bool) -> int:

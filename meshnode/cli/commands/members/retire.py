@@ -44,7 +44,7 @@ def run(options: argparse.Namespace) -> int:
     at_ms = None if options.at is None else parse_time(options.at)
     views = connect.read(options, lambda node: node.members())
     member = find_member_view(options.site, views)
-    alone = not options.and_whom_it_let_in
+    alone = not options.and_whom_it_let_in  # refuse if devices that it admitted would lose their membership
     authority_warning = f" {LAST_AUTHORITY_WARNING}" if only_authority(views) == member else ""
     own_warning = " This is the local device: `meshnode leave` delivers its pending writes first." if member.own else ""
     print_warnings(connect.run(_warnings(options, member.site, at_ms, alone=alone)))

@@ -37,7 +37,7 @@ def run(options: argparse.Namespace) -> int:
 async def _open(options: argparse.Namespace) -> DashboardView:
     async with connect.open_for_config(options, None) as (_, running):
         if not isinstance(running, ControlClient):
-            connect.check_reachable(options)
+            connect.check_reachable(options)  # raises if an application runs the node without a control socket
             raise NotFoundError("the dashboard needs a running node; start one with `meshnode up`")
         try:
             return await running.open_dashboard()

@@ -43,7 +43,7 @@ def _seconds(text: str) -> float:
     try:
         seconds = float(text)
     except ValueError:
-        seconds = math.nan
+        seconds = math.nan  # fails the range check below
     if not 0 <= seconds <= LONGEST_S:
         raise UsageError(f"--seconds takes a number from 0 to {LONGEST_S:g}, not {text[:40]!r}")
     return seconds
@@ -77,6 +77,8 @@ def _lines(found: DiscoverView) -> Iterator[dict[str, Any]]:
 
 
 def _print(found: DiscoverView, unreachable: str) -> None:
+    """Print the results. `unreachable` is a note if an application runs the node without a control socket."""
+    # `deaf` says why announcements cannot be received.
     off = f" ({printable(found.deaf)})" if found.discovery == "off" and found.deaf else ""
     print(f"discovery: {printable(found.discovery)}{off}")
     if not found.running:

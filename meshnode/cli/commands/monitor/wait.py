@@ -60,7 +60,7 @@ async def _wait(options: argparse.Namespace) -> WaitResult:
             running = not isinstance(operations, ReadOnlyNode)
         if result.complete or running or clock() >= end:
             return result
-        connect.check_reachable(options)
+        connect.check_reachable(options)  # raises if an application runs the node without a control socket
         if not announced:
             print("meshnode: waiting for a node to start; run `meshnode up` if needed", file=sys.stderr)
             announced = True
@@ -68,6 +68,7 @@ async def _wait(options: argparse.Namespace) -> WaitResult:
 
 
 def _behind_text(result: WaitResult) -> str:
+    """Explain why the wait is incomplete: this node's own reason, then each member that is behind."""
     if not result.behind:
         return printable(result.reason or "not complete")
     members = (_member_text(member.name, member.short, member.linked, member.reason) for member in result.behind)

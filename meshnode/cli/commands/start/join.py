@@ -52,7 +52,7 @@ def run(options: argparse.Namespace) -> int:
     home = connect.resolve_home(options)
     if options.iroh or options.iroh_relay:
         _enable_iroh(home, options.iroh_relay)
-    if home.founded:
+    if home.founded:  # it already belongs to a mesh
         return merge_home(options, "join", lambda node, **choices: node.join(text, **choices))
     from meshnode.features.pairing.invite_join import join
 
@@ -97,6 +97,7 @@ def invite_text(options: argparse.Namespace) -> tuple[str, bool]:
 
 
 def _enable_iroh(home: Home, relays: list[str] | None) -> None:
+    """Create the home with iroh enabled in its settings. Raises an error first if iroh is not installed."""
     if home.founded:
         raise UsageError("--iroh applies only to a new home: use `meshnode config set transports` in this one")
     values = {"transports": list(TRANSPORTS)} | ({"iroh_relays": relays} if relays else {})

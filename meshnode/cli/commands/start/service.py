@@ -77,11 +77,11 @@ def act(options: argparse.Namespace, manager: Manager, tool: ToolRunner) -> int:
     """Run the subcommand with the given manager and tool runner, and return the exit code."""
     service = _service(options, manager)
     if options.action == "status":
-        found = inspect(service, manager, tool)
-        if found.installed and found.running is None:  # the manager's answer is missing or localized
-            found = replace(found, running=_is_locked(Home(service.home, Config())))
-        _print_status(found, options.output)
-        return RUNS if found.running else NOT_RUNNING if found.installed else NOT_INSTALLED
+        status = inspect(service, manager, tool)
+        if status.installed and status.running is None:  # the manager's answer is missing or localized
+            status = replace(status, running=_is_locked(Home(service.home, Config())))
+        _print_status(status, options.output)
+        return RUNS if status.running else NOT_RUNNING if status.installed else NOT_INSTALLED
     if options.action == "remove":
         _print_done(remove(service, manager, tool), options.output)
         return 0
@@ -91,6 +91,7 @@ def act(options: argparse.Namespace, manager: Manager, tool: ToolRunner) -> int:
         return 0
     home = Home(service.home)
     warning = _check_startable(home, service)
+    # A node that was started outside the service holds the lock, so the service could not start.
     if not options.no_start and _is_locked(home) and not inspect(service, manager, tool).running:
         raise BusyError(f"{busy_text(home.lock_path)}, or install with --no-start")
     done = install(service, manager, tool, now=not options.no_start)
@@ -106,6 +107,7 @@ def manager_of(name: str) -> Manager:
     if name == "launchd":
         from meshnode.cli.service.launchd import Launchd
 
+        # Windows has no user ids, but can still print the file.
         return Launchd(user_home, os.getuid() if hasattr(os, "getuid") else 0)
     if name == "windows":
         from meshnode.cli.service.windows import Windows
@@ -121,6 +123,7 @@ def _default_manager() -> str:
 
 
 def _service(options: argparse.Namespace, manager: Manager) -> Service:
+    """Describe the service for the selected home. Only `install` has the passphrase and log level options."""
     home = connect.home_path(options).expanduser().absolute()
     file = getattr(options, "passphrase_file", None)
     return Service(
@@ -134,7 +137,7 @@ def _service(options: argparse.Namespace, manager: Manager) -> Service:
 
 
 def _is_locked(home: Home) -> bool:
-    """Return whether a process holds the home's lock."""
+    """Return whether a process holds the home's lock, by briefly taking it. False if the home has no node yet."""
     lock = try_lock(home.lock_path, "service") if home.founded else None
     if lock is not None:
         lock.release()

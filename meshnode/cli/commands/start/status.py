@@ -70,19 +70,21 @@ def _print_table_problems(status: Status) -> None:
 
 
 def _print_file(file: AdoptedFileView, *, is_running: bool) -> None:
+    """Print an adopted file's state, with the rows that wait to be signed as events or written to the file."""
     state = file.state if is_running else ""  # a stopped node has not seen the latest writes
     counts = [f"{n} to {verb}" for n, verb in ((file.unsigned, "sign"), (file.pending, "write")) if n]
     facts = [pluralize(len(file.tables), "table"), file.profile and f"profile {file.profile}", state, *counts]
     print(printable(f"adopted {file.database}: {', '.join(filter(None, facts))}"))
     for table, why in file.local.items():
         print(f"  table {cell(table)} stays local: {printable(why)}")
-    for line in file.versions:
+    for line in file.versions:  # changes that wait because devices run different versions of the application
         print(f"  {printable(line)}")
     if file.problem:
         print(f"  not current: {printable(file.problem)}")
 
 
 def _print_available(database: AvailableDatabaseView) -> None:
+    """Describe a database that other members sync, and how to adopt it here."""
     schema = "" if database.schema == "main" else f" --schema {shlex.quote(database.schema)}"
     print(printable(f"{database.description}."))
     print(printable(f"  To sync it here, let its application create the file, and run `meshnode adopt FILE{schema}`."))
@@ -116,6 +118,7 @@ def _print_peers(status: Status) -> None:
     ]
     if rows:
         print()
+        # Without the node's control socket its connections are unknown, so leave out the state column.
         print_table(rows, () if status.reachable else ("peer", "name", "detail"))
 
 
@@ -125,6 +128,7 @@ def _detail(peer: PeerView) -> str:
 
 
 def _print_notices(status: Status) -> None:
+    """Print the notices, except those that only record the effect of a user's command, such as a retirement."""
     notices = [notice for notice in status.notices if not notice.is_expected]
     for notice in notices:
         label = " ".join(("notice", notice.kind, *filter(None, (notice.site[:8], notice.table))))
@@ -153,7 +157,7 @@ def _print(status: Status) -> None:
     if conflicts:
         possible = f" ({status.conflicts.possible} possible)" if status.conflicts.possible else ""
         print(f"{pluralize(conflicts, 'unresolved conflict')}{possible}: see `meshnode conflicts`")
-    if not status.reachable:
+    if not status.reachable:  # an application runs the node without a control socket
         print(connect.UNREACHABLE_NOTE)
     elif not status.enabled:
         print(f"{DISABLED}: to sync, {ENABLE_HINT}")
@@ -161,7 +165,7 @@ def _print(status: Status) -> None:
         print(_discovery(status) if status.online else "offline: connections are turned off")
     if status.restart_required:
         print(f"restart to apply: {', '.join(status.restart_required)}")
-    if status.moved:
+    if status.moved:  # the identity was exported to another device
         print(f"Writing and sending are disabled: {printable(status.moved)}.")
     elif not status.publishing:
         print(f"Sending is paused because another copy of this device may be running: {IDENTITY_CHOICE_HINT}.")

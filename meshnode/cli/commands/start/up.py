@@ -65,11 +65,11 @@ async def _up(options: argparse.Namespace) -> None:
     home = connect.resolve_home(options)
     home.prepare()
     _config(home.config, options)  # reject invalid options before creating a mesh
-    found = await acquire_lock_or(home.lock_path, "up", lambda: ControlClient.connect(home))
-    if isinstance(found, ControlClient):  # another node is already running here
+    lock_or_client = await acquire_lock_or(home.lock_path, "up", lambda: ControlClient.connect(home))
+    if isinstance(lock_or_client, ControlClient):  # another node is already running here
         raise BusyError(busy_text(home.lock_path))
     if not home.founded:
-        home.refuse_joining()
+        home.refuse_joining()  # an interrupted join must not turn into a new mesh
         await _create(home, options)
     home = home.reloaded()
 
@@ -80,7 +80,7 @@ async def _up(options: argparse.Namespace) -> None:
     stop = asyncio.Event()
     _stop_on_signals(stop)
     config = _config(home.config, options)
-    async with Node(home, config=config, lock=found) as node, serve_node(node, home, config, stop):
+    async with Node(home, config=config, lock=lock_or_client) as node, serve_node(node, home, config, stop):
         tune_gc()
         reloading = asyncio.create_task(_reload_on_hangup(node, hangup))
         status = await node.status()
@@ -110,6 +110,7 @@ async def _create(home: Home, options: argparse.Namespace) -> None:
 
 
 def _config(config: Config, options: argparse.Namespace) -> Config:
+    """Apply the command-line options. None keeps a setting, and --peer adds to the configured peers."""
     return with_overrides(
         config,
         name=options.name,

@@ -104,18 +104,18 @@ def run(options: argparse.Namespace) -> int:
 
 def _show(options: argparse.Namespace) -> int:
     if options.key is not None:
-        find_setting(options.key)
+        find_setting(options.key)  # raises for an unknown name
     view = connect.run(_view(options))
     if options.key is not None:
-        (one,) = (each for each in view.settings if each.setting == options.key)
-        print_one(one, options.output)
+        (selected,) = (setting for setting in view.settings if setting.setting == options.key)
+        print_one(selected, options.output)
     elif options.output in ("json", "jsonl"):
         print_with_summary(view, "settings", options.output)
     else:
-        print_table([_line(each) for each in view.settings], _COLUMNS)
-        for each in view.settings:
-            if each.pending is not msgspec.UNSET:
-                print(f"{each.setting} will be {cell(_shown(each.pending))} after a restart")
+        print_table([_line(setting) for setting in view.settings], _COLUMNS)
+        for setting in view.settings:
+            if setting.pending is not msgspec.UNSET:
+                print(f"{setting.setting} will be {cell(_shown(setting.pending))} after a restart")
     return 0
 
 
@@ -144,6 +144,7 @@ def _shown(value: Any) -> Any:
 
 
 async def _set(options: argparse.Namespace, values: Mapping[str, Any]) -> ConfigReceipt:
+    """Change settings through the running node and confirm that it reloaded them, or else only edit the file."""
     async with connect.open_for_config(options, "config set") as (home, node):
         if node is None:
             return await _offline_config(home).set_config(values)
@@ -151,6 +152,7 @@ async def _set(options: argparse.Namespace, values: Mapping[str, Any]) -> Config
 
 
 async def _apply(options: argparse.Namespace, text: str) -> ConfigReceipt:
+    """Replace config.toml through the running node and confirm that it reloaded it, or else only write the file."""
     wanted = {name: getattr(parse_config_text(text).config, name) for name in SETTINGS}
     async with connect.open_for_config(options, "config apply") as (home, node):
         if node is None:
@@ -159,9 +161,9 @@ async def _apply(options: argparse.Namespace, text: str) -> ConfigReceipt:
 
 
 async def _confirmed(home: Home, node: Operations, receipt: ConfigReceipt, wanted: Mapping[str, Any]) -> ConfigReceipt:
-    """Confirm that the same node now reports the digest of the file on disk.
+    """Return the receipt with `reloaded` set to whether the node has loaded a file with the `wanted` values.
 
-    The file may have been edited since, so check that it still has the requested values.
+    The file may be edited between our read and the node's. The digests then differ, and the check is repeated.
     """
     from meshnode.features.settings.effective_config import config_digest
     from meshnode.home.config_file import load_config
@@ -170,7 +172,7 @@ async def _confirmed(home: Home, node: Operations, receipt: ConfigReceipt, wante
         for _ in range(CONFIRMS):
             on_disk, answer = load_config(home.config_path), await node.reload()
             if answer.site != receipt.site or any(getattr(on_disk, name) != value for name, value in wanted.items()):
-                break
+                break  # another node now answers, or a later edit replaced the values
             if answer.digest == config_digest(on_disk):
                 return msgspec.structs.replace(receipt, reloaded=True, restart_required=answer.restart_required)
     return msgspec.structs.replace(receipt, reloaded=False)

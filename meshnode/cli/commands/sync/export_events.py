@@ -45,6 +45,7 @@ def run(options: argparse.Namespace) -> int:
         raise UsageError("cannot write a binary bundle to a terminal: specify a file or redirect standard output")
     from meshnode.home.spool import new_key, read_spool, spool_folder
 
+    # The node exports only to a file. Encrypt the temporary one, so that it is unreadable if left behind.
     with spool_folder(connect.home_path(options)) as folder:
         path, key = folder / "bundle", new_key()
         view = connect.run(_export(options, path, force=False, spool_key=key))
@@ -68,7 +69,8 @@ async def _export(
 
 
 def _text(view: ExportView) -> str:
-    whom = printable(repr(view.name) if view.name else view.site[:8]) if view.site else "any member"
+    """Summarize a bundle. Without a `site` it is for any member. With a `start` it omits acknowledged events."""
+    recipient = printable(repr(view.name) if view.name else view.site[:8]) if view.site else "any member"
     since = f"since acknowledged position {view.start}" if view.start else "from the beginning"
     answers = f", and the answer to {pluralize(view.answered, 'request')}" if view.answered else ""
     omitted = (
@@ -76,5 +78,5 @@ def _text(view: ExportView) -> str:
     )
     return (
         f"{printable(view.file)}: {pluralize(view.events, 'event')} and {pluralize(view.records, 'record')} "
-        f"for {whom}, {since}{answers}; {pluralize(view.bytes, 'byte')}{omitted}"
+        f"for {recipient}, {since}{answers}; {pluralize(view.bytes, 'byte')}{omitted}"
     )

@@ -44,10 +44,11 @@ def run(options: argparse.Namespace) -> int:
         print_one(view, options.output)
     else:
         _print(view)
-    return 0 if view.settled else 1
+    return 0 if view.settled else 1  # not settled: the sender must repeat rejected items
 
 
 async def _import(options: argparse.Namespace, path: Path, spool_key: bytes | None = None) -> IntakeView:
+    """Import a bundle with a progress bar. `spool_key` decrypts the temporary copy of standard input."""
     last: IntakeView | None = None
     async with connect.open_for_writing(options, "import-events") as operations:
         with progress(path.name, "events") as advance:

@@ -120,13 +120,14 @@ def run(options: argparse.Namespace) -> int:
         print_one(view, options.output)
     else:
         _print(view)
-    readable = f"other users of this device can read {view.database}: use chmod 600 to prevent that"
-    roots = [
+    permission_warning = f"other users of this device can read {view.database}: use chmod 600 to prevent that"
+    # A root is a named folder under which the paths stored in the database lie. Each device sets its own.
+    root_warnings = [
         f"the root {quoted(root)} has no folder here: if it differs between devices, add `--root {root}=DIR` on each"
         for root, folder in view.roots.items()
         if not folder
     ]
-    print_warnings([*view.warnings, *roots, *([readable] if view.readable_by_others else [])])
+    print_warnings([*view.warnings, *root_warnings, *([permission_warning] if view.readable_by_others else [])])
     if view.waiting:
         print(f"meshnode: the file does not sync yet: {printable(view.waiting)}", file=sys.stderr)
     return 0
@@ -187,16 +188,18 @@ def _adopt_asking(options: argparse.Namespace, references: dict[str, str]) -> Ad
 
 
 def _ask_origin(reason: str, *, may_be_edited: bool) -> str:
+    """Ask where the file's rows came from, and return the answer as a value of --existing."""
     choices = {name: meaning for name, meaning in _ORIGINS.items() if may_be_edited or name != "edited"}
     return choose(f"{reason} What is it?", choices)
 
 
 def _ask_references(suspects: Sequence[SuspectView]) -> dict[str, str]:
+    """Ask about possible undeclared foreign keys. Return each column's parent table, or "" if it has none."""
     print("Some rows must be hidden, merged or renumbered, and these columns may refer to them:", file=sys.stderr)
-    for each in suspects:
-        answer = f"refers to {each.likely}" if each.likely else "is no reference"
-        print(printable(f"  {each.column} {answer} ({each.evidence})"), file=sys.stderr)
-    answers = {each.column: each.likely for each in suspects}
+    for suspect in suspects:
+        answer = f"refers to {suspect.likely}" if suspect.likely else "is no reference"
+        print(printable(f"  {suspect.column} {answer} ({suspect.evidence})"), file=sys.stderr)
+    answers = {suspect.column: suspect.likely for suspect in suspects}
     if not ask("Is all of that right?"):
         print("Name the table that each refers to, or - for none. Enter keeps the suggestion.", file=sys.stderr)
         for column, likely in answers.items():
@@ -242,7 +245,7 @@ async def _adopt(node: Operations, options: argparse.Namespace, references: dict
                         else:
                             advance(total + done, 2 * total, done)
             view = await adopting
-            if not view.waiting:
+            if not view.waiting:  # the file now syncs, so fill the bar
                 advance(1, 1, total)
             return view
     finally:
@@ -253,6 +256,7 @@ async def _adopt(node: Operations, options: argparse.Namespace, references: dict
 def _print(view: AdoptedView) -> None:
     if view.profile:
         print(f"Using the profile {cell(view.profile)}.")
+    # `waiting` is set if the file was adopted but does not sync yet.
     verb = "Would sync" if view.dry_run else "Adopted" if view.waiting else "Syncing"
     names = ", ".join(map(cell, view.tables))
     names = names or "it gets those that the application or other devices create"

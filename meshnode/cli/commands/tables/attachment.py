@@ -62,7 +62,7 @@ def run(options: argparse.Namespace) -> int:
         attachment = connect.run(_add(options))
     else:
         attachment = connect.read(options, lambda operations: _read(operations, options))
-    if options.action != "get" or options.file != "-":
+    if options.action != "get" or options.file != "-":  # otherwise standard output holds the content
         text = f"{printable(quoted(attachment.name))}: {pluralize(attachment.size, 'byte')}, hash {attachment.hash}"
         print_result(attachment, options.output, text)
     return 0
@@ -77,6 +77,7 @@ async def _add(options: argparse.Namespace) -> Attachment:
 
 
 async def _read(operations: Operations, options: argparse.Namespace) -> Attachment:
+    """Download the row's attachment (`fetch`), or write it to a file or standard output (`get`)."""
     table, key = await _locate(operations, options)
     row = await operations.get(table, key)
     if row is None:
@@ -111,6 +112,7 @@ async def _locate(operations: Operations, options: argparse.Namespace) -> tuple[
 
 
 async def _show_progress(steps: AsyncIterator[AttachmentProgress], name: str) -> Attachment:
+    """Show a bar for a transfer, and return the attachment that its final step carries."""
     attachment = None
     with progress(os.path.basename(name), "bytes") as advance:
         async for step in steps:

@@ -93,8 +93,9 @@ def run(options: argparse.Namespace) -> int:
     else:
         receipt = connect.run(_resolve_or_acknowledge(options))
         print_one(receipt, options.output)
-        is_unwritten = options.action == "resolve" and receipt.event is None and receipt.kind == "write"
-        if is_unwritten and options.output not in ("json", "jsonl"):
+        # Resolving two writes to one cell creates no event if the chosen value was already current.
+        was_current = options.action == "resolve" and receipt.event is None and receipt.kind == "write"
+        if was_current and options.output not in ("json", "jsonl"):
             print(_NOTHING_WRITTEN)
     return 0
 
@@ -127,15 +128,15 @@ async def _resolve_by_cause(options: argparse.Namespace) -> list[SettleReceipt]:
     async with connect.open_for_writing(options, "conflicts resolve") as operations:
         if not options.every:
             return await operations.settle_conflicts([options.id], choice=options.choose)
-        found = await operations.conflicts(options.table, content_id=options.content_id)
-        ids, receipts = [group[0].id for group in _by_cause(found)], list[SettleReceipt]()
+        conflicts = await operations.conflicts(options.table, content_id=options.content_id)
+        ids, receipts = [group[0].id for group in _by_cause(conflicts)], list[SettleReceipt]()
         with progress("Deciding", "done") as advance:
             for start in range(0, len(ids), _CARDS_PER_CALL):
                 part = ids[start : start + _CARDS_PER_CALL]
                 receipts += await operations.settle_conflicts(part, choice=options.choose, prefer=options.prefer)
                 advance(len(receipts), len(ids), len(receipts))
-        if len(found) == CONFLICTS_PER_PAGE:
-            print(f"These were the latest {len(found):,} conflicts. Run it again for the rest.", file=sys.stderr)
+        if len(conflicts) == CONFLICTS_PER_PAGE:
+            print(f"These were the latest {len(conflicts):,} conflicts. Run it again for the rest.", file=sys.stderr)
         return receipts
 
 
@@ -157,24 +158,24 @@ def _by_cause(conflicts: Sequence[ConflictView]) -> list[list[ConflictView]]:
 def _print_list(options: argparse.Namespace) -> None:
     if not 0 <= options.limit <= CONFLICTS_PER_PAGE:
         raise UsageError(f"--limit takes a number from 0 to {CONFLICTS_PER_PAGE}")
-    found = connect.run(_list(options))
+    conflicts = connect.run(_list(options))
     if options.output in ("json", "jsonl"):
-        print_many(found, options.output)
+        print_many(conflicts, options.output)
         return
-    for first, *rest in _by_cause(found):
+    for first, *rest in _by_cause(conflicts):
         when = time_text(max(first.ours.hlc, first.theirs.hlc)[0])
         print(printable(f"{first.id[:_SHORT]}  {first.table} {first.row_name or key_text(first.key)}  {when}"))
         for each in (first, *rest):
             print(printable(f"  {each.summary or each.detail or each.column or each.kind}{_state(each)}"))
-    if found:
+    if conflicts:
         print(with_app("\nTo compare the versions and see the choices: `meshnode conflicts show ID`", options.app))
-    elif options.limit:
+    elif options.limit:  # with --limit 0, an empty list proves nothing
         print("No conflicts." if options.all else "No open conflicts.")
 
 
 def _state(conflict: ConflictView) -> str:
     """Return the suffix of a conflict's line: how it was closed, or that the writes may not be concurrent."""
-    if conflict.preferred:
+    if conflict.preferred:  # one device's version was chosen, in a table with an origin key
         side = conflict.ours if conflict.shown == "ours" else conflict.theirs
         return f" (preferred {side.name or side.site[:_SHORT]})"
     if conflict.status != "open":
@@ -183,6 +184,7 @@ def _state(conflict: ConflictView) -> str:
 
 
 def _print_settled(receipts: Sequence[SettleReceipt], output: str | None) -> int:
+    """Print the outcome for each cause. Return exit code 1 if any was left undecided."""
     if output in ("json", "jsonl"):
         print_many(receipts, output)
     else:
@@ -192,6 +194,7 @@ def _print_settled(receipts: Sequence[SettleReceipt], output: str | None) -> int
 
 
 def _card_lines(card: ConflictCard, app: str | None) -> Iterator[str]:
+    """Yield the output of `conflicts show`: each side, then each choice. Suggested commands get `--app` if set."""
     yield f"{card.title} (table {card.table}, {card.status})"
     yield card.summary
     for side in card.sides:
@@ -221,6 +224,7 @@ def _field_lines(field: CardField) -> Iterator[str]:
 
 
 def _command(card: ConflictCard, choice: CardChoice) -> str:
+    """Return the command line that makes a choice. The choice `value` takes a value of the user's own."""
     short = card.conflicts[0][:_SHORT]
     if choice.name == "value":
         return f"`meshnode conflicts resolve {short} --value JSON`"

@@ -53,6 +53,10 @@ async def _get(options: argparse.Namespace) -> RowView | RowExplanation | None:
 
 
 def _print(found: RowExplanation) -> None:
+    """Print the writes that determine a row: its existence, its latest delete (tombstone) and each column.
+
+    A row is withheld if it violates a constraint. The protocol's internal columns are left out.
+    """
     head: dict[str, Any] = {"key": found.key, "exists": found.exists, "withheld": found.withheld}
     if found.reason:
         head["reason"] = found.reason
@@ -68,7 +72,7 @@ def _print(found: RowExplanation) -> None:
 
 def _line(column: CellView) -> dict[str, Any]:
     line: dict[str, Any] = {"column": column.name, "state": column.state}
-    if column.value is not msgspec.UNSET:
+    if column.value is not msgspec.UNSET:  # unset if the cell has no value or its event was evicted
         line["value"] = to_json_builtins(column.value)
     if column.clock is not None:
         line |= {"site": column.clock.site[:_SHORT], "hlc": list(column.clock.hlc)}

@@ -56,13 +56,15 @@ def run(options: argparse.Namespace) -> int:
 async def _transactions(options: argparse.Namespace) -> list[TransactionView]:
     async with connect.open_for_rows(options, "history") as operations:
         table = None if options.table is None else (await find_table(operations, options.table)).table
-        found, limit = list[TransactionView](), options.limit or ACTIVITY_PER_PAGE
+        transactions, limit = list[TransactionView](), options.limit or ACTIVITY_PER_PAGE
         while True:
-            page = await operations.activity(table, before=found[-1].id if found else None, limit=limit - len(found))
-            found += page.transactions
-            if not page.more or len(found) == limit:
+            page = await operations.activity(
+                table, before=transactions[-1].id if transactions else None, limit=limit - len(transactions)
+            )
+            transactions += page.transactions
+            if not page.more or len(transactions) == limit:
                 print_warnings(page.warnings)
-                return found
+                return transactions
 
 
 def _print_transactions(transactions: list[TransactionView], output: str) -> int:
@@ -78,6 +80,7 @@ def _print_transactions(transactions: list[TransactionView], output: str) -> int
 
 
 def _transaction_lines(each: TransactionView) -> Iterator[Row]:
+    """Yield one line per listed row, then one for the rest. Only the first names the transaction."""
     head = {"id": each.id, "time": time_text(each.time_ms), "device": each.name or each.site[:_SHORT]}
     for row in each.rows:
         columns = f" ({', '.join(row.columns)})" if row.columns else ""
@@ -104,7 +107,7 @@ def _lines(entry: HistoryEntry) -> Iterator[Row]:
     head = {
         "time": time_text(entry.time_ms),
         "device": entry.name or entry.site[:_SHORT],
-        "row": entry.incarnation,
+        "row": entry.incarnation,  # tells apart successive rows that had the same id
         "action": entry.action,
     }
     for change in entry.changes:
@@ -112,5 +115,5 @@ def _lines(entry: HistoryEntry) -> Iterator[Row]:
         new = {} if entry.action == "delete" else {"new": to_json_builtins(change.new)}
         yield {**head, "column": change.column, "old": old if entry.certain else f"{old} ?".lstrip(), **new}
         head = {}
-    if head:
+    if head:  # an entry without changed columns still gets a line
         yield head

@@ -55,10 +55,11 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Import the file and print how many rows were written and refused."""
-    shown = "standard input" if options.file == "-" else options.file
-    result = connect.run(_import(options, shown))
+    source_name = "standard input" if options.file == "-" else options.file
+    result = connect.run(_import(options, source_name))
     for each in (*result.warnings, *result.problems):
-        print_progress(f"meshnode: {shown}:{each.line}: {each.message}")
+        print_progress(f"meshnode: {source_name}:{each.line}: {each.message}")
+    # Only the first bad rows are listed. A file format error lists none, and has been printed already.
     if result.problems and result.refused > len(result.problems):
         print_progress(f"meshnode: and {result.refused - len(result.problems)} more bad rows")
     counts: dict[str, Any] = {"rows": result.rows, "refused": result.refused}
@@ -69,27 +70,31 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _import(options: argparse.Namespace, shown: str) -> TableImport:
+    """Import the file with a progress bar. Messages call it `shown`. A format error counts as one refused row."""
     from meshnode.features.table_files.importer import import_file
     from meshnode.features.table_files.source import check_options
 
-    wanted, last = _import_options(options), None
-    check_options(wanted)
+    settings, last = _import_options(options), None
+    check_options(settings)
     with _seekable_input(options) as (path, file, spool_key):
         async with connect.open_for_writing(options, "import") as node:
             if path.name != Path(options.file).name:  # the copy of a pipe has no extension
-                wanted = replace(wanted, format=wanted.format or format_of(options.file))
+                settings = replace(settings, format=settings.format or format_of(options.file))
             steps: AsyncIterator[TableImport]
-            if wanted.atomic or wanted.dry_run:  # only the node can hold a transaction open
-                steps = node.import_table(options.table, path, wanted, spool_key=spool_key)
+            if settings.atomic or settings.dry_run:  # only the node can hold a transaction open
+                steps = node.import_table(options.table, path, settings, spool_key=spool_key)
             else:  # parsing here keeps a running node responsive, and needs no access to the file from it
-                steps = import_file(node, options.table, file, str(path), wanted)
+                steps = import_file(node, options.table, file, str(path), settings)
             try:
                 with progress(os.path.basename(shown), "rows") as advance:
                     async for last in steps:
+                        # `total` is 0 until the whole file has been checked.
                         advance(last.rows, last.total or None, last.rows if last.total else last.checked)
             except FileFormatError as error:
                 print_progress(f"meshnode: {shown}{str(error).removeprefix(str(path))}")
-                return TableImport(table=options.table, rows=last.rows if last and not wanted.atomic else 0, refused=1)
+                return TableImport(
+                    table=options.table, rows=last.rows if last and not settings.atomic else 0, refused=1
+                )
     if last is None or not last.done:
         raise TransportError("the node stopped during the import: import the file again")
     return last
@@ -108,10 +113,14 @@ def _import_options(options: argparse.Namespace) -> ImportOptions:
 
 @contextmanager
 def _seekable_input(options: argparse.Namespace) -> Iterator[tuple[Path, BinaryIO, bytes | None]]:
-    """Yield the input's absolute path, content and key. A pipe is copied first, because the import reads it twice."""
+    """Yield the input's absolute path, its content, and the key that decrypts the file at that path, if any.
+
+    The import reads its input twice, so a pipe is first copied to an encrypted temporary file.
+    """
     from meshnode.home.spool import cannot_spool, read_spool, write_spool
 
     name = options.file
+    # A path such as /dev/stdin would name a different file in the node's process.
     if name != "-" and os.path.isfile(name) and not name.startswith(("/dev/stdin", "/dev/fd/", "/proc/")):
         path = Path(name).absolute()
         with _opened(path) as file:

@@ -73,6 +73,7 @@ def _scope(options: argparse.Namespace) -> dict[str, Any]:
     scope = {"by": options.by, "file": options.file}
     if options.to is not None:
         return {**scope, "to_ms": parse_time(options.to)}
+    # Without --to, the argument in the table's place must be a transaction id.
     if options.fields or not is_id(options.table or ""):
         raise UsageError("give the time to go back to with --to, or the id of a transaction from `meshnode history`")
     return {**scope, "transaction": options.table}
@@ -103,6 +104,7 @@ def _preview_text(preview: RevertReport, scope: dict[str, Any]) -> str:
 
 
 def _row_text(row: RevertedRow, *, names_table: bool) -> str:
+    """Format one row of the preview: its action, its key, and the changed values or the reason for skipping it."""
     cells = []
     for change in row.changes:
         if row.action == "restore":

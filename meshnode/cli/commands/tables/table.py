@@ -93,6 +93,7 @@ def _add_merge_option(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Run the subcommand."""
+    # Reject an invalid name or class before opening the node.
     if options.action != "list":
         parse_table(options.table)
     if getattr(options, "table_class", None) is not None:
@@ -194,7 +195,7 @@ def _rules(texts: list[str]) -> dict[str, str] | None:
 
 
 def _pairs(texts: list[str], what: str, form: str) -> dict[str, str]:
-    """Parse `COLUMN=VALUE` arguments."""
+    """Parse `COLUMN=VALUE` arguments. Errors call an argument `what`, and show `form` as its syntax."""
     pairs: dict[str, str] = {}
     for text in texts:
         column, _, value = text.partition("=")
@@ -226,8 +227,8 @@ def _table_summary(table: TableView) -> dict[str, object]:
         "class": table.table_class,
         "key": {column.name: column.type for column in table.key},
         "columns": {column.name: column.type for column in table.columns},
-        "rows": f"{table.shown_rows}+" if table.rows_more else table.shown_rows,
-        "withheld": table.withheld,
+        "rows": f"{table.shown_rows}+" if table.rows_more else table.shown_rows,  # `+`: counting stopped early
+        "withheld": table.withheld,  # rows that a constraint keeps out of the table
         **({"merge": rules} if rules else {}),
         **({"unusable": table.unusable} if table.unusable else {}),
     }
