@@ -150,6 +150,7 @@ def _settings() -> Iterator[Setting]:
     for name, hint in get_type_hints(Config, include_extras=True).items():
         kind, *annotations = get_args(hint)
         bounds, about = annotations[0], annotations[-1]
+        # Without a range, `bounds` is the description, whose `ge` is None.
         takes = _KINDS.get(kind, _LIST) if bounds.ge is None else f"a number from {bounds.ge} to {bounds.le}"
         yield Setting(name, getattr(defaults, name), about.extra["live"], about.description, takes)
 

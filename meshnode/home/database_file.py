@@ -86,7 +86,10 @@ def database_of(home: Home, key: SiteKey | None = None) -> DatabaseFile:
 
 
 def _detect(home: Home, key: SiteKey | None) -> DatabaseFile:
-    """Tell from the file whether it is encrypted, and with which key. Raises DamagedError if it is no database."""
+    """Tell from the file whether it is encrypted, and with which key. Raises DamagedError if it is no database.
+
+    `key` is the site key, or None to read it from the home if it is needed.
+    """
     path = home.database_path
     if home.founded and path.is_file() and not path.stat().st_size:  # SQLite would delete its WAL
         raise DamagedError(f"the database {path} is empty: {NO_DATABASE_HERE}")
@@ -97,6 +100,7 @@ def _detect(home: Home, key: SiteKey | None) -> DatabaseFile:
                 "new home with `meshnode identity export` and `meshnode identity import --encrypt`"
             )
         return DatabaseFile(path)
+    # Any file without SQLite's header looks encrypted, but a database consists of whole pages.
     if path.stat().st_size % SECTOR_BYTES:
         raise DamagedError(f"{path} is not a database: {NO_DATABASE_HERE}")
     try:
@@ -158,7 +162,7 @@ def open_database(
         opened = connect(file.sqlite, target, file.key, uri=True)
         opened.execute(f"PRAGMA busy_timeout = {BUSY_MS}")
         define_collations(opened, file.collations)
-        if primary is None:
+        if primary is None:  # the node checkpoints its own database
             connection.defer_checkpoints(opened)
     except file.sqlite.DatabaseError as error:
         raise unreadable_error(file.path, error, file.key) from error

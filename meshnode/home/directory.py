@@ -259,7 +259,7 @@ class Home:
         try:
             return int(self.port_path.read_text(encoding="ascii"))
         except (OSError, ValueError):
-            return 0
+            return 0  # no port was stored, or its file is unreadable
 
     def write_port(self, port: int) -> None:
         """Store the chosen port, unless the settings specify one."""
@@ -280,6 +280,7 @@ class Home:
         if not self.renewed_key_path.exists():
             self.site_key()  # caches the passphrase, if there is one
             protected = is_protected(self.site_key_path)
+            # `said()` is the passphrase, and `entry` names it in the system keyring.
             entry = keyring_entry_name(self.site_key_path)
             write_key(self.renewed_key_path, seed, self.passphrase.said() if protected else None, entry)
         return self.renewed_key()
@@ -289,10 +290,11 @@ class Home:
         return read_key(path, self.passphrase)
 
     def _write_key(self, path: Path, seed: bytes) -> SiteKey:
+        """Store and return a key. One left by an interrupted initialization is reused, and `seed` is then ignored."""
         if not path.exists():
             write_key(path, seed, self.passphrase.said())
         key = self._read_key(path)
-        if self.passphrase.said() is not None and not is_protected(path):  # left by an earlier attempt
+        if self.passphrase.said() is not None and not is_protected(path):  # that attempt had no passphrase
             write_key(path, key.seed, self.passphrase.said())
         return key
 

@@ -56,6 +56,7 @@ class _MigratingReader(Reader):
                 yield tx
                 return
             (version,) = tx.execute("PRAGMA data_version").fetchone()
+            # Copying is slow, so a stale copy is reused for a multiple of the time that it took to make.
             if self._copy is None or (version != self._copied_version and time.monotonic() >= self._reuse_until):
                 self._make_copy()
                 self._copied_version = version

@@ -44,6 +44,7 @@ class Holder(msgspec.Struct, frozen=True):
     @property
     def unreachable(self) -> bool:
         """Whether this is an application's node, which other processes can neither ask nor expect to end soon."""
+        # `verb` is the holder's command, and `control` says whether it serves the control socket.
         return self.verb == EMBEDDED and not self.control
 
     @property
@@ -75,7 +76,11 @@ class HomeLock:
 
 
 def try_lock(path: Path, command: str, *, control: bool = False) -> HomeLock | None:
-    """Take the lock, or return None if it is held."""
+    """Take the lock, or return None if it is held.
+
+    The lock file then names the `command`, and whether it serves the `control` socket. A stale control token is
+    removed. Raises ConfigError if the file cannot be opened.
+    """
     try:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     except OSError as error:
@@ -140,8 +145,8 @@ def unreachable_node(path: Path) -> Holder | None:
 
 def locks_file(locks: Sequence[str], pid: int, inode: int) -> bool:
     """Return whether `pid` locks the inode, given lines like `1: FLOCK ADVISORY WRITE pid major:minor:inode 0 EOF`."""
-    held = (line.split() for line in locks)
-    return any(len(each) > 5 and each[4] == str(pid) and each[5].endswith(f":{inode}") for each in held)
+    lines = (line.split() for line in locks)
+    return any(len(fields) > 5 and fields[4] == str(pid) and fields[5].endswith(f":{inode}") for fields in lines)
 
 
 def _is_alive(pid: int) -> bool:
@@ -177,6 +182,7 @@ async def acquire_lock_or(
         if lock is not None:
             return lock
         waited_s, holder = loop.time() - started, holder_of(path)
+        # The short wait lets a new holder replace the record that a killed application left.
         if command != EMBEDDED and holder is not None and holder.unreachable and waited_s >= _EMBEDDED_WAIT_S:
             raise BusyError(unreachable_text(path, holder))
         if waited_s >= wait_s:
@@ -213,6 +219,7 @@ def unreachable_text(path: Path, holder: Holder) -> str:
 def _lock_descriptor(descriptor: int) -> None:
     """Lock or raise OSError at once."""
     if sys.platform == "win32":
+        # Other processes cannot read locked bytes, so lock one beyond the text that names the holder.
         os.lseek(descriptor, _WINDOWS_OFFSET, os.SEEK_SET)
         msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
         os.lseek(descriptor, 0, os.SEEK_SET)

@@ -42,7 +42,7 @@ def moved_text(mark: MoveMarker) -> str:
 
 def check_not_moved(home: Home) -> None:
     """Raise IdentityError if the device has moved, and clean up an interrupted move. Requires the home lock."""
-    for copy in home.path.glob(f"{COPY}*"):
+    for copy in home.path.glob(f"{COPY}*"):  # temporary database copies of an export or import
         copy.unlink(missing_ok=True)
     mark = _read(home)
     if mark is None:

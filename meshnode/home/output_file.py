@@ -67,7 +67,7 @@ class OutputFile:
             return
         try:
             os.link(temporary, self.path)  # unlike a rename, this never overwrites
-        except OSError:  # FAT has no hard links
+        except OSError:  # the name is taken, or the file system has no hard links, as with FAT
             if os.path.lexists(self.path):
                 raise _exists_error(self.path) from None
             replace_file(temporary, self.path)

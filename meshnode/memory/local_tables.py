@@ -46,6 +46,7 @@ def install(home: Home) -> None:
 
 
 def _schema() -> Iterator[str]:
+    """Yield the statements that create the local tables and their triggers."""
     yield (
         f"CREATE TABLE IF NOT EXISTS {IDS} (id INTEGER PRIMARY KEY AUTOINCREMENT, content_id TEXT NOT NULL,"
         " origin TEXT NOT NULL, UNIQUE (content_id, origin))"
@@ -54,6 +55,7 @@ def _schema() -> Iterator[str]:
     for table in map(tier_table, Tier):
         yield f"CREATE TABLE IF NOT EXISTS {table} (id INTEGER PRIMARY KEY, content_id TEXT, origin TEXT, {columns})"
         yield f"CREATE UNIQUE INDEX IF NOT EXISTS {table}_content ON {table} (content_id, origin)"
+    # Conditions that match a trigger's row. `{}` is the origin column, whose name differs in the local tables.
     old, new = (f"content_id = {row}.content_id AND {{}} = {row}.{ORIGIN}" for row in ("old", "new"))
     remove = [f"DELETE FROM {tier_table(tier)} WHERE {old.format('origin')}" for tier in Tier]
     store = [_store(tier, new.format(ORIGIN)) for tier in Tier]
@@ -64,6 +66,7 @@ def _schema() -> Iterator[str]:
 
 
 def _catch_up() -> Iterator[str]:
+    """Yield statements that give IDs to rows that arrived without the triggers, and bring each tier up to date."""
     for table in TABLES:
         yield _allocate(table.name, "true")
     for tier in Tier:

@@ -43,6 +43,7 @@ class SnapshotTable(Generic[S]):
         except (TypeError, RecursionError) as error:
             raise ValueError(f"invalid JSON: {error}") from error
         snapshot = msgspec.convert(values, self.kind)
+        # Only memories have a `text_hash`. For a ground truth, both sides are None.
         if snapshot.content_id != content_id or values.get("text_hash") != getattr(snapshot, "text_hash", None):
             raise ValueError("the content does not match its hash")
         return snapshot

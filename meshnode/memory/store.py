@@ -167,7 +167,9 @@ class MemoryStore:
     async def _read(
         self, table: SnapshotTable[S], *, tiers: Sequence[Tier] = tuple(Tier), content_id: str | None = None
     ) -> AsyncIterator[Stored[S]]:
+        """Yield the valid snapshots in order of local ID, reading them in pages. `tiers` applies only to memories."""
         source = local_tables.select_memories(*tiers) if table is MEMORIES else local_tables.select_ground_truths()
+        # The unary + makes SQLite search by content ID rather than by the range of local IDs.
         condition = "id > :after" if content_id is None else "+id > :after AND content_id = :content_id"
         sql = f"SELECT * FROM ({source}) WHERE {condition} ORDER BY id LIMIT {_PAGE_ROWS}"  # noqa: S608
         params: dict[str, Any] = {"after": 0, "content_id": content_id}
@@ -184,6 +186,7 @@ class MemoryStore:
             snapshot: Any = table.decode(row["content_id"], row)
         except ValueError:
             return None  # `rejected` lists it
+        # Prefix a peer's sources with its site id, so that none passes for a local source.
         if isinstance(snapshot, GroundTruth) and row["origin"] != self.origin:
             snapshot = with_namespaced_sources(snapshot, row["origin"])
         return Stored(row["id"], row["origin"], snapshot)
