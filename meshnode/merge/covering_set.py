@@ -45,12 +45,13 @@ class CoveringSet:
         self._upserted = False
 
     def needs(self, columns: Mapping[str, Cell] | None) -> bool:
-        """Return whether the next lower event must be kept. `columns` is None for a delete."""
+        """Return whether the next lower event must be kept, and if so record it. `columns` is None for a delete."""
         if self._deleted:
             return False
         if columns is None:
             self._deleted = True
             return True
+        # Each mask has a bit for every column type that accepts the value.
         masks = {name: self._acceptance(value) for name, value in columns.items()}
         uncovered = [name for name, mask in masks.items() if not self._covered(name, mask)]
         if self._upserted and not uncovered:

@@ -39,6 +39,7 @@ class Hunk(NamedTuple):
 
 def hunks(old: list[str], new: list[str], budget: Budget) -> list[Hunk]:
     """Return the changes from `old` to `new`, in order: one for each differing stretch between unchanged items."""
+    # `_trim` removes the common prefix and suffix, and returns the prefix's length with what is left.
     offset, before, after = _trim(old, new)
     changes = []
     old_start = new_start = 0
@@ -100,5 +101,6 @@ class _Matcher(SequenceMatcher[str]):
         self._costs = [0, *accumulate(1 + len(self.b2j.get(item, ())) for item in old)]
 
     def find_longest_match(self, alo: int = 0, ahi: int | None = None, blo: int = 0, bhi: int | None = None) -> Match:
+        # `_costs[i]` is the cost of searching for the first i old items.
         self._budget.spend(_CALL_STEPS + self._costs[-1 if ahi is None else ahi] - self._costs[alo])
         return super().find_longest_match(alo, ahi, blo, bhi)

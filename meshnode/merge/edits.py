@@ -37,11 +37,12 @@ class CellHistory:
         self._writes = {each.rank[:CLOCK_BYTES]: each for each in values if each.is_logged}  # latest first
 
     def missing_edits(self, loser: Write, merged: Ranges) -> list[ValueEdit] | None:
-        """Return what a head adds to a value that includes `merged`, in order, or None if that cannot be known.
+        """Return the edits of `loser` that are not among the `merged` writes, in order, or None if they are unknown.
 
         Consecutive edits, such as 1 to 2 and 2 to 5, are joined into one, since only their result has to fit.
         """
         column = self._column
+        # Edits can be applied only if both sides started from the same set value, their root.
         if loser.kind is not Kind.UPSERT or not self._have_same_root(loser.included(column), merged):
             return None
         parent_of = self._unmerged_edits(loser, merged)
@@ -51,7 +52,7 @@ class CellHistory:
         previous = None
         for edit in sorted(parent_of, key=lambda each: each.rank):
             parent = parent_of[edit]
-            if parent is None:
+            if parent is None:  # the cell had no value
                 before = None
             elif parent is previous:
                 before = edits.pop().before
@@ -98,12 +99,19 @@ class CellHistory:
         if clock != PREVIOUS_WRITE:
             return self._writes.get(clock) if clock < write.rank[:CLOCK_BYTES] else None
         # This marker stands for the author's preceding write, in the same millisecond.
-        own = next((each for each in self._writes.values() if each.rank < write.rank and each.site == write.site), None)
-        return own if own and hlc_of_rank(own.rank).physical == hlc_of_rank(write.rank).physical else None
+        preceding = next(
+            (each for each in self._writes.values() if each.rank < write.rank and each.site == write.site), None
+        )
+        return (
+            preceding
+            if preceding and hlc_of_rank(preceding.rank).physical == hlc_of_rank(write.rank).physical
+            else None
+        )
 
     def _have_same_root(self, one: Ranges, other: Ranges) -> bool:
         """Return whether the last value that was set, rather than edited, is the same for both sides."""
         claims = ((each, each.claim(self._column)) for each in self._writes.values())
+        # A write that is not known to be an edit (UNKNOWN_WRITE) counts as setting its value. Latest first.
         roots = [each for each, claim in claims if claim is None or claim.parents in (None, (UNKNOWN_WRITE,))]
         first, second = (next((each for each in roots if each.rank in side), None) for side in (one, other))
         return first is second or (
@@ -116,6 +124,7 @@ def latest_edits(heads: Sequence[Write], column: str) -> tuple[bytes, ...]:
     sides = [(head.latest_edits(column), head.included(column)) for head in heads]
 
     def is_superseded(clock: bytes) -> bool:
+        """Return whether some head has seen this edit, and has a later one in its place."""
         return any(clock not in latest and clock in included for latest, included in sides)
 
     edits = {clock for latest, _ in sides for clock in latest}

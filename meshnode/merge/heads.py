@@ -123,7 +123,7 @@ class RowHeads:
             for column in dict.fromkeys([*write.cells, *(write.claims or ())]):
                 if column is not None:
                     self._by_column.setdefault(column, []).append(write)
-        if self._deletes:
+        if self._deletes:  # a delete belongs to the history of every column
             _attach_carriers(reversed(self.writes))
             for each in self._by_column.values():
                 each[:] = sorted([*each, *self._deletes], key=_RANK, reverse=True)
@@ -160,8 +160,9 @@ class RowHeads:
 
     def clashes(self, columns: Container[str]) -> list[Clash]:
         """Return the conflicts about these columns, or about the row's existence."""
-        found: list[Clash] = []
-        against_delete: dict[Write, list[str]] = {}
+        cell_clashes: list[Clash] = []
+        against_delete: dict[Write, list[str]] = {}  # the columns in which each write conflicts with a delete
+        # KEY_ONLY is the stand-in column of an upsert without cells, which can still conflict with a delete.
         for column in sorted(each for each in self.columns if each in columns or each == KEY_ONLY):
             winner = self.winner(column)
             if winner is None:
@@ -169,12 +170,12 @@ class RowHeads:
             is_row_deleted = self.writes[0].kind is Kind.DELETE
             for loser in self._losers(column, winner):
                 if winner.kind is Kind.UPSERT:
-                    found.append(Clash(column, {column: loser}, self._opposing_write(column, loser, winner)))
+                    cell_clashes.append(Clash(column, {column: loser}, self._opposing_write(column, loser, winner)))
                 elif is_row_deleted or loser.cells[column] is not None:  # a row that exists shows null there anyway
                     against_delete.setdefault(loser, []).append(column)
             if winner.kind is Kind.UPSERT and self._is_delete_unseen(column):
                 against_delete.setdefault(winner, []).append(column)
-        return found + [Clash(None, heads, self._opposing_delete(heads)) for heads in _by_author(against_delete)]
+        return cell_clashes + [Clash(None, heads, self._opposing_delete(heads)) for heads in _by_author(against_delete)]
 
     def revived_by_write_backs(self) -> list[str]:
         """Return a deleted row's cells if it exists only because edits from before the delete were merged after it.
@@ -191,7 +192,7 @@ class RowHeads:
     def needed(self, clashes: Iterable[Clash]) -> set[Rank]:
         """Return the events from which the same heads and conflicts follow, whatever arrives later."""
         writes = [each for column in (None, *self.columns) for each in (*self.heads(column), self.winner(column))]
-        writes += [each.rival for each in clashes]
+        writes += [each.rival for each in clashes]  # the side listed against the heads
         writes += [each.carrier for each in writes if each is not None]
         return {each.rank for each in writes if each is not None and each.claims is not None}
 
@@ -199,6 +200,7 @@ class RowHeads:
         """Return the heads whose values are not shown. Of several with the same value, return only the earliest."""
         losers: list[Write] = []
         for head in reversed(self.heads(column)):
+            # A loser needs ancestry and a value, so a delete is never one.
             is_candidate = head is not winner and head.claims is not None and column in head.cells
             if is_candidate and not any(head.adds_nothing_to(each, column) for each in (winner, *losers)):
                 losers.append(head)
@@ -246,6 +248,7 @@ def _attach_carriers(oldest_first: Iterable[Write]) -> None:
             continue
         claims = dict(carrier.claims)
         # Values in the carrier had lost unseen. The delete must not include them, or their conflicts would vanish.
+        # With `own_after`, it includes only those of its author's writes that follow the carrier.
         for name in carrier.cells:
             claims[name] = msgspec.structs.replace(claims.get(name, claims[None]), own_after=reading_of(carrier.rank))
         write.carrier = carrier
@@ -256,9 +259,9 @@ def _by_author(cells: Mapping[Write, list[str]]) -> Iterator[dict[str, Write]]:
     """Join each author's cells into a version of the row. It takes several if the author has two heads in a cell."""
     versions: dict[bytes, list[dict[str, Write]]] = {}
     for write in sorted(cells, key=_RANK, reverse=True):
-        own = versions.setdefault(write.site, [{}])
-        if not own[-1].keys().isdisjoint(cells[write]):
-            own.append({})
-        own[-1].update(dict.fromkeys(cells[write], write))
-    for own in versions.values():
-        yield from own
+        author_versions = versions.setdefault(write.site, [{}])
+        if not author_versions[-1].keys().isdisjoint(cells[write]):
+            author_versions.append({})
+        author_versions[-1].update(dict.fromkeys(cells[write], write))
+    for author_versions in versions.values():
+        yield from author_versions

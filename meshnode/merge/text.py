@@ -88,6 +88,7 @@ def _merge_lines(old: list[str], region: _Region, budget: Budget) -> list[str]:
     """Merge a region that both sides have changed: keep both changes, or else merge each line by word."""
     winning, edited = region.sides
     budget.spend(len(winning) * len(edited))
+    # A hunk replaces `start:end`. Among repeated lines, it could have been made anywhere in `low:high`.
     overlaps = any(one.low < other.high and other.low < one.high for one in winning for other in edited)
     if (_inserts_at_one_place(region) or not overlaps) and not _adds_the_same(region):
         return _apply(old, region, winning + edited)
@@ -130,6 +131,7 @@ def _letters(text: str) -> int:
 
 
 def _inserts_at_one_place(region: _Region) -> bool:
+    """Return whether every change is an insertion (`start == end`) at the same position."""
     return len({at for side in region.sides for hunk in side for at in (hunk.start, hunk.end)}) == 1
 
 

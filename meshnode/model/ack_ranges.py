@@ -38,7 +38,7 @@ def acked_by(ranges: Sequence[AckRange], position: int) -> Hlc | None:
 def first_acked(ranges: Sequence[AckRange], position: int) -> Hlc | None:
     """Return the ack HLC of the first frame that could have delivered the event, or None if it is unknown."""
     covering = [each for each in ranges if each.first <= position <= each.last]
-    if not covering or any(each.hlc is None for each in covering):
+    if not covering or any(each.hlc is None for each in covering):  # a frame with an unknown ack may be the first
         return None
     first = min(covering, key=lambda each: each.hlc or Hlc(0, 0))
     # A merged range has a later frame's ack, and a resent event may have arrived before.
@@ -58,8 +58,9 @@ def prune_ranges(ranges: Sequence[AckRange], limit: int) -> list[AckRange]:
     """
     if len(ranges) <= limit:
         return list(ranges)
-    sent = [each for each in ranges if each.kind == SENT]
+    sent = [each for each in ranges if each.kind == SENT]  # from before a stream restart; always kept
     ordered = sorted(each for each in ranges if each.kind in (ORDERED, MERGED))
+    # Live frames are sent ahead of the backlog.
     out_of_order = sorted(each for each in ranges if each.kind in (LIVE, RESENT))
     recent = max(limit // 4, 1)  # each of the four parts of the result gets a quarter
     if pruned := out_of_order[:-recent]:

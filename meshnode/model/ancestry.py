@@ -100,11 +100,12 @@ class Ranges(msgspec.Struct, frozen=True, gc=False):
     def until(self, last: Reading, site: bytes = b"") -> Ranges:
         """Return the set without the writes above a reading: those of one site, or by default of all."""
         bounds = {}
-        for author, each in self.bounds.items():
-            end = bisect_left(each, last) if author.startswith(site[:_AUTHOR_BYTES]) else len(each)
+        for author, author_bounds in self.bounds.items():
+            # The empty default `site` matches every author.
+            end = bisect_left(author_bounds, last) if author.startswith(site[:_AUTHOR_BYTES]) else len(author_bounds)
             if end:
                 # Bounds alternate between the start and the end of a range, so an odd count cuts one in two.
-                bounds[author] = (*each[:end], last) if end % 2 else each[:end]
+                bounds[author] = (*author_bounds[:end], last) if end % 2 else author_bounds[:end]
         return Ranges(bounds)
 
     def last_of(self, site: bytes) -> Reading:
@@ -159,7 +160,10 @@ _NO_CLAIMS: Final[Claims] = {None: Claim(reading(Hlc(U64_MAX, U64_MAX)))}
 
 
 def encode(claims: Claims, *, is_annotation: bool = False) -> bytes:
-    """Return the ancestry cell. Past the limits it leaves out the oldest ranges, which can only add conflicts."""
+    """Return the ancestry cell. Past the limits it leaves out the oldest ranges, which can only add conflicts.
+
+    `claims` are by column, with None for all other columns.
+    """
     ranges_per_author = ANCESTRY_RANGES
     named_columns = sorted(each for each in claims if each is not None) if len(claims) > 1 else ()
     while True:
@@ -240,11 +244,11 @@ class Periods:
         # By site, latest first: each period's start, and whether it has ancestry.
         self._starts: dict[bytes, list[tuple[Reading, bool]]] = {}
         # A downgraded site cannot end its own period, so another announcement names it by signer and issue time.
-        ends = {each.ends: each.after for _, each in announcements}
-        for site, each in announcements:
-            self.latest[site] = each
-            self._starts.setdefault(site, []).insert(0, (reading(each.after), not each.waits_for))
-            if (end := ends.get((site, each.issued))) is not None:
+        ends = {announcement.ends: announcement.after for _, announcement in announcements}
+        for site, announcement in announcements:
+            self.latest[site] = announcement
+            self._starts.setdefault(site, []).insert(0, (reading(announcement.after), not announcement.waits_for))
+            if (end := ends.get((site, announcement.issued))) is not None:
                 del self.latest[site]
                 self._starts[site].insert(0, (reading(end), False))
 
@@ -258,6 +262,7 @@ class Periods:
     def start(self, rank: Rank) -> Reading | None:
         """Return the start of an event's period, or None if the event has no ancestry by default."""
         for after, has_ancestry in self._starts.get(rank[SITE_OF_RANK], ()):
+            # A period that starts at 0 covers even an event with the clock 0.
             if not after or after < reading_of(rank):  # the latest period that began before the event
                 return after if has_ancestry else None
         return None

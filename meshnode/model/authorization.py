@@ -84,7 +84,7 @@ def _signer_problem(membership: Membership, signer: bytes, body: RecordBody) -> 
 
 def _subject_problem(membership: Membership, signer: bytes, subject: Member | None, body: RecordBody) -> str | None:
     """Return why a record cannot affect the site that it is about, or None."""
-    if subject is None:
+    if subject is None:  # a vouch for a new site
         return None
     label = site_label(membership, subject.site)
     if isinstance(body, Retirement):

@@ -85,6 +85,7 @@ class LargeValue:
     @classmethod
     def unpack_untrusted(cls, data: bytes) -> LargeValue | None:
         """Decode the result of `pack`, or return None if it is malformed or over the size limit."""
+        # The layout is a flag byte (1 for text), the size, and the content's hash.
         size = int.from_bytes(data[1 : 1 + _SIZE_BYTES])
         if len(data) != _PACKED_BYTES or data[0] > 1 or size > VALUE_BYTES:
             return None
@@ -97,6 +98,7 @@ class LargeValue:
     def stands_for(self, value: object) -> bool:
         """Return whether `value` is the value that this refers to, or an equal reference."""
         if isinstance(value, str | bytes):
+            # The length check avoids hashing. It is `<=` because text can have fewer characters than bytes.
             return len(value) <= self.blob.size and self == LargeValue.of(value)
         return self == value
 
@@ -128,7 +130,7 @@ class Attachment:
     @classmethod
     def parse(cls, text: str) -> Attachment | None:
         """Return the attachment that a column's text describes, or None for any other text."""
-        found = _ATTACHMENT.fullmatch(text)
+        found = _ATTACHMENT.fullmatch(text)  # the groups are the hash, size and file name
         if found is None or int(found[2]) > ATTACHMENT_BYTES:
             return None
         fits = len(found[3].encode()) <= ATTACHMENT_NAME_BYTES

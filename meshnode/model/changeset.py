@@ -38,9 +38,9 @@ class Mark(NamedTuple):
 
 def mark_of(site: bytes, hlc: Hlc) -> Mark | None:
     """Return the mark in an event's clock, or None if the event stands alone."""
-    if not 0 < hlc.logical >> _SLOT_SHIFT < _SLOTS:
+    if not 0 < hlc.logical >> _SLOT_SHIFT < _SLOTS:  # slots start at 1; an ordinary counter has slot 0
         return None
-    tag = (hlc.logical & _BELOW_SLOT) >> _TAG_SHIFT
+    tag = (hlc.logical & _BELOW_SLOT) >> _TAG_SHIFT  # the nonce and check fields
     nonce = tag >> _CHECK_BITS
     if tag != _tag(site, nonce):  # the counter was inherited from another site's changeset
         return None
@@ -83,7 +83,7 @@ def without_mark(hlc: Hlc) -> Hlc:
     The counter shrinks to 16 bits, keeping the order of slots and of the first events in each.
     """
     slot = hlc.logical >> _SLOT_SHIFT
-    if not 0 < slot < _SLOTS:
+    if not 0 < slot < _SLOTS:  # the clock has no mark
         return hlc
     return Hlc(hlc.physical, slot << 10 | min(hlc.logical % (1 << _TAG_SHIFT), 1023))
 

@@ -26,7 +26,7 @@ class Counts:
         self._most = most
 
     def add(self, *labels: str, number: int = 1) -> None:
-        """Add `number` to the counter with these labels."""
+        """Add `number` to the counter with these labels. Beyond the limit, new labels share the counter OTHER."""
         numbers = self._numbers
         if labels not in numbers and len(numbers) >= self._most:
             labels = (OTHER,) * len(labels)

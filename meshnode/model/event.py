@@ -124,7 +124,7 @@ class _Layout(NamedTuple):
 
 
 def is_reserved(schema: str, table: str) -> bool:
-    """Return whether either name is reserved for SQLite or meshnode (profile §4)."""
+    """Return whether either name has a prefix reserved for SQLite or meshnode, or contains a dot (profile §4)."""
     # bytes.lower() folds only ASCII letters, as the profile requires.
     return any("." in name or name[:9].encode().lower().startswith(_RESERVED_STARTS) for name in (schema, table))
 
@@ -170,13 +170,13 @@ def _event(envelope: cose.Envelope, data: bytes, payload: dict[str, Any], key_by
     columns, key, _, table, logical, schema, physical = payload.values()
     hlc, referring = Hlc(physical, logical), _NO_COLUMNS
     ancestry = _take_ancestry(columns)
-    if columns and _REFERENCE_BYTES in envelope.payload:
+    if columns and _REFERENCE_BYTES in envelope.payload:  # a quick test for the suffix of a reference's column
         columns, referring = decode_references_untrusted(columns)
     return Event(envelope.kid, blake3_256(data), data, schema, table, key, key_bytes, columns, hlc, referring, ancestry)
 
 
 def _take_ancestry(columns: dict[str, Any] | None) -> bytes | None:
-    """Remove the ancestry cell from an event's columns and return it, or return None."""
+    """Remove and return the cell that names the earlier writes that the event had seen, or return None."""
     if columns and ANCESTRY_CELL in columns and type(columns[ANCESTRY_CELL]) is bytes:
         cell: bytes = columns.pop(ANCESTRY_CELL)
         return cell
@@ -284,6 +284,7 @@ def draft_event(
 
     If the event would be too large, its largest values are replaced by the references that `store` returns.
     """
+    # Sizes and names of the values that may move to blobs, smallest first.
     movable = _large_value_candidates(columns) if columns and store else []
     if ancestry is not None:
         columns = {**(columns or {}), ANCESTRY_CELL: ancestry}
@@ -320,7 +321,7 @@ def _large_value_candidates(columns: Mapping[str, Any]) -> list[tuple[int, str]]
 def _draft(
     schema: str, table: str, row_key: Mapping[str, KeyValue] | None, columns: Mapping[str, Cell] | None, hlc: Hlc
 ) -> Draft:
-    """Encode a write as it is. The draft has its cells as a peer will have them after parsing the event."""
+    """Encode a write without moving any value to a blob. The draft's cells are those that a peer will parse."""
     try:
         ordered_key = None if row_key is None else _ordered(row_key)
         ordered = None if columns is None else _ordered(columns)
@@ -330,7 +331,7 @@ def _draft(
         payload = _encode(schema, table, key_bytes, ordered, *hlc)
     except (MalformedError, CodecError) as error:
         raise UsageError(str(error)) from None
-    referring = _NO_COLUMNS
+    referring = _NO_COLUMNS  # the columns that refer to blobs
     ancestry = _take_ancestry(ordered)
     if ordered and _REFERENCE_BYTES in payload:
         ordered, referring = decode_references_untrusted(ordered)
@@ -354,8 +355,8 @@ def _encode(schema: Any, table: Any, key_bytes: bytes, columns: Any, physical: A
         raise MalformedError("hlc_physical_ms must be an unsigned 64-bit integer")
     if type(logical) is not int or not 0 <= logical <= U64_MAX:
         raise MalformedError("hlc_logical must be an unsigned 64-bit integer")
-    to_logical, to_physical = _encode_constant_parts(schema, table, DELETE if columns is None else UPSERT)
-    rest = to_logical + cbor.head(0, logical) + to_physical + cbor.head(0, physical)
+    before_logical, before_physical = _encode_constant_parts(schema, table, DELETE if columns is None else UPSERT)
+    rest = before_logical + cbor.head(0, logical) + before_physical + cbor.head(0, physical)
     return b"".join((_OPENING, _encode_columns(columns), _ROW_KEY, key_bytes, rest))
 
 

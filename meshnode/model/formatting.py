@@ -23,7 +23,7 @@ def value_text(value: Any) -> str:
 
 
 def key_text(key: Any) -> str:
-    """Format a row key as `id="n1"`. Anything but a mapping is formatted as a single value."""
+    """Format a row key as `id="n1"`, without the protocol's internal columns. A non-mapping is a single value."""
     if not isinstance(key, Mapping):
         return value_text(key)[:KEY_CHARACTERS]
     shown = (f"{name}={value_text(value)}" for name, value in key.items() if not is_internal(str(name)))
@@ -33,7 +33,7 @@ def key_text(key: Any) -> str:
 def quoted(named: object) -> str:
     """Quote a user-supplied name, truncated to KEY_CHARACTERS."""
     text = repr(named[: KEY_CHARACTERS + 1] if isinstance(named, str) else named)
-    return text if len(text) <= KEY_CHARACTERS + 2 else f"{text[:KEY_CHARACTERS]}…"
+    return text if len(text) <= KEY_CHARACTERS + 2 else f"{text[:KEY_CHARACTERS]}…"  # 2 for the quotes
 
 
 def clock_text(clock: tuple[int, int]) -> str:

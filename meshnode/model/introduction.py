@@ -46,10 +46,11 @@ def _record_chains(
         seen.add(member.site)
         promotions = [each for each, role in zip(member.role_ids, member.roles, strict=True) if role == AUTHORITY]
         # The vouch alone would present an invited reader as a member.
-        restriction = member.role_ids[:1] if member.initial_role == member.role == READER else ()
+        reader_role_ids = member.role_ids[:1] if member.initial_role == member.role == READER else ()
         if member.site in without_promotions:
             promotions = []
-        for record_id in (*restriction, member.admitted, *promotions):
+        # `admitted` is the id of the vouch, the record that admitted the member.
+        for record_id in (*reader_role_ids, member.admitted, *promotions):
             record = records[record_id]
             chain[record_id] = record
             waiting.append(record.signer)

@@ -68,6 +68,7 @@ def iroh_id(key: SiteKey, mesh_id: bytes) -> bytes:
 
 
 def _is_socket(text: str) -> bool:
+    """Return whether the text is `IPv4:port` or `[IPv6]:port`, and not a multicast address."""
     found = _SOCKET.fullmatch(text)
     try:
         return found is not None and 0 < int(found[3]) < 2**16 and not ip_address(found[1] or found[2]).is_multicast

@@ -26,7 +26,7 @@ class IrohRecord(msgspec.Struct, frozen=True):
 
 
 def seal_iroh_record(key: SiteKey, mesh_id: bytes, address: IrohAddress | None, issued: int) -> IrohRecord:
-    """Sign this site's address."""
+    """Sign this site's address, or with None the statement that it has none."""
     payload = cbor.encode({"address": "" if address is None else address.text(), "issued": issued})
     data = cose.seal(CONTENT_TYPE, key.site, payload, external_aad=mesh_id, sign=key.sign)
     return IrohRecord(key.site, address, issued, data)

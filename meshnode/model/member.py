@@ -48,7 +48,10 @@ class Member(msgspec.Struct, frozen=True):
         return self.roles[-1] if self.roles else MEMBER
 
     def spans(self) -> list[Span]:
-        """Return the disjoint, ascending spans in which this site's events are accepted."""
+        """Return the disjoint, ascending spans in which this site's events are accepted.
+
+        Those are the times in which it was not a reader, up to its retirement `cutoff`. A bound of None is unlimited.
+        """
         starts: list[Hlc | None] = [None, *self.role_starts]
         ends: list[Hlc | None] = [*self.role_starts, None]
         spans: list[Span] = []

@@ -72,7 +72,7 @@ class Membership(msgspec.Struct, frozen=True):
         """Return the first reading from `hlc` on that `site` has not cancelled."""
         for void in self.voids.get(site, ()):
             if void.covers(hlc):
-                hlc = tick(Hlc(hlc.physical, void.logical), 0)
+                hlc = tick(Hlc(hlc.physical, void.logical), 0)  # a void spares the counters above its `logical`
         return hlc
 
     def unsendable(self, now_ms: int, *, knows_voids: bool) -> frozenset[bytes]:
@@ -80,6 +80,7 @@ class Membership(msgspec.Struct, frozen=True):
 
         A peer without feature `void` would apply cancelled records. Any other rejects them while they are future-dated.
         """
+        # `void_ids` are the voids themselves. `voided` maps the records that they cancel to their issue times.
         if not knows_voids:
             return self.void_ids.union(self.voided)
         return frozenset(each for each, issued in self.voided.items() if beyond_skew(issued.physical, now_ms))
@@ -250,7 +251,7 @@ class _Evaluation:
             return  # the subject is senior to the signer
         self.counted.add(record.record_id)
         subject = self.subjects[body.site]
-        if not voided:
+        if not voided:  # new records must be dated after `latest`, so a wrong clock must not raise it
             subject.latest = max(subject.latest, issued)
         if isinstance(body, Retirement):
             subject.retire(body)
@@ -271,6 +272,7 @@ class _Evaluation:
         """Retire the sites that have left the mesh, except authorities, whose records are already applied."""
         for site, signed in self._signed.items():
             subject = self.subjects.get(site)
+            # A site without a vouch was never a member.
             if site in self.settled or subject is None or not subject.vouches:
                 continue
             cutoff = subject.cutoff  # self-retirements after a cutoff set by others have no effect

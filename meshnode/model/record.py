@@ -223,12 +223,12 @@ def parse_record_untrusted(envelope: cose.Envelope, data: bytes) -> Record:
         fields = cbor.decode_untrusted(envelope.payload)
     except CodecError as error:
         raise MalformedError(str(error)) from None
-    names, read, _ = shape
-    if type(fields) is not dict or fields.keys() != names:
+    field_names, parse_body, _ = shape
+    if type(fields) is not dict or fields.keys() != field_names:
         raise MalformedError(
-            f"a record of type {envelope.content_type} must have exactly the fields {', '.join(sorted(names))}"
+            f"a record of type {envelope.content_type} must have exactly the fields {', '.join(sorted(field_names))}"
         )
-    return Record(blake3_256(data), envelope.kid, data, envelope.content_type, read(fields))
+    return Record(blake3_256(data), envelope.kid, data, envelope.content_type, parse_body(fields))
 
 
 def open_record_untrusted(
@@ -269,7 +269,8 @@ def open_binding_untrusted(
 ) -> tuple[TransportBinding, bytes]:
     """Verify a binding and return it with the site that it authenticates. Raises EnvelopeError.
 
-    A binding is self-certifying: its payload holds the public key, whose site id must equal the kid.
+    A binding ties a transport's key to a site. It is self-certifying: its payload holds the site's public key, whose
+    site id must equal the signer named in the envelope (`kid`).
     """
     envelope = split_record_untrusted(data, (BINDING,))
     binding = parse_record_untrusted(envelope, data).body

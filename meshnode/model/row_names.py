@@ -24,9 +24,11 @@ def row_name(key: Mapping[str, Any], columns: Mapping[str, Any]) -> str:
     """
     key = without_origin(without_internal(key))
     cells = {**key, **without_origin(without_internal(columns))}
+    # Never show columns such as `password` or `token`.
     texts = {name: text for name, value in cells.items() if (text := _first_line(value)) and not _SECRET.search(name)}
     for name in sorted(texts, key=lambda name: _preference(name, in_key=name in key)):
         text = texts[name]
+        # Hashes, timestamps and JSON are skipped, except in a column such as `title` or `name`.
         if name.lower() in _NAMING or not _MACHINE_TEXT.match(text):
             return f"“{text}”" if len(text) <= NAME_CHARACTERS else f"“{text[: NAME_CHARACTERS - 1].rstrip()}…”"
     return key_text(key)

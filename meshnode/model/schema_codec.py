@@ -109,6 +109,7 @@ def parse_schema_record_untrusted(envelope: cose.Envelope, data: bytes) -> Schem
 
 
 def _with_lists(value: Any) -> Any:
+    """Replace nested tuples with lists, because the CBOR encoder takes no tuples."""
     if isinstance(value, dict):
         return {name: _with_lists(item) for name, item in value.items()}
     return [_with_lists(item) for item in value] if isinstance(value, list | tuple) else value
@@ -149,15 +150,18 @@ def _check_column(column: ColumnDefinition) -> None:
     _require(is_type_name(column.type), "a column's type must be a plain SQLite type name")
     _require(len(column.merge.encode()) <= _RULE_BYTES, f"a merge rule's name has at most {_RULE_BYTES} bytes")
     _require(0 <= column.merge_revision <= MAX_REVISION, "a merge rule's revision must fit in 63 bits")
+    # `filler` is the value that a migration gave to the existing rows when it added the column.
     for value in (column.default, column.filler):
         scalar = value in _INT64 if type(value) is int else not isinstance(value, list | dict)
         _require(scalar, "a default must be a column value")
-    versions = (*column.rewritten_by, *column.swept_by)
+    versions = (*column.rewritten_by, *column.swept_by)  # those whose migrations changed the column's values
     _require(all(0 < len(each) <= DIGEST_BYTES for each in versions), "a version id has 1 to 32 bytes")
 
 
 def _check_file(file: FileTable) -> None:
+    """Validate the part of a definition that describes the table in an adopted file."""
     _require(file.file in _INT64, "a file number must fit in 64 bits")
+    # An answer is a column and the table that the user said it refers to, or "" for none.
     _check_names((file.name, *(name for answer in file.answers for name in answer if name)))
     _require(file.profile is None or 0 <= file.profile.at_ms <= MAX_REVISION, "a time must fit in 63 bits")
     if file.creation is not None:
@@ -173,6 +177,10 @@ def _check_file(file: FileTable) -> None:
 
 
 def _check_creation(creation: Creation, table: str) -> None:
+    """Validate the record of a table that the application created at run time.
+
+    An origin is the id of one creation of the table. `dropped` has those of earlier tables with this name.
+    """
     for origins in (creation.origins, creation.dropped):
         _require(len(origins) <= MAX_ORIGINS, f"a table has at most {MAX_ORIGINS} origins")
         _require(all(len(each) == ORIGIN_BYTES for each in origins), f"an origin has {ORIGIN_BYTES} bytes")
@@ -192,12 +200,13 @@ def _check_cut(cut: HistoryCut) -> None:
 
 
 def _check_version(change: VersionChange) -> None:
+    """Validate an adopted file's change of application version. Its steps are hashes of migration names."""
     _require(change.file in _INT64, "a file number must fit in 64 bits")
     _check_hlc(change.after)
     _require(0 <= change.until_ms <= U64_MAX, "a time must not be negative")
     _check_names((*change.created, *change.dropped))
     version = change.version
-    if version is None:
+    if version is None:  # as when the user has turned version checks off
         return
     _require(version.number in _INT64, "a version number must fit in 64 bits")
     _require(len(version.label.encode()) <= _LABEL_BYTES, f"a version label has at most {_LABEL_BYTES} bytes")

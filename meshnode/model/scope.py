@@ -45,7 +45,7 @@ class Scope:
 
     def contains(self, schema: str, table: str) -> bool:
         """Return whether the table is in scope. Names are compared byte for byte."""
-        table = plain_name(table)
+        table = plain_name(table)  # patterns use the name without the protocol's internal suffix
         for rule_schema, rule_table, includes in self._rules:
             if rule_schema in (WILDCARD, schema) and rule_table in (WILDCARD, table):
                 return includes

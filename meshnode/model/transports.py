@@ -18,4 +18,4 @@ _RELAY: Final = re.compile(r"https?://(?:[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\])(?::
 def is_relay_url(text: str) -> bool:
     """Return whether the text is an HTTP or HTTPS URL without credentials or a query."""
     found = _RELAY.fullmatch(text) if len(text) <= RELAY_URL_CHARS else None
-    return found is not None and (found[1] is None or 0 < int(found[1]) < 2**16)
+    return found is not None and (found[1] is None or 0 < int(found[1]) < 2**16)  # group 1 is the port
