@@ -95,7 +95,10 @@ def local_interfaces(describe: DescribeDevice = linux_device) -> tuple[Interface
 
 
 def _without_address(known: set[str], named: Iterable[tuple[int, str]], describe: DescribeDevice) -> list[Interface]:
-    """Return network cards that lost their addresses by going down, so that diagnostics can still show them."""
+    """Return network cards that lost their addresses by going down, so that diagnostics can still show them.
+
+    `named` has the index and name of every interface, and `known` the names of those with an address.
+    """
     found = []
     for index, name in named:
         if name not in known and is_physical(name, device := describe(name, index)) and not device.up:

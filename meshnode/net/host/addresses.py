@@ -105,7 +105,10 @@ def invite_addresses(interfaces: Sequence[Interface], port: int, *, limit: int =
 
 
 def is_own(address: Address, port: int, interfaces: Sequence[Interface]) -> bool:
-    """Return whether an address reaches this node. A container bridge has the same address on every machine."""
+    """Return whether an address leads to this node, which listens on `port`.
+
+    A peer can announce such an address, because a container bridge has the same one on every machine.
+    """
     bare = parse_host(address.host.partition("%")[0])
     if address.port != port or bare is None:
         return False
@@ -116,7 +119,7 @@ def is_own(address: Address, port: int, interfaces: Sequence[Interface]) -> bool
 
 def dialable_untrusted(hosts: Iterable[str], interfaces: Sequence[Interface]) -> tuple[str, ...]:
     """Return at most 16 dialable hosts from an announcement, nearest first (profile §11)."""
-    found: dict[str, int] = {}
+    distances: dict[str, int] = {}
     for host in islice(hosts, HOSTS_PER_ANNOUNCEMENT):
         parsed = parse_host(host)
         if parsed is None:
@@ -125,8 +128,8 @@ def dialable_untrusted(hosts: Iterable[str], interfaces: Sequence[Interface]) ->
         if bare.is_unspecified or bare.is_multicast or (bare.version == 4 and bare == IPv4Address("255.255.255.255")):
             continue
         for scoped in _scoped(parsed, bare, interfaces):
-            found.setdefault(scoped, _distance(bare, interfaces))
-    return tuple(sorted(found, key=found.__getitem__))[:ADDRESSES_PER_SITE]
+            distances.setdefault(scoped, _distance(bare, interfaces))
+    return tuple(sorted(distances, key=distances.__getitem__))[:ADDRESSES_PER_SITE]
 
 
 def _scoped(host: str, bare: IPv4Address | IPv6Address, interfaces: Sequence[Interface]) -> tuple[str, ...]:

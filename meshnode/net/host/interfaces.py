@@ -127,7 +127,7 @@ class Selection(msgspec.Struct, frozen=True):
 
     def describe_unmatched(self, setting: str) -> str:
         """Describe a setting's patterns that match no interface, or return an empty string."""
-        names = ", ".join(pattern for of, pattern in self.unmatched if of == setting)
+        names = ", ".join(pattern for pattern_setting, pattern in self.unmatched if pattern_setting == setting)
         available = ", ".join(interface.name for interface in self.every) or "none"
         return f"no interface matches {names} in {setting} (available: {available})" if names else ""
 
@@ -142,6 +142,7 @@ class Selection(msgspec.Struct, frozen=True):
 
     def without(self, reasons: Mapping[str, str]) -> Selection:
         """Return a copy that also skips these interfaces, given as a mapping from name to reason."""
+        # `spare` is loopback, which takes over if nothing else remains.
         eligible = [interface for interface in (*self.used, *self.spare) if interface.name not in reasons]
         return _selection(eligible, (*self.skipped, *reasons.items()), self.every, self.unmatched)
 
@@ -173,7 +174,10 @@ def _selection(
     every: tuple[Interface, ...],
     unmatched: tuple[tuple[str, str], ...],
 ) -> Selection:
-    """Build a selection that uses loopback only as a last resort, so that local nodes still find each other."""
+    """Build a selection that uses loopback only as a last resort, so that local nodes still find each other.
+
+    `skipped` has (name, reason) pairs, and `unmatched` the (setting, pattern) pairs that match no interface.
+    """
     used = tuple(interface for interface in eligible if not interface.loopback)
     loopback = tuple(interface for interface in eligible if interface.loopback)
     if used:
@@ -182,6 +186,7 @@ def _selection(
 
 
 def _skip_reason(interface: Interface, rules: Rules) -> str:
+    """Return why an interface is skipped, or an empty string. Loopback is the fallback, so need not be allowed."""
     name = interface.name
     if _matches(name, rules.deny):
         return "listed in deny_interfaces"

@@ -30,7 +30,10 @@ class NetworkSnapshot(msgspec.Struct, frozen=True):
 
 
 def changed(before: NetworkSnapshot, after: NetworkSnapshot) -> bool:
-    """Return whether connections may have broken. A clock step looks like sleep and costs one PING per link."""
+    """Return whether the interfaces changed, or the machine slept, between two polls.
+
+    Sleep shows as a late poll. A clock step looks the same, and costs one PING per connection.
+    """
     late = max(after.monotonic_s - before.monotonic_s, after.wall_s - before.wall_s) - POLL_S
     return before.interfaces != after.interfaces or late >= SLEPT_S
 
@@ -50,6 +53,7 @@ class InterfaceCache(Generic[T]):
 
     def look(self) -> T:
         """Return the cached scan, or scan again. Errors are not cached."""
+        # `trusted` is set while the kernel reports changes.
         if self._found is not None and self.trusted and self._now() < self._until:
             return self._found
         self._found = None

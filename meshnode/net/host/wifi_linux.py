@@ -42,6 +42,7 @@ async def read_linux(
 
 
 def _network(ssids: set[bytes]) -> Network:
+    """Return the Wi-Fi network with these active SSIDs. Its name is unknown unless there is exactly one."""
     if len(ssids) == 1:
         return Wifi(next(iter(ssids)))
     return Wifi(None, SEVERAL if ssids else NOT_JOINED)

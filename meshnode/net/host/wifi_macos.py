@@ -31,6 +31,7 @@ async def read_macos(interfaces: Iterable[str], *, run: ToolRunner = run_tool) -
 
 
 async def _network(interface: str, port: str | None, run: ToolRunner) -> Network:
+    """Return an interface's network. `port` is its hardware port, such as "Wi-Fi", or None if it has none."""
     if port is None:
         return Unknown(NOT_LISTED)  # for example, Apple's peer-to-peer interface
     if port not in WIFI_PORTS:

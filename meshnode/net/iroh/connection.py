@@ -84,7 +84,7 @@ class IrohConnection:
                 ending = self._ending.result()
                 self._raw.close(int(ending.code or CloseCode.DONE), ending.reason.encode())
             await cancel_and_wait(*self._tasks)
-            handshake.close()
+            handshake.close()  # in case its task was cancelled before it started
             # iroh keeps its socket while any handle exists, and a link may outlive the connection.
             self._raw = self._liveness = self._control_stream = None
             for stream in self._side_streams:
@@ -211,7 +211,7 @@ class IrohConnection:
         return self.usable
 
     async def _deliver_untrusted(self, stream: iroh.RecvStream, *, control: bool) -> None:
-        """Pass a stream's data to the link, and stop reading while the link has not consumed it."""
+        """Pass on the data of the `control` or else the events stream, pausing while the link has not consumed it."""
         while (data := await stream.read(CHUNK_BYTES)) and not self.closing:
             self._unconsumed += len(data)
             if self.sink is not None:

@@ -73,7 +73,10 @@ class IrohEndpoint:
         expect_site: bytes | None = None,
         on_proven: Callable[[], None] | None = None,
     ) -> Link:
-        """Connect and return the accepted link. Raises TransportError, with the close code if there was one."""
+        """Connect and return the accepted link. Raises TransportError, with the close code if there was one.
+
+        `on_proven` is called once the peer is authenticated.
+        """
         async with self._rebinding:
             if self._background.stopped:
                 raise TransportError("the endpoint is closed", CloseCode.SHUTTING_DOWN)
@@ -133,6 +136,7 @@ class IrohEndpoint:
 
     async def _admit_untrusted(self, incoming: iroh.Incoming) -> None:
         """Start a handshake, within the limits of profile §7.5."""
+        # Handshakes are limited per `source`. It is `proven` if it cannot have been spoofed.
         remote, proven = await incoming.remote_addr(), await incoming.remote_addr_validated()
         if isinstance(remote, iroh.IncomingAddr.RELAY):
             source, proven = IrohAddress(remote.endpoint_id.to_bytes()).label, True  # the relay checks the id
@@ -155,6 +159,7 @@ class IrohEndpoint:
     async def _authenticate_untrusted(self, connection: IrohConnection, raw: iroh.Connection) -> None:
         """Read the peer's greeting, verify its binding, and give the result to the authenticator."""
         control = await connection.open_control(raw)
+        # The greeting has the id of the peer's process, and the length of the binding that follows.
         instance, size = _GREETING.unpack(await control.read_exact(_GREETING.size))
         binding = await control.read_exact(min(size, RECORD_BYTES + 1))  # enough to detect an oversized one
         if connection.closing:

@@ -58,14 +58,14 @@ def _socket_choices(listen: str, port: int) -> list[list[str]]:
         first, second = f"0.0.0.0:{port}", f"[::]:{port}"
     else:
         first = Address(listen, port).text()
-        second = "[::1]:0" if host.version == 4 else "127.0.0.1:0"
+        second = "[::1]:0" if host.version == 4 else "127.0.0.1:0"  # confine the other IP version to loopback
     return [[first, second], [first]]  # the machine may lack IPv6
 
 
 def _builder(options: IrohOptions, alpns: Sequence[str], sockets: Sequence[str]) -> iroh.EndpointBuilder:
     builder = iroh.EndpointBuilder()  # type: ignore[no-untyped-call]
     if options.discovery:
-        builder.apply_n0_disable_relay()
+        builder.apply_n0_disable_relay()  # iroh's public address lookup; relays are set below
     else:
         builder.apply_minimal()
     builder.relay_mode(_relay_mode(options))
@@ -113,7 +113,7 @@ def stream_error(error: iroh.IrohError) -> TransportError:
 
 def close_info_untrusted(text: str) -> CloseInfo:
     """Parse iroh's description of why a connection ended, which is its only form of the peer's close code."""
-    found = _PEER_CLOSE.fullmatch(text)
+    found = _PEER_CLOSE.fullmatch(text)  # "closed by peer: REASON (code N)" or "closed by peer: N"
     if found is None:
         return CloseInfo(None, text, local=False)
     number = int(found[2] or found[3])

@@ -169,6 +169,7 @@ class AnnouncementCache:
         try:
             attested = self._open(claim.attestation)
         except UnknownSignerError:
+            # A tag is a mesh's public id. Without its own, this node cannot tell meshes apart.
             same_mesh = self._own_tag in (None, claim.tag)
             return _Entry(claim, AnnouncementStatus.UNKNOWN_SITE if same_mesh else AnnouncementStatus.OTHER_MESH)
         except BadSignatureError:
@@ -238,21 +239,23 @@ class AnnouncementCache:
 
     def _merge_instances(self, site: bytes) -> DiscoveredSite:
         """Merge the instances of a site's newest boot, taking their addresses round-robin."""
-        every = [self._instances[instance] for instance in self._instances_by_site[site]]
-        newest = max(every, key=lambda entry: entry.rank)
+        entries = [self._instances[instance] for instance in self._instances_by_site[site]]
+        newest = max(entries, key=lambda entry: entry.rank)
         claim = newest.announcement
-        same = [one.announcement for one in every if one.rank == newest.rank and one.announcement.port == claim.port]
-        found: dict[str, None] = {}
-        for turn in range(max(len(one.addresses) for one in same)):
-            found.update((one.addresses[turn], None) for one in same if turn < len(one.addresses))
-        addresses = tuple(found)[:ADDRESSES_PER_SITE]
+        same_boot = [
+            one.announcement for one in entries if one.rank == newest.rank and one.announcement.port == claim.port
+        ]
+        interleaved: dict[str, None] = {}
+        for turn in range(max(len(one.addresses) for one in same_boot)):
+            interleaved.update((one.addresses[turn], None) for one in same_boot if turn < len(one.addresses))
+        addresses = tuple(interleaved)[:ADDRESSES_PER_SITE]
         return DiscoveredSite(
             site,
             claim.tag,
             claim.port,
             addresses,
             claim.attestation,
-            bool(newest.boot),
+            bool(newest.boot),  # only a verified announcement has a boot id
             newest.boot,
             claim.nearby,
             claim.name,

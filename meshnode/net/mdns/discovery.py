@@ -99,9 +99,9 @@ class Discovery:
         self._on_sighting, self._on_gone, self._on_notice = on_sighting, on_gone, on_notice
         self._random, self._scan, self._make_responder = random, scan, responder
         self._timing = DiscoveryTiming() if pace is None else pace
-        self._on_network = on_network
+        self._on_network = on_network  # called when the interfaces or their addresses change
         self._end_notice = on_over  # called when a notice's condition has cleared
-        self._guard = guard
+        self._guard = guard  # applies the Wi-Fi policy; None allows every network
         self._blocked = BlockedInterfaces()  # updated only after the sockets on these interfaces are closed
         self._send_goodbye = True  # whether to send an mDNS goodbye when the responder closes
         own_site, own_tag = own or ((None, None) if service is None else (service.site, service.tag))
@@ -114,10 +114,10 @@ class Discovery:
         self._resolving: dict[str, asyncio.Task[None]] = {}
         self._wakeup = asyncio.Event()
         self._announcement_outdated = False  # `service` has changed since it was announced
-        self._browse_wanted = False
+        self._browse_wanted = False  # query early, without waiting for the periodic query
         self._received_own = False
         self._failures = 0
-        self._ignored = 0
+        self._ignored = 0  # rejected announcements since the last notice
         self._next_ignored_notice_at = float("-inf")
 
     # --- public interface
@@ -188,6 +188,7 @@ class Discovery:
         """Why other machines cannot be discovered, or an empty string if they can."""
         state = self.state
         beyond_loopback = self._paths is not None and self._paths.beyond_loopback
+        # `_is_isolated` means that no network is up, or that this node does not receive its own announcement.
         is_cut_off = not state.working or not beyond_loopback or self._is_isolated
         return state.reason or ONLY_LOOPBACK if is_cut_off else ""
 
@@ -196,15 +197,15 @@ class Discovery:
 
     def seen(self) -> list[SeenAnnouncement]:
         """Return every announcement with its status, including this node's own once it has been received."""
-        own = None if self._responder is None else self._responder.own_instance
-        if own is None or self._service is None or not self._received_own:
+        own_instance = None if self._responder is None else self._responder.own_instance
+        if own_instance is None or self._service is None or not self._received_own:
             return self._cache.seen()
         addresses = announced_addresses(self.selection.used)
         service = self._service
-        mine = SeenAnnouncement(
-            own, AnnouncementStatus.OWN, "this node", service.site, service.tag, service.port, addresses
+        own_announcement = SeenAnnouncement(
+            own_instance, AnnouncementStatus.OWN, "this node", service.site, service.tag, service.port, addresses
         )
-        return [mine, *self._cache.seen()]
+        return [own_announcement, *self._cache.seen()]
 
     # --- supervision
 
@@ -248,7 +249,10 @@ class Discovery:
             await responder.close(goodbye=self._send_goodbye)
 
     async def _maintain_responder(self, responder: Responder, paths: Paths) -> None:
-        """Keep announcing and browsing. Return when the responder must be replaced, as after an address change."""
+        """Keep announcing and browsing. Return when the responder must be replaced, as after an address change.
+
+        The *self-check* tests multicast: this node must receive its own announcement in answer to a query.
+        """
         clock = asyncio.get_running_loop().time
         browsed_at = self_check_started = swept_at = clock()
         while True:
@@ -290,7 +294,7 @@ class Discovery:
         blocked = BlockedInterfaces() if self._guard is None else await self._check_policy(self._guard, found)
         self.selection = found.without(blocked.reasons)
         same = before.used == self.selection.used and before.networks == self.selection.networks
-        if self._scanned and not same:
+        if self._scanned and not same:  # the first scan is not a change
             self._on_network()
         self._scanned = True
         return blocked
@@ -304,6 +308,7 @@ class Discovery:
 
     def _report_self_check(self, responder: Responder, paths: Paths) -> None:
         """Report whether multicast works, judging by whether this node has received its own announcement."""
+        # If every interface is down, that is the problem to report. `denial` is macOS refusing local network access.
         if self._received_own or self.selection.unplugged:
             self._set_state(True, _reach_problem(paths, self.selection))
         else:
@@ -343,8 +348,9 @@ class Discovery:
 
     def _process(self, responder: Responder, instance: str) -> None:
         """Store an instance whose DNS records zeroconf already has, or start a query for the missing ones."""
+        # The summary is cheap because it has no addresses, and suffices if our cache has no room for the instance.
         summary = responder.cached_summary(instance)
-        if summary is not None and not self._needs_addresses_untrusted(summary):  # no need to resolve its addresses
+        if summary is not None and not self._needs_addresses_untrusted(summary):
             self._store_untrusted(responder, summary)
             return
         resolved = responder.cached(instance)
@@ -392,7 +398,7 @@ class Discovery:
             self._dispatch(self._cache.add_malformed(resolved.instance, port, hosts, str(error)))
         else:
             self._dispatch(self._cache.add(announcement))
-        if not self._cache.contains(resolved.instance):
+        if not self._cache.contains(resolved.instance):  # there was no room, so zeroconf must not keep it either
             responder.forget(resolved.instance)
 
     def _dispatch(self, changes: list[DiscoveryEvent]) -> None:

@@ -45,8 +45,8 @@ def multicast_paths(selection: Selection) -> Paths:
         raise TransportError(_why_no_interface(selection))
     paths = _probe_interfaces(selection.used)
     if not paths.hosts and selection.spare:
-        spare = _probe_interfaces(selection.spare)
-        paths = Paths(spare.hosts, spare.beyond_loopback, (*paths.refused, *spare.refused), spare.names)
+        loopback = _probe_interfaces(selection.spare)
+        paths = Paths(loopback.hosts, loopback.beyond_loopback, (*paths.refused, *loopback.refused), loopback.names)
     if not paths.hosts:
         raise TransportError(f"no interface can multicast: {'; '.join(paths.refused)}")
     _try_port(paths.dual_stack)

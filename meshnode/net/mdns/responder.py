@@ -149,7 +149,7 @@ class Responder:
             b"site": service.site.hex().encode("ascii"),
             b"att": service.attestation,
         }
-        if service.nearby:
+        if service.nearby:  # the port for nearby pairing, while that is offered
             properties |= {b"near": str(service.nearby).encode("ascii"), b"name": service.name.encode()}
         if any(len(key) + 1 + len(value) > TXT_STRING_BYTES for key, value in properties.items()):
             raise UsageError(f"an attestation of {len(service.attestation)} bytes does not fit into a TXT record")
@@ -198,13 +198,14 @@ class Responder:
         Otherwise zeroconf keeps up to 10,000 records, lists them as known answers in every query, replays them to each
         new browser and schedules their refresh.
         """
+        # `_probing_label` is this node's own name, while it is being registered.
         if self._probing_label is not None and instance.startswith(self._probing_label):
             return  # zeroconf needs these records to detect a name conflict
         cache = self._zeroconf.zeroconf.cache
         records = cache.entries_with_name(instance)
         cache.async_remove_records(records)
         for server in {one.server for one in records if isinstance(one, DNSService)}:
-            if not cache.entries_with_server(server):
+            if not cache.entries_with_server(server):  # no other instance needs this host's addresses
                 cache.async_remove_records(cache.entries_with_name(server))
         pointer = DNSPointer(SERVICE_TYPE, _PTR, _INTERNET, 0, instance)
         known = cache.async_get_unique(pointer)
@@ -225,6 +226,7 @@ class Responder:
     async def close(self, *, goodbye: bool = True) -> None:
         """Close the sockets within CLOSE_S. Pass `goodbye=False` on a network that must not learn of this node."""
         if not goodbye and self._info is not None:
+            # zeroconf sends goodbyes only for registered services.
             self._zeroconf.zeroconf.registry.async_remove(self._info)
         if self._browser is not None:
             await self._browser.async_cancel()

@@ -42,7 +42,10 @@ class HandshakeAdmission:
         self._retry = QuicRetryTokenHandler()
 
     def admit_untrusted(self, header: QuicHeader, size: int, address: Address, handshaking: int) -> AdmittedIds | None:
-        """Return the connection ids if this long-header packet may create a new connection, otherwise None."""
+        """Return the connection ids if this long-header packet may create a new connection, otherwise None.
+
+        `size` is that of the datagram, and `handshaking` counts the handshakes in progress. May send a reply.
+        """
         if size < SMALLEST_MAX_DATAGRAM_SIZE or header.packet_type == QuicPacketType.VERSION_NEGOTIATION:
             return None
         if header.version not in _VERSIONS:
@@ -57,7 +60,7 @@ class HandshakeAdmission:
             return None
         if header.packet_type != QuicPacketType.INITIAL or len(header.destination_cid) < CONNECTION_ID_BYTES:
             return None
-        if header.token:
+        if header.token:  # the client is answering a Retry
             return self._validate_token_untrusted(header, address)
         if handshaking >= self._retry_from:  # under load, a client must first prove its address
             self._send_retry(header, address)

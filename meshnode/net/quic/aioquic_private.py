@@ -229,6 +229,7 @@ class MutualConnection(QuicConnection):
     @property
     def closing_locally(self) -> bool:
         """Whether this side closed the connection, explicitly or by idle timeout."""
+        # aioquic enters DRAINING only when the peer closes.
         return self._close_event is not None and self._state != QuicConnectionState.DRAINING
 
     @property
@@ -256,6 +257,7 @@ class MutualConnection(QuicConnection):
     def _write_stream_limits(self, builder: QuicPacketBuilder, space: QuicPacketSpace, stream: QuicStream) -> None:
         """Announce a side stream's window as its reader set it, without doubling it."""
         limit = stream.max_stream_data_local
+        # Nothing to send: the limit is announced, and aioquic doubles it only once half is used.
         if limit == stream.max_stream_data_local_sent and 2 * stream.receiver.highest_offset <= limit:
             return  # the usual case, and this runs for every stream in every packet
         if stream.stream_id is None or not is_side_stream(stream.stream_id):
@@ -306,6 +308,7 @@ class MutualConnection(QuicConnection):
         self._packets_to_ack += 1
         in_order = space.largest_received_packet == before + 1
         if self._packets_to_ack >= _ACK_PACKETS or not in_order:  # report gaps immediately (RFC 9000 §13.2.1)
+            # Backdate it, because pacing can still delay an ack that is due exactly now.
             space.ack_at = min(space.ack_at, now - _TICK_S)
 
     # --- Path MTU.
