@@ -128,3 +128,23 @@ def test_a_deleted_row_that_only_an_absent_member_has_returns_with_a_conflict(sc
         assert (conflict.ours.value, conflict.theirs.value["a"]) == (None, "v1")
 
     assert play(script, devices=3, schema=schema).findings == []
+
+
+@pytest.mark.parametrize("loss", ["release", "rebuild"])
+def test_a_value_that_was_cleared_without_a_base_returns_with_a_conflict(loss):
+    async def script(mesh):
+        a, b = mesh.members
+        for statement in ("INSERT INTO t0 (id) VALUES ('k')", "UPDATE t0 SET a = 'v1'"):
+            await mesh.execute(a, statement)
+            await act(mesh, b, "sync")
+        await act(mesh, b, "cut", loss)
+        await mesh.execute(b, "UPDATE t0 SET a = NULL")
+        await mesh.execute(a, "UPDATE t0 SET b = 'v2'")
+        await heal(mesh)
+        await act(mesh, b, "sync")
+        (conflict,) = await b.node.conflicts()
+        await b.node.resolve_conflict(conflict.id, prefer="b")
+        await act(mesh, b, "sync")
+        assert [(row["a"], row["b"]) for row in mesh.rows(a)["t0"]] == [(None, "v2")]
+
+    assert play(script, schema=TEXT_KEYS).findings == []

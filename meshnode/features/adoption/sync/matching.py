@@ -163,6 +163,9 @@ class Matcher:
             for name in self._ambiguous[key].columns
             if written_ms(stored.newest([name])) <= cutoff_ms and not _has_had(events, name, base.file_row.get(name))
         ]
+        for name in self._ambiguous[key].columns:
+            if name not in edited and base.file_row.get(name) is None:
+                self._keep_null(workspace, key, stored, name)
         # Only the store's values that the file has shown enter the base. Signing makes conflicts of the others.
         seen = [name for name in edited if self._has_shown(workspace, key, stored.newest([name]))]
         values = {**base.values, **{name: stored.values.get(name) for name in seen}}
@@ -175,6 +178,17 @@ class Matcher:
             nulls=[name for name in base.unsigned.nulls if name not in seen],
         )
         base_rows.replace(tx, row, base, replace(base, values=values, kept=kept, unsigned=unsigned))
+
+    def _keep_null(self, workspace: Workspace, key: bytes, stored: StoreRow, name: str) -> None:
+        """Record a conflict if the application may have cleared a value. Signing takes the null for an unset cell."""
+        rank = stored.newest([name])
+        if written_ms(rank) > self._synced_ms or name in workspace.latest_columns(self._table):
+            return
+        if self._state.released_position and not self._has_shown(workspace, key, rank):
+            return  # it arrived after the release
+        ours = Version.local(workspace.context.site, self._ambiguous[key].at_ms, None)
+        theirs = Version(rank, stored.values.get(name))
+        file_conflicts.keep_value(workspace.tx, (self._table.no, key), name, ours, theirs, workspace.now_ms)
 
     def _has_shown(self, workspace: Workspace, key: bytes, rank: Rank) -> bool:
         """Return whether the file is known to have shown a write.
