@@ -81,7 +81,16 @@ _NO_CHANGES = _EarlierChanges({}, is_deleted=False)
 
 
 class AncestryWriter:
-    """Works through the changes of one transaction, a page at a time."""
+    """Works through the changes of one transaction, a page at a time.
+
+    `_start` is the clock above which a write includes this site's own earlier ones. `_is_explicit` is set when that is
+    not the start of a period, as for changes dated among the events lost in a restore. Every change must then state its
+    claims.
+
+    Claims are keyed by column, and the one under None holds for all other columns. A `View` lists the columns in which
+    the author saw an outdated value (`stale`), and the conflicts that the write resolves (`settles`) or merges
+    (`merges`).
+    """
 
     def __init__(self, context: Context, tx: Tx, own_range: OwnRange, default_view: View) -> None:
         self._context = context
@@ -97,7 +106,9 @@ class AncestryWriter:
 
     def rewrite(self, changes: Sequence[LocalChange]) -> dict[int, list[LocalChange]]:
         """Return what to sign instead of each change that may not have the default ancestry, by its index."""
-        if self._position != self._context.next_position:  # all but the last page are in the store by now
+        # A change must include this transaction's earlier changes to its row, so remember those that the store may
+        # lack. Once the log has grown, those are only the previous page's.
+        if self._position != self._context.next_position:
             self._position = self._context.next_position
             self._last_page = self._unmerged
             self._unmerged = {}
@@ -122,7 +133,8 @@ class AncestryWriter:
         keys = {index: encode_key(changes[index].key) for index in indexes}
         with_view = {key for index, key in keys.items() if changes[index].view is not None}
         rows = self._shared_rows(entry, table, list(keys.values()), with_view)
-        if table.merge_rules or self._is_explicit:  # even a write with no other author's to include may need claims
+        # A row that was not loaded, such as a new one, still needs claims if they are explicit or it sets a sum.
+        if table.merge_rules or self._is_explicit:
             for index, key in keys.items():
                 if key not in rows and (self._is_explicit or self._inserted_sums(table, changes[index])):
                     rows[key] = _Row(entry, table, self._reader(table), key, RowState(), None, {})
@@ -149,12 +161,14 @@ class AncestryWriter:
         view = change.view or self._default_view
         columns = change.columns or {}
         sums = (name for name, rule in table.merge_rules.items() if rule is MergeRule.SUM and columns.get(name))
+        # `edits` is None if a user set every column, as through the API. Otherwise the view names these sums.
         return [name for name in sums if view.edits is None or name in view.uncertain]
 
     def _is_only_author(self, table: ReplicatedTable) -> bool:
-        """Return whether all of a table's events are this site's, from its current period."""
-        run = b"" if table.merge_rules or self._is_explicit else row_heads.sole_run(self._tx, table.no)
-        return run[SITE_OF_RANK] == self._context.site and self._periods.start(run) == self._start
+        """Return whether the default claim fits a whole table, because this site wrote it all in the current period."""
+        # `sole_run` gives the rank of one event if a single author wrote them all in one period, and otherwise b"".
+        sample_rank = b"" if table.merge_rules or self._is_explicit else row_heads.sole_run(self._tx, table.no)
+        return sample_rank[SITE_OF_RANK] == self._context.site and self._periods.start(sample_rank) == self._start
 
     def _shared_rows(
         self, entry: TableEntry, table: ReplicatedTable, keys: Sequence[bytes], with_view: set[bytes]
@@ -166,18 +180,19 @@ class AncestryWriter:
         states = {key: state for key, (state, _) in row_states.load(self._tx, table.no, keys).items()}
         if not states:
             return {}
-        saved_ranks = row_heads.load(self._tx, table.no, list(states))
+        non_winners = row_heads.load(self._tx, table.no, list(states))
         ranks = {key: state.ranks() for key, state in states.items()}
         site = self._context.site
         reader = self._reader(table)
-        cells = event_log.ancestry_cells(self._tx, set().union(*ranks.values()))
-        in_default = {rank for rank, cell in cells.items() if cell is None and rank[SITE_OF_RANK] == site}
+        ancestry_cells = event_log.ancestry_cells(self._tx, set().union(*ranks.values()))
+        # The default claim covers this site's winners from this period, unless they have claims of their own.
+        in_default = {rank for rank, cell in ancestry_cells.items() if cell is None and rank[SITE_OF_RANK] == site}
         if self._start:
             in_default = {rank for rank in in_default if reading_of(rank) > self._start}
         return {
-            key: _Row(entry, table, reader, key, state, saved_ranks.get(key), cells)
+            key: _Row(entry, table, reader, key, state, non_winners.get(key), ancestry_cells)
             for key, state in states.items()
-            if key in saved_ranks or key in with_view or table.merge_rules or not ranks[key] <= in_default
+            if key in non_winners or key in with_view or table.merge_rules or not ranks[key] <= in_default
         }
 
     def _rewrite(self, row: _Row, change: LocalChange) -> Iterator[LocalChange]:
@@ -230,9 +245,10 @@ class AncestryWriter:
             rank = row.state.columns.get(column)
             if rank is not None and rank not in by_winner and rank in row.cells:
                 by_winner[rank] = self._including(rank, row.reader.claims(rank, row.cells[rank]) or {})
-            if column == KEY_ONLY or not (found := by_winner.get(rank)):
+            # KEY_ONLY is the placeholder column of an upsert that sets nothing but the key.
+            if column == KEY_ONLY or not (winner_claims := by_winner.get(rank)):
                 return None
-            claims[column] = found.get(column, found[None])
+            claims[column] = winner_claims.get(column, winner_claims[None])
         return claims
 
     def _including(self, rank: Rank, claims: Claims) -> Claims:
@@ -245,6 +261,7 @@ class AncestryWriter:
     ) -> dict[str | None, Claim]:
         """Return what a change includes in each column that it writes, and in those whose conflicts it ends."""
         heads = self._heads(row, written, whole=change.columns is None or bool(view.stale))
+        # A delete replaces every column.
         replaced: list[str | None] = [None, *heads.columns, *written] if change.columns is None else [*written]
         seen = self._seen_in_conflicts(row, heads, view, replaced)
         for column in replaced:
@@ -298,6 +315,7 @@ class AncestryWriter:
                 if all(each is None or each.claims is not None for each in map(heads.winner, columns)):
                     return heads
             return row.reader.of_history(row.key, row.state)
+        # Reached only after such damage: continue with the row's state alone.
         return row.reader.of_events(row.state, ())
 
     def _seen_in_conflicts(
@@ -346,10 +364,10 @@ class AncestryWriter:
 
 def _seen_writes(heads: RowHeads, column: str | None, view: View) -> list[Write]:
     """Return the writes that the author of a change has seen in a column."""
-    if column is None:
+    if column is None:  # a delete's claim for the columns that it does not name
         return heads.heads(None)
     winner = heads.winner(column)
-    if column in view.stale:
+    if column in view.stale:  # the author saw an outdated value, or saw the row as deleted
         shown = view.stale[column]
         if shown is DELETED:
             return [each for each in heads.heads(column) if each.kind is Kind.DELETE]
@@ -361,12 +379,16 @@ def _seen_writes(heads: RowHeads, column: str | None, view: View) -> list[Write]
         return []
     if winner is None:  # the cell shows null: a lost value can arrive before the write that it lost to
         return [each for each in heads.heads(column) if each.cells.get(column) is None]
+    # Seeing the winner also covers concurrent writes that add nothing to it, such as those of the same value.
     equivalent = [each for each in heads.heads(column) if each is not winner and each.adds_nothing_to(winner, column)]
     return [winner, *equivalent]
 
 
 def _parents_of_edit(heads: RowHeads, column: str, view: View) -> tuple[bytes, ...] | None:
-    """Return the parents of an edit: the write that it changes, none for an unwritten cell, or None if it is gone."""
+    """Return the clock of the write whose value the author edited, as the parent for a three-way merge.
+
+    Return () if the author saw an empty cell, and None if it saw an outdated state whose upsert cannot be found.
+    """
     shown = next(iter(_seen_writes(heads, column, view)), None)
     if shown is not None and shown.kind is Kind.UPSERT:
         return (shown.rank[:CLOCK_BYTES],)
@@ -376,7 +398,7 @@ def _parents_of_edit(heads: RowHeads, column: str, view: View) -> tuple[bytes, .
 def _include_earlier(claims: dict[str | None, Claim], earlier: _EarlierChanges) -> None:
     """Extend a change's claims by the same transaction's earlier changes to its row, which the store may still lack."""
     for column, claim in claims.items():
-        before = earlier.claims.get(column, earlier.claims.get(None))
+        before = earlier.claims.get(column, earlier.claims.get(None))  # None holds the claim for all unnamed columns
         if before is None:
             continue
         if earlier.is_deleted:  # this change inserts the row again, so it edits no known value

@@ -79,7 +79,12 @@ def commit_events(
 
 
 class IngestBatch:
-    """One batch of events being committed. Afterwards, `rows.withheld` lists the rows that a table refused."""
+    """One batch of events being committed. Afterwards, `rows.withheld` lists the rows that a table refused.
+
+    `peer` is the sender, or None for local writes. `author_stream` allows the sender's own watermarks to advance, and
+    `stage` is that of the catch-up that brought the events. A `Signer` is an author's state during the batch, and a
+    `Target` is a table's.
+    """
 
     def __init__(
         self,
@@ -116,7 +121,7 @@ class IngestBatch:
         """Validate all events, then write the results."""
         results: list[ValidationResult] = []
         for group, run in groupby(self._reverify(checked), _author_and_table):
-            if group is None:
+            if group is None:  # these failed verification, so they have no trusted author
                 results += [self._drop(each) for each in run if isinstance(each, InvalidEvent)]
             else:
                 results += self._validate_group([each.event for each in run if isinstance(each, VerifiedEvent)])
@@ -159,6 +164,7 @@ class IngestBatch:
         return results
 
     def _apply(self, events: Sequence[Event], signer: Signer, target: Target) -> None:
+        """Queue accepted events for the log and their rows, and advance the clock and their author's watermark."""
         if not events:
             return
         assert target.destination is not None
@@ -188,24 +194,27 @@ class IngestBatch:
             self._watermarks.settle(signer, target, [event.hlc], advances=verdict is not Verdict.DUPLICATE)
 
     def _track_kept(self, event: Event, signer: Signer, target: Target) -> None:
-        """Make a kept event visible to the rest of the batch, and record notices for anomalies."""
-        if self._validator.retain(event, signer):
+        """Remember an applied or held event, so that the batch detects its duplicates. Record notices for anomalies."""
+        if self._validator.retain(event, signer):  # true if another of its author's events has the same clock
             self._record_notice("hlc-reuse", event.site, target.entry.text, _describe(event))
-        if signer.retired:
+        if signer.retired:  # the event is dated before the retirement, but arrived after it
             self._record_notice("late-below-cutoff", event.site, target.entry.text, _describe(event))
         if signer.own and beyond_skew(event.hlc.physical, self._validator.now_ms):
             text = f"a write is dated {clock_text(event.hlc)}, ahead of the system clock; see `meshnode clock`"
             self._record_notice("clock-behind", event.site, "", text)
 
     def _append(self, events: Sequence[Event], signer: Signer, target: Target, state: int) -> None:
-        """Give events their log positions, and count them towards the changesets that adopted files wait for."""
+        """Give events their log positions, and count them towards their changesets. `state` is APPLIED or HELD.
+
+        A changeset is the events of one transaction, which an adopted file shows only once all have arrived.
+        """
         table_no = self._context.tables.number(self._tx, target.entry)
         if table_no in self._tx.adopted or state == event_log.HELD:  # a missing table may be about to be adopted
             self._tx.files_touched = True
         self._log += [
             (self._context.counters.allocate_position(), signer.no, table_no, state, event) for event in events
         ]
-        if not self._counts_changesets:
+        if not self._counts_changesets:  # no file is adopted, or the events were captured from one
             return
         for event in events:
             for mark in filter(None, self._changesets_of(event, table_no)):
@@ -260,14 +269,16 @@ class IngestBatch:
         self._context.record_notice(self._tx, kind, site, sample, table=table)
 
     def _write(self) -> None:
+        """Store everything that the batch has collected in memory."""
         self._context.clock = self._clock
         if self._log:
             event_log.append(self._tx, self._log)
         if self._held:
             held.add_held(self._tx, {group: (n, self._held_bytes[group]) for group, n in self._held.items()})
-        if self._receipts:
+        if self._receipts:  # ids of the dropped events of forgotten rows
             held.save_receipts(self._tx, self._receipts)
         if self._peer is not None:
+            # If the peer sent back this device's own events, conflict detection must not treat them as new writes.
             self._validator.record_own_returned()
         self.rows.write(self._validator.now_ms, self._log)
         self._watermarks.write()

@@ -31,20 +31,20 @@ def admit(
     `local` writes go ahead of a row's waiting events, as if those had not arrived, so the writer can read them back.
     """
     admitted = {}
-    for key, new in events.items():
+    for key, arriving in events.items():
         waiting = waiting_rows.ranks(tx, table.no, key)
-        if not waiting and not any(event.referring for _, event in new):
-            admitted[key] = new
+        if not waiting and not any(event.referring for _, event in arriving):  # none refers to a blob
+            admitted[key] = arriving
             continue
-        ranked = new
+        ranked = arriving
         if not local:
-            by_rank = dict([*_load(context, tx, table, waiting), *new])  # a replayed event may be in both
+            by_rank = dict([*_load(context, tx, table, waiting), *arriving])  # a replayed event may be in both
             ranked = list(by_rank.items())
         if (blob_no := _missing_blob(tx, table, row_states.get(tx, table.no, key), ranked)) is not None:
-            waiting_rows.add(tx, table.no, key, (rank for rank, _ in new), blob_no)
+            waiting_rows.add(tx, table.no, key, (rank for rank, _ in arriving), blob_no)
             continue
         if local and waiting:  # the write may have replaced the value that they wait for
-            waiting_rows.add(tx, table.no, key, (), None)
+            waiting_rows.add(tx, table.no, key, (), None)  # no blob: check the row again
             context.pending.waiting_rows = True
         else:
             waiting_rows.remove(tx, table.no, key)
@@ -63,7 +63,10 @@ def _load(context: Context, tx: Tx, table: ReplicatedTable, ranks: list[Rank]) -
 
 
 def _missing_blob(tx: Tx, table: ReplicatedTable, state: RowState | None, ranked: Ranked) -> int | None:
-    """Return the number of a blob that the merged row needs and the store lacks, or None."""
+    """Return the number of a blob that the row would need after these events and the store lacks, or None.
+
+    A blob that is not known yet is recorded as missing.
+    """
     writes = ((rank, None if event.columns is None else table.accepted(event.columns)) for rank, event in ranked)
     for value in merge_events(state, writes).values.values():
         if type(value) is LargeValue and not content.has(tx, value.blob):

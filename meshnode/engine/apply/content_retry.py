@@ -26,10 +26,10 @@ def step(context: Context, tx: Tx) -> bool:
     Some have events that waited to be merged. Others are merged, but were withheld from the table for lack of content.
     """
     for entry in context.tables.registered(tx):
-        if (table := context.destination(tx, entry)) is None:
+        if (table := context.destination(tx, entry)) is None:  # the table is unusable
             continue
         due = waiting_rows.due(tx, table.no, ROWS_PER_STEP)
-        withheld = row_states.withheld_because(tx, table.no, Cause.NO_CONTENT, -1)
+        withheld = row_states.withheld_because(tx, table.no, Cause.NO_CONTENT, -1)  # -1: no limit
         ready = next((key for key in withheld if _has_content(context, tx, table.no, key)), None)
         if due or ready:
             materializer = Materializer(context, tx, detector=ConflictDetector(context, tx, local=False))
@@ -56,6 +56,7 @@ def index_old_events(context: Context, tx: Tx) -> None:
         references.add(tx, position, site_no, table_no, event)
         if state == event_log.APPLIED:
             waiting_rows.add(tx, table_no, event.key_bytes, [event.rank], None)
+    # That release counted the reference cells as unknown columns.
     tx.execute("DELETE FROM meshnode_ignored WHERE column_name GLOB ?", (f"*{REFERENCE_SUFFIX}",))
     meta.remove(tx, _UNINDEXED)
     context.pending.waiting_rows = True

@@ -63,6 +63,7 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, c
     names = [(change.schema, change.table) for change in changes]
     tables = {name: require_table(context, tx, *name) for name in dict.fromkeys(names)}
     destinations = [tables[name][1] for name in names]
+    # Two devices can assign the same automatic id, so such a key also gets a token that tells the rows apart.
     if any(destination.has_token for _, destination in tables.values()):
         changes = _with_tokens(context, tx, changes, [tables[name] for name in names])
     for change, destination in zip(changes, destinations, strict=True):
@@ -72,13 +73,14 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, c
         _check_deleted(tx, changes, destinations)
     now_ms, store = context.env.wall_ms(), partial(_store_within_quota, tx)
     timed = list(_with_ancestry(context, tx, zip(repeat(now_ms), changes), API_VIEW))
-    if changeset or len(timed) > len(changes):  # a delete must be shown together with its annotation
+    # Ancestry can add events, such as the annotation before a delete. They must be shown together with their change.
+    if changeset or len(timed) > len(changes):
         drafts = list(_draft_changeset(context, timed, store))
     else:
         drafts = [_draft(change, context.tick(now_ms), store) for _, change in timed]
     events = sign_drafts(key, context.mesh_id, drafts)
     for event in events:
-        if event.referring:
+        if event.referring:  # it has a large value or an attachment
             _check_references(tx, event)
     batch = IngestBatch(context, tx, author_stream=True, scope=Scope(), peer=None)
     results = batch.run([VerifiedEvent(event, context.generation) for event in events])
@@ -115,9 +117,10 @@ def require_table(context: Context, tx: Tx, schema: str, name: str) -> tuple[Tab
 
 
 def may_write(context: Context) -> bool:
-    """Return whether this device can sign events now."""
+    """Return whether this device can sign events now: it has its key, is not paused, and its role allows writing."""
     if context.key is None or context.env.writes_paused():
         return False
+    # `judge` returns the reason for refusing a write, or None.
     return context.membership.judge(context.site, context.next_hlc(context.env.wall_ms())) is None
 
 
@@ -144,7 +147,12 @@ def write_captured(context: Context, tx: Tx, changes: Iterable[tuple[int, LocalC
 def _with_ancestry(
     context: Context, tx: Tx, changes: Iterable[tuple[int, LocalChange]], default_view: View
 ) -> Iterator[tuple[int, LocalChange]]:
-    """Yield timed changes with their ancestry, and before a delete the annotation that carries it."""
+    """Add to each (time in ms, change) its ancestry: the earlier writes that its author had seen.
+
+    `default_view` says what the author saw, for a change that does not say so itself. A delete cannot carry ancestry,
+    so it may be preceded by an annotation event that does.
+    """
+    # `own_range` says which of this site's earlier writes a change includes. It varies only after a restore.
     for own_range, run in by_own_range(context, tx, changes):
         if own_range is None:  # this site writes no ancestry, for example while a member runs an old release
             yield from run
@@ -164,6 +172,8 @@ def _draft_changeset(context: Context, changes: Iterable[tuple[int, LocalChange]
 
     The last event is marked as such, hence the look ahead. A lone change needs no mark, and more than `MAX_EVENTS`
     continue in a new changeset.
+
+    Each change comes with its time in ms. `store` saves a large value as a blob.
     """
     clock: ChangesetClock | None = None
     for current, following in pairwise(chain(changes, [None])):
@@ -210,9 +220,10 @@ def _store_within_quota(tx: Tx, value: str | bytes) -> LargeValue:
 
 def _check_references(tx: Tx, event: Event) -> None:
     """Raise NotFoundError for a large value without content, or an attachment that is unknown on this device."""
-    for name, each in event.references().items():
-        found = content.find(tx, blob_of(each))
-        if found is None or (found.missing and isinstance(each, LargeValue)):
+    for name, reference in event.references().items():
+        blob = content.find(tx, blob_of(reference))
+        # A large value is needed to show the row. An attachment can be downloaded later.
+        if blob is None or (blob.missing and isinstance(reference, LargeValue)):
             raise NotFoundError(
                 f"column {quoted(name)} of table {plain_name(event.table)!r} refers to content that this device "
                 "does not have: add the file or write the value again"

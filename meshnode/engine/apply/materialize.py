@@ -53,7 +53,11 @@ SKIPPED_ROWS_PER_STEP: Final = 16  # small, so that a rollback wastes little wor
 
 
 class Materializer:
-    """Collects the applied events of one batch and writes them all at once."""
+    """Collects the applied events of one batch and writes them all at once.
+
+    `entry` is a table's name and settings, and `destination` its SQL definition. With `states_only` the tables already
+    have the values, so they are not written. A `MergedRow` is `shown` if it was visible before the batch.
+    """
 
     def __init__(
         self,
@@ -83,7 +87,7 @@ class Materializer:
         _, _, by_key = self._tables.setdefault(destination.no, (entry, destination, {}))
         for event in events:
             by_key.setdefault(event.key_bytes, []).append((event.rank, event))
-            if event.referring:
+            if event.referring:  # it refers to a blob, so its row may have to wait for the content
                 self._has_references = True
 
     def add_waiting(self, entry: TableEntry, destination: ReplicatedTable, keys: Iterable[bytes]) -> None:
@@ -97,7 +101,7 @@ class Materializer:
         """
         self._positions = {event.event_id: position for position, _, _, _, event in logged}
         for entry, destination, events in self._tables.values():
-            if self._has_references or waiting_rows.exist(self._tx, destination.no):
+            if self._has_references or waiting_rows.exist(self._tx, destination.no):  # step 1 above
                 events = admit(self._context, self._tx, destination, events, local=self._local)
             self._write_table(entry, destination, events)
         changes.append(self._tx, self._changes)
@@ -112,7 +116,8 @@ class Materializer:
         stored = row_states.load_packed(self._tx, destination.no, list(events))
         states = {key: (row_states.unpack_state(packed), reason) for key, packed, reason in stored}
         Derivation(self._context, self._tx, entry, destination, local=self._local).add_events(events, states)
-        names = [column.name for column in destination.key]
+        key_names = [column.name for column in destination.key]
+        # `Derivation` finds conflicts from ancestry. The detector infers them for events that have none.
         detector = self._detector
         writes = []
         changing: list[tuple[MergedRow, RowState]] = []  # visible rows that change, with their previous state
@@ -123,25 +128,26 @@ class Materializer:
                 detector.add(entry, key_bytes, before, _conflict_candidates(destination, ranked))
             if merge.touched or reason is not None:  # a withheld row is retried even if its state is unchanged
                 key = ranked[0][1].key or {}
-                write = MergedRow(key_bytes, tuple(map(key.get, names)), merge, reason)
+                write = MergedRow(key_bytes, tuple(map(key.get, key_names)), merge, reason)
                 writes.append(write)
                 if before and write.shown and merge.changed:
                     changing.append((write, before))
             elif merge.state.exists and merge.state.tombstone is not None:
                 # Even a write that has lost can show that the row was inserted again (`whole_rows.py`).
+                # Queue the row, so that an adopted file is updated.
                 pending_rows.add(self._tx, [(destination.no, key_bytes)])
         old = {} if self._states_only else self._old_values(destination, changing)
         self._write_rows(destination, writes, stored)
         self._note_changes(entry, destination, writes, events, old)
 
     def _old_values(self, destination: ReplicatedTable, changing: Sequence[tuple[MergedRow, RowState]]) -> Old:
-        """Read the rows' values from the table before they are overwritten. A missing row has none."""
-        found = visible_rows(self._tx, destination, [write.key for write, _ in changing])
+        """Read the values about to be overwritten, given each row and its previous state. A missing row has none."""
+        table_rows = visible_rows(self._tx, destination, [write.key for write, _ in changing])
         return {
             write.key_bytes: old_values(
-                zip(destination.columns, shown, strict=False), written_columns(before, destination)
+                zip(destination.columns, values, strict=False), written_columns(before, destination)
             )
-            for (write, before), shown in zip(changing, found, strict=True)
+            for (write, before), values in zip(changing, table_rows, strict=True)
         }
 
     def retry(self, entry: TableEntry, destination: ReplicatedTable, keys: Sequence[bytes]) -> None:
@@ -165,18 +171,21 @@ class Materializer:
     def _write_rows(
         self, destination: ReplicatedTable, writes: Sequence[MergedRow], stored: Iterable[row_states.PackedRow]
     ) -> None:
-        """Write rows and their states, and end the table's `withheld` notice once its last such row is shown."""
+        """Write rows and their states, and end the table's `withheld` notice once its last such row is shown.
+
+        `stored` has the row states from before the merge.
+        """
         context = self._context
         if not self._states_only:
             TableWriter(self._tx, context.env.sqlite, destination, context.sites, context.pending.barred).write(writes)
-        written = {each.key_bytes for each in writes}
-        rows = [(destination.no, each.key_bytes, each.merge.state.pack(), each.reason) for each in writes]
+        written = {write.key_bytes for write in writes}
+        rows = [(destination.no, write.key_bytes, write.merge.state.pack(), write.reason) for write in writes]
         row_states.replace(self._tx, destination.no, [packed for key, packed, _ in stored if key in written], rows)
         any_shown_again = False
-        for each in writes:
-            if each.reason is None and each.lost:
-                report_lost_row(context, self._tx, destination, each)
-            if each.reason is None and each.reason_before:
+        for write in writes:
+            if write.reason is None and write.lost:  # visible again, but the events of some values were evicted
+                report_lost_row(context, self._tx, destination, write)
+            if write.reason is None and write.reason_before:
                 any_shown_again = True
         if any_shown_again and not row_states.any_withheld(self._tx, destination.no):
             notices.end(self._tx, "withheld", table=destination.text)
@@ -197,6 +206,7 @@ class Materializer:
 
     def _count_ignored(self, destination: ReplicatedTable, event: Event, accepted: Mapping[str, Cell]) -> None:
         """Count the event's columns that the table does not take, for the `schema-drift` notice."""
+        # Replayed events were counted when they arrived. An annotation only carries ancestry and losing values.
         if self._replay or event.is_annotation:
             return
         for name in event.columns or ():
@@ -244,15 +254,19 @@ class Materializer:
         old: dict[str, Any],
         event: Event | None = None,  # the event whose rank is `newest`
     ) -> None:
-        """Queue a change feed entry. It carries no new values if the row is no longer visible."""
+        """Queue a change feed entry. It carries no new values if the row is no longer visible.
+
+        `newest` is the rank that dates the change, and `old` has the row's previous values.
+        """
         values: dict[str, Cell] = {}
         cleared: list[str] = []
         partial = False
         if op not in changes.HIDES:
             values = _changed_values(write, destination)
             cleared = _cleared(op, write, destination)
+            # A row that returns may lack values whose events were evicted.
             partial = bool(write.lost) or (op in _FULL_ROW and _may_be_partial(entry, write.merge.state))
-            if not old.keys() <= values.keys():
+            if not old.keys() <= values.keys():  # keep the old values of only the changed columns
                 old = {name: value for name, value in old.items() if name in values or name in cleared}
         # If one logged event has exactly these values, refer to it instead of storing them twice.
         position = self._positions.get(event.event_id) if event and changes.is_effect_of(values, event) else None
@@ -283,7 +297,11 @@ class Materializer:
 
 
 def _conflict_candidates(destination: ReplicatedTable, ranked: Ranked) -> Applied:
-    """Return the writes, reduced to the application's columns that the table accepts and that can conflict."""
+    """Return each write's rank and the cells that can conflict, or None for a delete.
+
+    That excludes internal and unknown columns, those whose merge rule lets the latest write win silently, and
+    annotation events, which change no value.
+    """
 
     def reduced(columns: Mapping[str, Cell]) -> dict[str, Cell]:
         cells = without_internal(destination.accepted(columns))
@@ -306,13 +324,13 @@ def _key_text(write: MergedRow) -> str:
 def _operation(write: MergedRow) -> str | None:
     """Return the change that a reader of the table would observe, or None if there is none."""
     merge = write.merge
-    if not merge.state.exists:
+    if not merge.state.exists:  # `shown` means that the row was visible before this batch
         return changes.DELETE if write.shown else None
-    if write.reason is not None:
+    if write.reason is not None:  # withheld now
         return changes.WITHHOLD if write.shown else None
-    if merge.resurrected:
+    if merge.resurrected:  # written again after a delete
         return changes.RESURRECT
-    if merge.existed and write.reason_before is not None:
+    if merge.existed and write.reason_before is not None:  # no longer withheld
         return changes.SHOW
     return changes.UPSERT if merge.changed else None
 
@@ -328,18 +346,21 @@ def _changed_values(write: MergedRow, destination: ReplicatedTable) -> dict[str,
 
 
 def _cleared(op: str, write: MergedRow, destination: ReplicatedTable) -> list[str]:
-    """Return the newly cleared columns. A row's first delete also clears those that were never written."""
+    """Return the columns that a delete has newly cleared in a row that still exists, because of a later write.
+
+    A row's first delete also clears the columns that were never written.
+    """
     merge = write.merge
-    if op in _FULL_ROW:
+    if op in _FULL_ROW:  # the row reappears, so its entry describes every column
         return merge.state.cleared(destination.columns)
-    if not merge.tombstone_moved:
+    if not merge.tombstone_moved:  # the batch has no newer delete
         return []
     cleared = merge.state.cleared(destination.columns)
     return cleared if merge.tombstone_before is None else [name for name in cleared if name in merge.cleared]
 
 
 def _may_be_partial(entry: TableEntry, state: RowState) -> bool:
-    """Return whether writes newer than the row's tombstone may lie below the horizon (SSP/1 §13.4)."""
+    """Return whether writes made after the row's last delete may have been evicted (SSP/1 §13.4)."""
     return state.tombstone is not None and hlc_of_rank(state.tombstone) < entry.horizon
 
 
