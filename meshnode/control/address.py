@@ -30,6 +30,7 @@ class ControlAddress:
 
 def unix_socket_usable(path: Path) -> bool:
     """Return whether this system has Unix sockets and the path is short enough for one."""
+    # The server first binds the socket under a temporary name, which has a suffix.
     return hasattr(socket, "AF_UNIX") and len(os.fsencode(path)) + _SUFFIX_BYTES <= _UNIX_PATH_BYTES
 
 
@@ -50,6 +51,7 @@ def short_socket_path(path: Path) -> Iterator[Path]:
         return
     import tempfile  # slow to import, and rarely needed
 
+    # Connect through a symlink in a temporary folder. The default temporary folder may itself be too long.
     fits = unix_socket_usable(Path(tempfile.gettempdir(), "tmp12345678", "s"))
     with tempfile.TemporaryDirectory(dir=None if fits else "/tmp") as folder:  # noqa: S108 - a new private folder
         link = Path(folder, "s")
@@ -58,6 +60,7 @@ def short_socket_path(path: Path) -> Iterator[Path]:
 
 
 def _port_address(home: Home) -> ControlAddress | None:
+    """Return the TCP port and token of the running node, or None if the token file is missing, stale or invalid."""
     if not os.path.exists(home.token_path) or is_free(home.lock_path):
         return None  # a killed node leaves its token, and another program may have the port now
     try:

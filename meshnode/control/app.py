@@ -48,6 +48,12 @@ def control_app(
 
 
 class _Api:
+    """Routes HTTP requests to a node's operations.
+
+    `token` is None on a Unix socket, whose file mode restricts access instead. `answers` replaces the handlers of the
+    routes that the server implements itself, such as `stop`.
+    """
+
     def __init__(
         self, operations: Operations, token: str | None, stopping: asyncio.Event, answers: Mapping[str, Handler]
     ) -> None:
@@ -68,6 +74,7 @@ class _Api:
         await response(scope, receive, send)
 
     async def _response(self, request: Request) -> Response:
+        """Authenticate a request, and serve the OpenAPI document or an operation. Only a read may use GET."""
         self._check_token(request)
         path = request.scope["path"]
         if path == DOCUMENT_PATH:

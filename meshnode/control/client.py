@@ -166,6 +166,7 @@ class ControlClient(ControlOperations):
         return await _round_trip(await self._open(), route, body)
 
     async def _stream(self, route: Route, /, *args: Any, **kwargs: Any) -> AsyncGenerator[Any]:
+        """Send a request and yield each line of its response. An error during the stream arrives as a line."""
         exchange = await self._open()
         try:
             await _send(exchange, route, requests.request_body(route.operation, *args, **kwargs))
@@ -226,11 +227,12 @@ async def _lines(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
 
 
 def _with_absolute_paths(options: dict[str, Any]) -> dict[str, Any]:
-    """Return an operation's options for a node, which has another working directory."""
+    """Return an operation's options with absolute paths, because the node has another working directory."""
     options = dict(options)
     if (profile := options.get("profile")) is not None:
         from meshnode.features.adoption.profiles import catalog  # loads the engine
 
+        # A profile is either the name of a shipped one or a file.
         options["profile"] = profile if catalog.is_name(profile) else os.path.abspath(profile)
     if file := options.get("file"):
         options["file"] = os.path.abspath(file)

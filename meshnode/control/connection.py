@@ -42,7 +42,11 @@ class ServerLogger(logging.Logger):
 
 
 class LimitedConnection(H11Protocol):
-    """An HTTP connection that enforces the limit and timeouts."""
+    """An HTTP connection that enforces the limit and timeouts.
+
+    It is *idle* while it waits for a request, and *stalled* while its client does not read the response. `cycle` is
+    uvicorn's state of the latest request.
+    """
 
     _idle_timer: asyncio.TimerHandle | None = None
     _idle_since = 0.0  # when it began to wait for a request
@@ -119,6 +123,7 @@ class LimitedConnection(H11Protocol):
 
     def _grace_s(self) -> float:
         """Return how long this client may stall before eviction. Unauthenticated clients get no grace period."""
+        # Only the dashboard sets KNOWN, to whether the request has a valid session.
         return STALLED_S if self.scope is None or self.scope.get(KNOWN, True) else 0.0
 
     def _evict_one(self) -> bool:

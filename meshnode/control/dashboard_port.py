@@ -43,6 +43,7 @@ class DashboardPort:
                 self._dashboard = await self._entered.enter_async_context(served)
                 with suppress(ConfigError):  # the dashboard must open even if the disk is full
                     write_private(self._port_file, f"{self._dashboard.port}\n".encode())
+        # The login file is deleted (`clear`) only when the newest ticket expires.
         if self._expiry_timer is not None:
             self._expiry_timer.cancel()
         view, lifetime_s = self._dashboard.grant_access()

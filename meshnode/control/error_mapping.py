@@ -66,7 +66,7 @@ def decode_error(failure: Failure) -> MeshError:
     kind = getattr(errors, failure.error, None)
     if not (isinstance(kind, type) and issubclass(kind, MeshError)):
         return MeshError(failure.message)
-    if issubclass(kind, ProtocolError | TransportError):
+    if issubclass(kind, ProtocolError | TransportError):  # these carry a connection's close code
         code = CloseCode(failure.code) if failure.code in set(CloseCode) else None
         return kind(failure.message) if code is None else kind(failure.message, code)
     return kind(failure.message)

@@ -113,14 +113,14 @@ class _Server(uvicorn.Server):
         for listener in sockets or ():
             listener.close()
         state = self.server_state
-        connections = [each for each in state.connections if isinstance(each, LimitedConnection)]
-        for each in connections:
-            each.shutdown()
-        unfinished = {asyncio.ensure_future(each.lost.wait()) for each in connections} | state.tasks
+        connections = [connection for connection in state.connections if isinstance(connection, LimitedConnection)]
+        for connection in connections:
+            connection.shutdown()
+        unfinished = {asyncio.ensure_future(connection.lost.wait()) for connection in connections} | state.tasks
         if unfinished:
             _, unfinished = await asyncio.wait(unfinished, timeout=SHUTDOWN_S)
-        for each in [each for each in connections if each in state.connections]:
-            each.give_up()
+        for connection in [connection for connection in connections if connection in state.connections]:
+            connection.give_up()  # still open after the timeout
         for task in unfinished:
             task.cancel()
         if unfinished:

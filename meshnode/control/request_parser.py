@@ -94,6 +94,7 @@ def _too_large() -> RefusedError:
 
 
 def _parsed(body: bytes) -> Any:
+    """Parse a JSON body. Its items are counted first, because parsing many small ones takes much memory."""
     try:
         check_item_count(body.decode(json.detect_encoding(body), "replace"))
     except UsageError as error:
@@ -120,10 +121,11 @@ def _check_surrogates(raw: Any) -> None:
 
 
 def _parse_query(request: Request, kind: type[A]) -> A:
-    lists = {each.encode_name for each in msgspec.structs.fields(kind) if get_origin(each.type) is list}
+    """Convert the query string to the struct `kind`. Only a list parameter may be repeated."""
+    list_names = {each.encode_name for each in msgspec.structs.fields(kind) if get_origin(each.type) is list}
     raw: dict[str, Any] = {}
     for name, text in request.query_params.multi_items():
-        if name in lists:
+        if name in list_names:
             raw.setdefault(name, []).append(text)
         elif name in raw:
             raise UsageError(f"query parameter {quoted(name)} appears twice")

@@ -69,6 +69,7 @@ def request_struct(operation: Operation) -> type[Arguments]:
     for name, parameter in inspect.signature(operation.declaration).parameters.items():
         if name == "self" or any(get_origin(part) is Callable for part in get_args(hints[name])):
             continue
+        # The published /v1 schemas require a few arguments that have a default in Python.
         required = parameter.default is parameter.empty or _REQUIRED.get(operation.name) == name
         # In JSON, a row's key always names its columns.
         replacement = Values if (name, hints[name]) == ("key", Any) else _FIELD_TYPES.get(name)
@@ -81,7 +82,7 @@ def request_struct(operation: Operation) -> type[Arguments]:
 
 
 def request_body(operation: Operation, *args: Any, **kwargs: Any) -> bytes:
-    """Encode the arguments of a call, omitting those that are None, or unset where None is a value."""
+    """Encode the arguments of a call. None is omitted, unless the default is UNSET: then None is sent as null."""
     bound = inspect.signature(operation.declaration).bind(None, *args, **kwargs)  # None stands for `self`
     bound.apply_defaults()
     fields = {}

@@ -57,21 +57,21 @@ async def unless_stopped(operation: Coroutine[Any, Any, T], stopping: asyncio.Ev
 async def _lines(views: AsyncIterator[Any], stopping: asyncio.Event) -> AsyncIterator[bytes]:
     """Yield an empty line to confirm the subscription, then one line per view. An error is the last line."""
     stop = asyncio.ensure_future(stopping.wait())
-    following: asyncio.Future[Any] | None = None
+    next_view: asyncio.Future[Any] | None = None
     try:
         yield b"\n"
         while True:
-            following = asyncio.ensure_future(anext(views))
-            await asyncio.wait({stop, following}, return_when=asyncio.FIRST_COMPLETED)
-            if not following.done():
+            next_view = asyncio.ensure_future(anext(views))
+            await asyncio.wait({stop, next_view}, return_when=asyncio.FIRST_COMPLETED)
+            if not next_view.done():  # the node is stopping
                 return
-            yield _line(following.result())
+            yield _line(next_view.result())
     except StopAsyncIteration:
         return
     except Exception as error:
         yield _line(encode_error(_public_error(error)))
     finally:
-        await cancel_and_wait(stop, following)
+        await cancel_and_wait(stop, next_view)
         close = getattr(views, "aclose", None)
         if close is not None:
             await close()

@@ -50,7 +50,7 @@ class Route:
     @cached_property
     def gives(self) -> Any:
         """The type of the response body, or of each line of a stream."""
-        if self.name == "verify":
+        if self.name == "verify":  # its progress callback and its report become lines of one stream
             return verify_stream.VerifyLine
         result = get_type_hints(self.operation.declaration)["return"]
         return get_args(result)[0] if self.streams else result

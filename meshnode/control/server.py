@@ -71,11 +71,12 @@ class ControlServer:
         self._remove_address()  # a stale socket would hide a new port from clients
         token = None if unix_socket_usable(self._home.socket_path) else secrets.token_urlsafe(32)
         listener = _unix_listener(self._home.socket_path) if token is None else loopback_listener()
+        # The routes that the server handles itself. Only `meshnode up` lets a client stop the node.
         answers: dict[str, Handler] = {OPEN_DASHBOARD.name: lambda _node, _arguments: self._dashboard.open()}
         if self._stop is not None:
             answers[STOP.name] = partial(_request_stop, self._stop)
         app = control_app(self._operations, token=token, stopping=self._stopping, answers=answers)
-        self._dashboard.clear()
+        self._dashboard.clear()  # delete a login file left by a killed node
         self._entered.push_async_callback(self._dashboard.close)
         await self._entered.enter_async_context(serve_http(app, listener, self._stopping))
         if token is not None:

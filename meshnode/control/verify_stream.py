@@ -30,15 +30,15 @@ async def lines(operations: Operations, arguments: dict[str, Any]) -> AsyncItera
         updates.put_nowait(progress)
 
     work = asyncio.ensure_future(operations.verify(**arguments, tell=tell))
-    following: asyncio.Future[VerifyProgress] | None = None
+    next_update: asyncio.Future[VerifyProgress] | None = None
     try:
         while not work.done():
-            following = asyncio.ensure_future(updates.get())
-            await asyncio.wait({work, following}, return_when=asyncio.FIRST_COMPLETED)
-            if following.done():
-                yield VerifyLine(progress=following.result())
+            next_update = asyncio.ensure_future(updates.get())
+            await asyncio.wait({work, next_update}, return_when=asyncio.FIRST_COMPLETED)
+            if next_update.done():
+                yield VerifyLine(progress=next_update.result())
             else:
-                following.cancel()
+                next_update.cancel()
         yield VerifyLine(report=work.result())
     finally:
-        await cancel_and_wait(work, following)
+        await cancel_and_wait(work, next_update)

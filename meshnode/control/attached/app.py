@@ -90,12 +90,12 @@ class Attached(TableAccess):
 
     async def close(self) -> None:
         """Detach from the node, which keeps running. Idempotent."""
-        self._entered = self._detached = True
+        self._entered = self._detached = True  # a closed app cannot be entered later
         if self._following is not None:
             self._following.cancel()
             await asyncio.gather(self._following, return_exceptions=True)
         if self._storage is not None:
-            self._storage.changed.notify()
+            self._storage.changed.notify()  # wake the waiting calls, so that they see it is detached
             await self._storage.close()
         follower, self._follower = self._follower, None
         if follower is not None:
@@ -200,11 +200,12 @@ class Attached(TableAccess):
         await self._active_follower.set_indexes(name, indexes)
 
     async def _await_copy(self, name: str, original: TableView) -> TableView:
-        """Wait until the copy of a table has all its columns, and describe it."""
+        """Wait until the copy of a table has all columns of the node's `original`, and describe the copy."""
         wanted = {column.name for column in original.columns}
 
         def arrived() -> bool:
             shapes = (each for each in self._active_follower.at.shapes if each.name == name)
+            # A column that was renamed in the meantime is among the aliases.
             return any(wanted <= {*shape.aliases, *(column.name for column in shape.columns)} for shape in shapes)
 
         await self._wait_until(arrived, self._timeout_s)
@@ -358,7 +359,11 @@ class Attached(TableAccess):
         return client
 
     async def _wait_until(self, holds: Callable[[], bool], timeout_s: float | None) -> None:
-        """Wait for a condition. Raises the follower's permanent error, or TransportError if the node stays down."""
+        """Wait until `holds()` is true, checking after each change to the copy or to the connection.
+
+        Raises BusyError after `timeout_s`, the connection's error if the node stays down for the app's own timeout, and
+        at once any error that needs user action.
+        """
         loop, changed = asyncio.get_running_loop(), self.storage.changed
         end = None if timeout_s is None else loop.time() + timeout_s
         reconnect_deadline: float | None = None
@@ -391,15 +396,17 @@ class Attached(TableAccess):
         name = self._checked_name(table_text(write.schema, write.table))
         if write.intent is Intent.DELETE_WHERE:
             assert write.condition is not None
-            found = matching_keys(tx, queries.Table(tx, SCHEMA, name), write.condition)
+            matching = matching_keys(tx, queries.Table(tx, SCHEMA, name), write.condition)
             deleted = {
                 frozenset((row.key or {}).items()) for row in earlier if (row.table, row.intent) == (name, "delete")
             }
             return [
-                RowWrite(table=name, intent="delete", key=key) for key in found if frozenset(key.items()) not in deleted
+                RowWrite(table=name, intent="delete", key=key)
+                for key in matching
+                if frozenset(key.items()) not in deleted
             ]
         key = write.key
-        if key is not None and not isinstance(key, Mapping):
+        if key is not None and not isinstance(key, Mapping):  # key values without their column names
             key = named_key(queries.Table(tx, SCHEMA, name).destination, key)
         columns = dict(write.columns)
         named = None if key is None else dict(key)

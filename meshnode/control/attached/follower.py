@@ -25,7 +25,11 @@ logger = logging.getLogger("meshnode.attached")
 
 
 class ProjectionFollower:
-    """Runs while the app is attached. Notifies `changed` after each page and on connecting or disconnecting."""
+    """Runs while the app is attached. Notifies `changed` after each page and on connecting or disconnecting.
+
+    `at` is the copy's position in the node's change feed. `current` means that the copy has caught up with the node.
+    `client` is None while disconnected, and `error` then says why.
+    """
 
     def __init__(self, home: Home, projection: Projection, changed: ChangeNotifier) -> None:
         self.client: ControlClient | None = None
@@ -93,7 +97,7 @@ class ProjectionFollower:
                 applied = await loop.run_in_executor(self._thread, self._projection.apply, page)
                 self.current = applied and page.current
                 self._changed.notify()
-                if not applied:
+                if not applied:  # `run` subscribes again from the copy's position
                     return
         raise TransportError("the node was stopped")
 
@@ -109,7 +113,7 @@ def is_permanent_error(error: MeshError | None) -> bool:
 
 
 def not_running_message(home: Home) -> str:
-    """Return the error message for a node that is not running."""
+    """Return the error message for a node that is stopped, or that an application runs without a control socket."""
     if holder := unreachable_node(home.lock_path):
         return unreachable_text(home.lock_path, holder)
     return f"no node is running in {home.path}; start it with `meshnode up`"

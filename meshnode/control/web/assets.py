@@ -53,13 +53,14 @@ class Assets:
 
 
 def _assets_in(root: Traversable, folder: str) -> list[tuple[str, Asset]]:
-    found = []
+    """Return (relative name, asset) for each file of a known type in `folder`. An empty `folder` means the root."""
+    assets = []
     for file in (root.joinpath(folder) if folder else root).iterdir():
-        kind = _TYPES.get(file.name.rpartition(".")[2])
-        if kind is None or not file.is_file():
+        media_type = _TYPES.get(file.name.rpartition(".")[2])
+        if media_type is None or not file.is_file():
             continue
         name = f"{folder}/{file.name}" if folder else file.name
         data = file.read_bytes()
         # The hash in the address lets browsers cache the file until it changes.
-        found.append((name, Asset(f"/static/{blake3_256(data).hex()[:16]}/{name}", kind, data)))
-    return found
+        assets.append((name, Asset(f"/static/{blake3_256(data).hex()[:16]}/{name}", media_type, data)))
+    return assets

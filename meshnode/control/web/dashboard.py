@@ -108,6 +108,7 @@ def dashboard_app(
         Route(ENTER, enter),
         Route("/static/{digest}/{name:path}", assets.serve),
         Route("/live/{page}", live, methods=["GET"]),
+        # EVERY also has the detail pages. PAGES has only those in the navigation.
         *(Route(page.url, _page(web, page)) for page in EVERY),
         *(_action_route(web, page, name, action) for page in PAGES for name, action in page.actions.items()),
         *(Route(path, partial(handle, web)) for page in PAGES for path, handle in page.resources.items()),
@@ -139,6 +140,7 @@ def fragments_of(web: Web, page: Page, query: Query) -> list[LiveFragment]:
     """Return the page's live fragments, including the shell's status badge and navigation."""
 
     async def shell_variables(_web: Web, _query: Query) -> Context:
+        # A detail page highlights the navigation entry that it is `under`.
         return shell_context(PAGES, page.under or page.name, await web.reads.status(), web.now_ms())
 
     triggers = frozenset({RefreshTrigger.TICK, RefreshTrigger.NOTICES, RefreshTrigger.CONFLICTS})
@@ -168,9 +170,9 @@ def _page(web: Web, page: Page) -> Callable[[Request], Awaitable[Response]]:
             "stream": f"/live/{page.name}?{urlencode(query)}",  # keep the whole query, including `page=2`
             "theme": _theme(request),
         }
-        for each in (*(fragment.context for fragment in page.fragments), page.context):
-            if each is not None:
-                context |= await each(web, query)
+        for load_variables in (*(fragment.context for fragment in page.fragments), page.context):
+            if load_variables is not None:
+                context |= await load_variables(web, query)
         return HTMLResponse(web.render(f"pages/{page.name}.html", context))
 
     return show
@@ -190,6 +192,7 @@ def _query(request: Request) -> Query:
 
 
 def _theme(request: Request) -> str:
+    """Return the theme that the user chose, or an empty string for the default."""
     theme = request.cookies.get("meshnode-theme", "")
     return theme if theme in ("light", "dark") else ""
 

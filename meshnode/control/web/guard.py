@@ -72,11 +72,12 @@ def refusal_of(request: RequestFacts, port: int) -> Refusal | None:
         return Refusal(403, "Cross-origin requests are not allowed.")
     if request.path == ENTER:  # the ticket alone authorizes this; HEAD must not consume it
         return None if request.method == "GET" else Refusal(405, "A login link must be opened with GET.")
+    # Sec-Fetch-Site is "none" for a typed address or bookmark, and absent if the client does not send it.
     if request.fetch_site not in (None, "same-origin", "none"):
         return Refusal(403, "Cross-origin requests are not allowed.")
-    if request.path.startswith(STATIC) and request.method in SAFE:
+    if request.path.startswith(STATIC) and request.method in SAFE:  # the sign-in message needs the stylesheet
         return None
-    return None if request.known else Refusal(403, _SIGN_IN)
+    return None if request.known else Refusal(403, _SIGN_IN)  # known: it has a valid session
 
 
 def cookie_name(port: int) -> str:
@@ -110,7 +111,7 @@ class Guard:
             return
         headers = Headers(scope=scope)
         session = next((each for each in sessions_in(headers, self._port) if self._sessions.renew(each)), None)
-        scope[KNOWN] = session is not None
+        scope[KNOWN] = session is not None  # a stalled connection without a session can be evicted at once
         request = RequestFacts(
             method=scope["method"],
             path=scope["path"],
@@ -121,6 +122,7 @@ class Guard:
         )
         refusal = refusal_of(request, self._port)
         if refusal is None:
+            # Lets a live stream check and renew its session.
             scope[ALIVE] = partial(self._sessions.renew, session or "")
             await self._app(scope, receive, _with_headers(send))
         else:
@@ -155,8 +157,8 @@ def login_response(sessions: SessionStore, ticket: str, port: int, style: str) -
     session = sessions.redeem(ticket)
     if session is None:
         return plain_page(f"This login link was already used or has expired. {_SIGN_IN}", 403, style)
-    on = '<meta http-equiv="refresh" content="0;url=/">'
-    page = plain_page('Opening <a href="/">the dashboard</a>.', 200, style, head=on, title="meshnode")
+    refresh_tag = '<meta http-equiv="refresh" content="0;url=/">'
+    page = plain_page('Opening <a href="/">the dashboard</a>.', 200, style, head=refresh_tag, title="meshnode")
     page.set_cookie(cookie_name(port), session, httponly=True, samesite="strict", path="/")
     return page
 

@@ -38,10 +38,10 @@ class Invites:
 
     async def look(self, operations: Operations) -> list[tuple[TrackedInvite, InvitedView]]:
         """Return each invite with its state, newest first."""
-        found = []
-        for made in reversed(tuple(self._made.values())):
-            view = self._finished.get(made.id) or await operations.invited(made.id)
+        states = []
+        for invite in reversed(tuple(self._made.values())):
+            view = self._finished.get(invite.id) or await operations.invited(invite.id)
             if view.state not in WAITING:
-                self._finished[made.id] = view
-            found.append((made, view))
-        return found
+                self._finished[invite.id] = view
+            states.append((invite, view))
+        return states

@@ -68,7 +68,10 @@ class Rendering(NamedTuple):
 
 
 class Hub:
-    """State shared by all streams. Subscribes once to each source while any page is open."""
+    """State shared by all streams. Subscribes once to each source while any page is open.
+
+    `seen` counts how often each trigger has fired, and `wake` fires one.
+    """
 
     def __init__(self, operations: Operations, stopping: asyncio.Event) -> None:
         self.stopping = stopping
@@ -127,7 +130,7 @@ class Hub:
         self.notifier.notify()
 
     async def _keep_following(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Resubscribe after errors. Otherwise pages would appear connected but stop updating."""
+        """Run a subscription, and restart it after a MeshError. Otherwise pages would look live but stop updating."""
         last_error = ""
         while True:
             try:
@@ -145,6 +148,7 @@ class Hub:
                 self.wake(source)  # changes may have been missed
 
     async def _tick(self) -> None:
+        """Fire TICK regularly, and less often COARSE, which refreshes relative times such as "5 min ago"."""
         for tick in itertools.count(1):
             await asyncio.sleep(TICK_S)
             if tick % COARSE_TICKS == 0:
@@ -197,15 +201,15 @@ class LiveResponse(Response):
             await Response("too many open pages\n", 503, media_type="text/plain")(scope, receive, send)
             return
         async with hub.watching():
-            gone = asyncio.ensure_future(_wait_for_disconnect(receive))
+            disconnect = asyncio.ensure_future(_wait_for_disconnect(receive))
             stop = asyncio.ensure_future(hub.stopping.wait())
             streaming = asyncio.ensure_future(self._stream(send))
             try:
-                await asyncio.wait({gone, stop, streaming}, return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait({disconnect, stop, streaming}, return_when=asyncio.FIRST_COMPLETED)
             finally:
-                for each in (gone, stop, streaming):
+                for each in (disconnect, stop, streaming):
                     each.cancel()
-                wait_error, *_ = await asyncio.gather(gone, stop, streaming, return_exceptions=True)
+                wait_error, *_ = await asyncio.gather(disconnect, stop, streaming, return_exceptions=True)
             if wait_error is not None:  # the wait for a disconnect was cancelled, so the client is still there
                 with suppress(TimeoutError):
                     await _send(send, "", more=False)
@@ -241,7 +245,10 @@ class LiveResponse(Response):
 
 
 class Throttle:
-    """Rate-limits the fragments of one stream and suppresses unchanged ones."""
+    """Rate-limits the fragments of one stream and suppresses unchanged ones.
+
+    `seen` arguments count how often each trigger has fired.
+    """
 
     def __init__(self, fragments: Sequence[LiveFragment]) -> None:
         self._fragments = fragments
@@ -251,11 +258,15 @@ class Throttle:
 
     def due(self, seen: Mapping[RefreshTrigger, int], now_s: float) -> list[LiveFragment]:
         """Return the triggered fragments whose interval has passed, and mark them as rendered."""
-        found = [each for each in self._fragments if self._is_triggered(each, seen) and self._left_s(each, now_s) <= 0]
-        for each in found:
-            self._seen[each.name] = {wake: seen[wake] for wake in each.triggers}
-            self._rendered_s[each.name] = now_s
-        return found
+        due_fragments = [
+            fragment
+            for fragment in self._fragments
+            if self._is_triggered(fragment, seen) and self._left_s(fragment, now_s) <= 0
+        ]
+        for fragment in due_fragments:
+            self._seen[fragment.name] = {trigger: seen[trigger] for trigger in fragment.triggers}
+            self._rendered_s[fragment.name] = now_s
+        return due_fragments
 
     def has_changed(self, fragment: LiveFragment, html: str, now_s: float) -> bool:
         """Return whether the HTML differs from what was last sent, and record it as sent."""
@@ -277,6 +288,7 @@ class Throttle:
         return before is None or any(seen[wake] != before[wake] for wake in fragment.triggers)
 
     def _left_s(self, fragment: LiveFragment, now_s: float) -> float:
+        """Return the seconds until the fragment may be rendered again. Zero or less means now."""
         rendered_s = self._rendered_s.get(fragment.name)
         return 0.0 if rendered_s is None else rendered_s + MIN_INTERVAL_S - now_s
 

@@ -50,10 +50,10 @@ class CachedQuery(Generic[T]):
         """Return the cached result, refreshing it if it has expired."""
         async with self._lock:
             began_s = self._now_s()
-            if self._cached is None or began_s >= self._cached[0]:
-                found = await self._read()
+            if self._cached is None or began_s >= self._cached[0]:  # `_cached` is (expiry time, result)
+                result = await self._read()
                 took_s = self._now_s() - began_s
-                self._cached = (began_s + max(FRESH_S, SHARE * took_s), found)
+                self._cached = (began_s + max(FRESH_S, SHARE * took_s), result)
             return self._cached[1]
 
     def invalidate(self) -> None:

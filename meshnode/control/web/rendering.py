@@ -44,6 +44,7 @@ class Renderer:
             texts.absolute,
             texts.count,
         ):
+            # Jinja already has a filter named `count`.
             self._templates.filters[filter_.__name__ if filter_ is not texts.count else "counted"] = filter_
         self._templates.filters["transport_text"] = transport_text
         self._templates.filters["message"] = partial(format_message, home=home)

@@ -34,21 +34,21 @@ class SessionStore:
 
     def redeem(self, ticket: str) -> str | None:
         """Consume a ticket and return a new session, or None if the ticket is invalid."""
-        held = self._find_digest(self._tickets, ticket)
-        if held is None:
+        digest = self._find_digest(self._tickets, ticket)
+        if digest is None:
             return None
-        del self._tickets[held]
+        del self._tickets[digest]
         session = self._secret()
         _store(self._sessions, _digest(session), self._now() + SESSION_IDLE_S, SESSIONS)
         return session
 
     def renew(self, session: str) -> bool:
         """Return whether a session is valid, and renew it if so."""
-        held = self._find_digest(self._sessions, session)
-        if held is None:
+        digest = self._find_digest(self._sessions, session)
+        if digest is None:
             return False
-        del self._sessions[held]  # storing it again makes it the most recently used
-        _store(self._sessions, held, self._now() + SESSION_IDLE_S, SESSIONS)
+        del self._sessions[digest]  # storing it again makes it the most recently used
+        _store(self._sessions, digest, self._now() + SESSION_IDLE_S, SESSIONS)
         return True
 
     def _find_digest(self, expiries: dict[bytes, float], text: str) -> bytes | None:

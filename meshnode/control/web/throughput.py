@@ -47,15 +47,20 @@ class Throughput:
 
     def take(self, metrics: Sequence[MetricView], now_s: float) -> None:
         """Record a sample and update the rates."""
-        now = readings_of(metrics)
+        readings = readings_of(metrics)
         apart_s = now_s - self._at_s
         if self._last:
-            peers = {peer for peer, _ in now}
+            peers = {peer for peer, _ in readings}
             self._rates = {
-                peer: Rate(*(_increase(self._last, now, (peer, way)) / apart_s for way in ("sent", "received")))
+                peer: Rate(
+                    *(
+                        _increase(self._last, readings, (peer, direction)) / apart_s
+                        for direction in ("sent", "received")
+                    )
+                )
                 for peer in peers
             }
-        self._at_s, self._last = now_s, now
+        self._at_s, self._last = now_s, readings
 
     def of(self, short: str) -> Rate:
         """Return the rate for a peer's short id."""
@@ -73,7 +78,7 @@ def readings_of(metrics: Sequence[MetricView]) -> Readings:
 
 
 def _increase(before: Readings, now: Readings, key: tuple[str, str]) -> float:
-    """Return a counter's increase, allowing for its reset on a new connection."""
+    """Return the increase of the byte counter for (peer, direction), allowing for its reset on a new connection."""
     value = now.get(key, 0.0)
     last = before.get(key, value)
     return value - last if value >= last else value
@@ -88,7 +93,10 @@ class EventCounter:
         self._arrived = 0
 
     def look(self, newest: int, now_s: float) -> int:
-        """Record the newest position and return how many events arrived between the last two samples."""
+        """Record the newest position and return how many events arrived between the last two samples.
+
+        Calls within SAMPLE_S share a sample. After a gap longer than STALE_S the events are not recent, so return 0.
+        """
         apart_s = now_s - self._sampled_s
         if apart_s >= SAMPLE_S:
             self._arrived = max(newest - self._newest, 0) if apart_s <= STALE_S else 0

@@ -105,8 +105,9 @@ def summary_of(status: Status) -> str:
 
 
 def picture_of(status: Status, rate_of: Callable[[str], Rate], canvas: Canvas) -> Picture:
-    """Lay out the diagram on a canvas."""
+    """Lay out the diagram: a few members on an ellipse, or more on a ring. `rate_of` takes a short site id."""
     members = members_of(status)
+    # If not all members fit, prefer the connected ones.
     drawn = sorted(sorted(members, key=lambda peer: not peer.linked)[:DRAWN], key=lambda peer: peer.site)
     if canvas is WIDE and len(drawn) > WIDE.few:
         canvas = WIDE_RING
@@ -122,7 +123,7 @@ def picture_of(status: Status, rate_of: Callable[[str], Rate], canvas: Canvas) -
         x,
         y,
         ring,
-        len(drawn) <= ROOMY,
+        len(drawn) <= ROOMY,  # whether full-size labels fit
         spots,
         lines,
         len(members) - len(drawn),
@@ -178,10 +179,12 @@ def _line(x: float, y: float, spot: Spot, peer: PeerView, traffic: Rate, ring: b
     """Return the line from this device, at `x` and `y`, to a peer. A crowded `ring` omits arrows and rates."""
     length = math.hypot(spot.x - x, spot.y - y) or 1.0
     dx, dy = (spot.x - x) / length, (spot.y - y) / length
+    # The line stops short of the shapes at its two ends.
     start_gap, end_gap = (30.0, 7.0) if ring else (40.0, 27.0)
     has_arrow = peer.linked and peer.opened_by_us is not None and not ring
     has_traffic = peer.linked and traffic.any
     directions = (("out", "↑", traffic.sent), ("in", "↓", traffic.received))
+    # Less than one byte per second counts as idle.
     ways = [way for way, _, number in directions if number >= 1.0]
     rates = [f"{arrow} {rate(number)}" for _, arrow, number in directions if number >= 1.0]
     middle = start_gap + (length - start_gap - end_gap) * 0.55

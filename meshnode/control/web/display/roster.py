@@ -28,7 +28,7 @@ def member_state(member: MemberView) -> State:
         return State("good", "this device")
     if member.linked:
         return State("good", "connected")
-    if member.via:
+    if member.via:  # another member relayed its progress report
         return State("idle", "relayed")
     if member.last_seen_ms is None:
         return State("warn", "never connected")
@@ -74,7 +74,7 @@ def cannot_manage_reason(members: Sequence[MemberView]) -> str:
 def cannot_edit_reason(member: MemberView, members: Sequence[MemberView]) -> str:
     """Explain why this device cannot change a member. Empty if it can."""
     own = own_of(members)
-    if own is None or own.seniority is None:
+    if own is None or own.seniority is None:  # only authorities have a seniority, and 1 is the most senior
         return cannot_manage_reason(members)
     if member.retired:
         return "Retirement is permanent. The device can rejoin as a new one with a new invite."

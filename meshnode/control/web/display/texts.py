@@ -134,7 +134,7 @@ def count(number: int, one: str, many: str = "") -> str:
 
 
 def asked(what: str, members: int, linked: int) -> str:
-    """Describe a sync request, including how many members receive it later."""
+    """Describe a request for `what` to `members` devices. Only the `linked` (connected) ones receive it at once."""
     if not members:
         return f"There are no other members to ask for {what}."
     later = members - linked
@@ -156,6 +156,7 @@ def exact_time(ms: int) -> str:
 
 def parse_local_time(text: str, now_ms: int) -> int:
     """Parse like `parse_time`, but read a time without an offset as local, and accept a time copied from a page."""
+    # Turn a suffix such as " UTC+2" into the ISO offset "+02:00".
     text = _ZONE.sub(lambda zone: f"{zone[1] or '+'}{int(zone[2] or 0):02}:{zone[3] or '00'}", text.strip())
     if "-" in text:  # digits alone can be milliseconds
         with suppress(ValueError, OverflowError, OSError):  # `parse_time` reads or reports anything else

@@ -43,7 +43,7 @@ _EMPTY: Final = DisplayValue("empty", "empty text")
 
 
 def display_value(value: Any, inside: int = 0, most: int = CUT) -> DisplayValue:
-    """Format a value. `inside` limits the characters shown when a long value is expanded."""
+    """Format a value as a preview of `most` characters, which the user can expand to `inside` characters."""
     if value is None:
         return _NULL
     if isinstance(value, bytes):
@@ -86,10 +86,10 @@ def _hex_dump(data: bytes) -> list[str]:
 
 
 def cells_of(columns: Sequence[str], values: Values, cleared: Sequence[str]) -> list[DisplayValue]:
-    """Format a row's cells, distinguishing cleared and never-written columns from null (profile §5)."""
-    gone = frozenset(cleared)
+    """Format a row's cells. Columns `cleared` by a delete, and those never written, differ from null (profile §5)."""
+    cleared_names = frozenset(cleared)
     return [
-        CLEARED if name in gone else display_value(values[name]) if name in values else UNMATERIALIZED
+        CLEARED if name in cleared_names else display_value(values[name]) if name in values else UNMATERIALIZED
         for name in columns
     ]
 

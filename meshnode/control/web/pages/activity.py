@@ -11,16 +11,17 @@ from meshnode.control.web.page_context import Context, Fragment, Page, Query, We
 
 
 async def _transactions(web: Web, query: Query) -> Context:
+    """Return the template variables for one page. A line is (transaction, its author, its rows with their URLs)."""
     page = await web.operations.activity(before=query.get("before") or None)
     labels = SiteLabels(await web.reads.status())
     return {
         "lines": [
             (
-                each,
-                labels.of(each.site),
-                [(row, address("/tables/row", table=row.table, key=key_token(row.key))) for row in each.rows],
+                transaction,
+                labels.of(transaction.site),
+                [(row, address("/tables/row", table=row.table, key=key_token(row.key))) for row in transaction.rows],
             )
-            for each in page.transactions
+            for transaction in page.transactions
         ],
         "warnings": page.warnings,
         "is_newest": not query.get("before"),

@@ -30,26 +30,26 @@ async def _cards(web: Web, query: Query) -> Context:
     table = query.get("table") or None
     missing = ""
     try:
-        found = await web.operations.conflicts(table, everything=everything, limit=CONFLICTS_PER_PAGE)
+        conflicts = await web.operations.conflicts(table, everything=everything, limit=CONFLICTS_PER_PAGE)
     except NotFoundError as error:
-        found, missing = [], str(error)
+        conflicts, missing = [], str(error)
     groups = defaultdict(list)
-    for each in found:
+    for each in conflicts:
         groups[each.group].append(each.id)
     filters = {name: text for name, text in (("show", "all" if everything else ""), ("table", table or "")) if text}
     part = paginate(list(groups.values()), CARDS, PATH, {**filters, "page": query.get("page", "1")})
     on_page = [each for ids in part.items for each in ids]
-    undecided = [each for each in found if each.status == "open"]
+    undecided = [each for each in conflicts if each.status == "open"]
     return {
         "counts": (await web.reads.status()).conflicts,
         "cards": await web.operations.explain_conflicts(on_page) if on_page else [],
         "part": part,
-        "open_groups": list({each.group: each.id for each in undecided}.values()),
+        "open_groups": list({each.group: each.id for each in undecided}.values()),  # one conflict id per open card
         "authors": _authors(undecided),
         "everything": everything,
         "table": table,
         "missing": missing,
-        "cut": len(found) >= CONFLICTS_PER_PAGE,
+        "cut": len(conflicts) >= CONFLICTS_PER_PAGE,  # there may be more conflicts than were read
     }
 
 
@@ -61,6 +61,7 @@ def _authors(conflicts: Sequence[ConflictView]) -> dict[str, str]:
 
 
 async def _resolve(web: Web, request: Request, form: Form) -> Response:
+    """Decide the cards whose space-separated ids the form has: by a preferred device, a choice or a typed value."""
     ids = form.get("id", "")
     if "site" in form:  # as a page of an earlier release posts it
         await web.operations.resolve_conflict(ids, prefer=form["site"])

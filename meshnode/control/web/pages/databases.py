@@ -48,6 +48,7 @@ async def _databases(web: Web, _query: Query) -> Context:
 
 
 def _displayed(file: AdoptedFileView, tables: dict[str, TableView]) -> DisplayedFile:
+    """Prepare an adopted file for display. If it has a `question`, the page shows a form for the answer."""
     names = {name: table_text(file.schema, name) for name in file.tables}
     only_others_must_upgrade = file.state == VERSIONS_DIFFER and not file.versions_here
     question = (file.database, file.question, [each.column for each in file.suspects])
@@ -63,6 +64,7 @@ def _displayed(file: AdoptedFileView, tables: dict[str, TableView]) -> Displayed
 
 
 async def _preview(web: Web, query: Query) -> Context:
+    """Return the variables of the adoption form, with the result of a dry run once a file is entered."""
     preview, problem = None, ""
     if query.get("file"):
         try:
@@ -99,6 +101,7 @@ def _options(fields: Query) -> dict[str, Any]:
     """Convert form fields to arguments of `adopt_file`. A profile is a shipped one's name, or a path."""
     profile = fields.get("profile", "").strip()
     is_path = os.sep in profile or profile.endswith(".toml")
+    # The tables that stay local: those typed as a list, and the one chosen in answer to a question.
     local = [*(name.strip() for name in fields.get("local", "").split(",")), fields.get("local-table", "")]
     return {
         "profile": _absolute(profile) if is_path else profile or None,

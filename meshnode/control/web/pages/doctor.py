@@ -58,6 +58,7 @@ class CheckRow:
 
     @property
     def _fine(self) -> bool:
+        """Whether the check has passed, or has no result yet."""
         return self.result is None or self.result.verdict == PASS
 
 

@@ -37,6 +37,7 @@ def _active_filters(query: Query) -> dict[str, str]:
 
 
 def _position(query: Query, name: str) -> int | None:
+    """Return a query parameter as a log position, or None if it is absent. 18 digits always fit SQLite's integers."""
     text = query.get(name, "")
     if not text:
         return None
@@ -50,6 +51,7 @@ async def _read(web: Web, query: Query) -> EventPage:
     above, upto = _position(query, "above"), _position(query, "upto")
     if above is not None:
         found = await web.operations.events(_event_query(query), after=above, limit=EVENTS)
+        # These were read in ascending order. Present them like a descending page, which continues at its oldest.
         older = found.events[0].position if found.events else above + 1
         return EventPage(events=found.events[::-1], position=older, more=above > 0)
     return await web.operations.events(
@@ -110,6 +112,7 @@ async def _choices(web: Web, query: Query) -> Context:
 
 
 async def _event_details(web: Web, query: Query) -> Context:
+    """Return the template variables for one event. With `verify` in the URL, the node checks the event again."""
     verify = bool(query.get("verify"))
     event = await event_at(web, query, verify=verify)
     data = bytes.fromhex(str(event.bytes))

@@ -26,6 +26,8 @@ class Download(StreamingResponse):
     def __init__(
         self, first: ExportChunk | bytes, rest: AsyncIterator[ExportChunk | bytes], name: str, media_type: str
     ) -> None:
+        """Stream `first` and then `rest`. The caller reads `first`, so that an early error gives an error page."""
+
         async def body() -> AsyncIterator[str | bytes]:
             yield first if isinstance(first, bytes) else first.text
             async for chunk in rest:

@@ -23,7 +23,7 @@ _HOME: Final = "/members"
 
 
 async def _joining(web: Web, _query: Query) -> Context:
-    """Return the variables of `fragments/joining.html`."""
+    """Return the progress of joining another mesh, and a warning if that would leave other members behind."""
     names = [each.name for each in await web.reads.members() if not (each.own or each.retired)]
     return {"joining": await web.operations.join_status(), "leaving": leaving_text(names) if names else ""}
 
@@ -48,11 +48,12 @@ async def _join_requests(web: Web, _query: Query) -> Context:
 
 
 async def _pairing(web: Web, _query: Query) -> Context:
+    """Return the template variables for invites and nearby pairing."""
     status, members = await web.reads.status(), await web.reads.members()
     invites = await web.invites.look(web.operations)
     # Invites that were not created on the dashboard are listed separately.
-    here = {made.id for made, _ in invites}
-    elsewhere = [each for each in await web.operations.invites() if each.id not in here]
+    dashboard_ids = {invite.id for invite, _ in invites}
+    elsewhere = [each for each in await web.operations.invites() if each.id not in dashboard_ids]
     return {
         "hindrance": roster.cannot_manage_reason(members),
         "invites": invites,

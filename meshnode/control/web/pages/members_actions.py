@@ -35,6 +35,7 @@ async def _invite(web: Web, request: Request, form: Form) -> Response:
 
 
 async def _withdraw(web: Web, request: Request, form: Form) -> Response:
+    """Withdraw an invite. That also denies the device, if any, that was awaiting approval with it."""
     view = await web.operations.withdraw_invite(form.get("id", ""))
     who = (
         "" if view.who is None else f" The join request from {shown(view.who.name, 40)} ({view.who.short}) was denied."
@@ -87,7 +88,7 @@ async def _retire(web: Web, request: Request, form: Form) -> Response:
     try:
         record = await web.operations.retire(site, alone=not with_others)
     except MembershipError as error:
-        if with_others or not error.cascades:
+        if with_others or not error.cascades:  # cascades: devices that only it admitted would be removed too
             raise
         template = "fragments/retire-cascade.html" if is_htmx_request(request) else "retire-cascade.html"
         context = {"text": str(error), "kind": "bad", "site": site, "back": _back(form)}

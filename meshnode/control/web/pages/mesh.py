@@ -62,10 +62,10 @@ def attention_of(status: Status) -> Iterator[Attention]:
     """Yield the node's problems, worst first, and then advice and progress."""
     for problem in problems(status):
         yield Attention("bad" if problem.is_severe else "warn", problem.text)
-    if status.discovery not in ("on", "off"):
+    if status.discovery not in ("on", "off"):  # any other value says why it is degraded
         yield Attention("warn", f"Discovery: {status.discovery}")
     for warning in status.warnings:
-        if warning != status.clock_warning:
+        if warning != status.clock_warning:  # already listed as a problem
             yield Attention("info", warning)
     if status.retired:
         return
@@ -79,16 +79,17 @@ def attention_of(status: Status) -> Iterator[Attention]:
 
 
 def _lagging_text(group: LaggingView) -> str:
-    far = "" if group.gap_ms is None else f" by {span(group.gap_ms)}"
+    """Describe why this node lacks some of one author's events in a table, and which peer reported them, if any."""
+    gap = "" if group.gap_ms is None else f" by {span(group.gap_ms)}"
     reporter = f" ({shown(group.told_by, 40)})" if group.told_by else ""
     name = shown(group.name or group.site[:8], 40)
-    return f"Table {shown(group.table)} is behind {name}{far}: {_WHY.get(group.reason, group.reason)}{reporter}."
+    return f"Table {shown(group.table)} is behind {name}{gap}: {_WHY.get(group.reason, group.reason)}{reporter}."
 
 
 async def _request_sync(web: Web, request: Request, form: Form) -> Response:
     receipt = await web.operations.request_sync(form.get("peer") or None)
     text = asked("everything", len(receipt.asked), sum(each.linked for each in receipt.asked))
-    back = "/doctor" if form.get("back") == "/doctor" else None
+    back = "/doctor" if form.get("back") == "/doctor" else None  # the Doctor page has this button too
     return action_response(web, request, text, back=back)
 
 

@@ -43,12 +43,13 @@ class NoticeLine:
 
 
 async def _lines(web: Web, query: Query) -> Context:
+    """Return the template variables for one page of notices. `show=all` includes the acknowledged ones."""
     everything, kind = query.get("show") == "all", query.get("kind") or None
-    found = await web.operations.notices(everything=everything)
+    notices = await web.operations.notices(everything=everything)
     status = await web.reads.status()
     tables = {each.table for each in await web.reads.tables() if not each.unusable}
-    kinds = Counter(each.kind for each in found)
-    chosen = [each for each in found if kind in (None, each.kind)]
+    kinds = Counter(each.kind for each in notices)
+    chosen = [each for each in notices if kind in (None, each.kind)]
     filters = {name: text for name, text in (("show", "all" if everything else ""), ("kind", kind or "")) if text}
     part = paginate(chosen, LINES, PATH, {**filters, "page": query.get("page", "1")})
     return {
@@ -58,18 +59,19 @@ async def _lines(web: Web, query: Query) -> Context:
         "kind": kind,
         "total": len(chosen),
         "unseen": sum(not each.acknowledged for each in chosen),
+        # Posted back by "acknowledge all", which then leaves newer notices alone.
         "until_ms": max((each.last_ms for each in chosen), default=0),
         "choices_of_kind": _choices(kinds, kind, everything=everything),
     }
 
 
 def line_of(view: NoticeView, status: Status, tables: Container[str] = ()) -> NoticeLine:
-    """Add help text and related links to a notice."""
-    known = {status.site: status.name} | {peer.site: peer.name for peer in status.peers}
-    name = (known.get(view.site) or view.site[:8]) if view.site else ""
-    member = values.address("/members", device=view.site) if view.site in known else ""
-    rows = values.address("/tables/rows", table=view.table) if view.table in tables else ""
-    return NoticeLine(view, help_for_notice(view.kind), name, member, rows)
+    """Add help text to a notice, and links to its device and its table if they are known here (`tables`)."""
+    names = {status.site: status.name} | {peer.site: peer.name for peer in status.peers}
+    name = (names.get(view.site) or view.site[:8]) if view.site else ""
+    member_url = values.address("/members", device=view.site) if view.site in names else ""
+    rows_url = values.address("/tables/rows", table=view.table) if view.table in tables else ""
+    return NoticeLine(view, help_for_notice(view.kind), name, member_url, rows_url)
 
 
 def _choices(kinds: Counter[str], chosen: str | None, *, everything: bool) -> list[tuple[str, str, bool, int | None]]:

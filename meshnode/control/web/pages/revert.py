@@ -33,6 +33,7 @@ async def _undo_preview(web: Web, query: Query) -> Context:
 
 
 async def _preview(web: Web, query: Query) -> Context:
+    """Return the variables of the revert form, with a preview once the URL names a time or a transaction."""
     chosen, status = {name: query.get(name, "") for name in (*_SCOPE, "to")}, await web.reads.status()
     scope, report, problem = _scope(query), None, ""
     if chosen["to"] or chosen["transaction"]:
@@ -79,6 +80,7 @@ def _scope(fields: Query) -> dict[str, Any]:
 
 
 def _back(fields: Query) -> str:
+    """Return the URL of what is being reverted: the row, the table, or else the Activity page."""
     if not fields.get("table"):
         return "/activity"
     key = fields.get("key", "")
@@ -86,6 +88,7 @@ def _back(fields: Query) -> str:
 
 
 def _number(form: Form, name: str) -> int:
+    """Return a number that the preview put into the confirmation form. Raises UsageError if it is missing."""
     text = form.get(name, "")
     if not (text.isascii() and text.isdigit() and len(text) <= 18):
         raise UsageError("preview the revert before confirming it")

@@ -37,6 +37,7 @@ HISTORY_ENTRIES: Final = 20  # per page
 
 
 async def _history(web: Web, query: Query) -> Context:
+    """Return a page of the row's history. Each entry links to a revert to the millisecond before it."""
     row = {"table": query.get("table", ""), "key": query.get("key", "")}
     before = query.get("before") or None
     history = await web.operations.history(row["table"], key_of(row["key"]), before=before, limit=HISTORY_ENTRIES)
@@ -76,25 +77,30 @@ class DisplayedCell:
 
 
 async def _row(web: Web, query: Query) -> Context:
+    """Return the template variables for a row, without the protocol's internal columns."""
     table, key = query.get("table", ""), key_of(query.get("key", ""))
-    found = await web.operations.explain(table, key)
-    if found is None:
+    explanation = await web.operations.explain(table, key)
+    if explanation is None:
         raise NotFoundError(f"table {shown(table)!r} has no record of this row")
     labels = SiteLabels(await web.reads.status())
     conflicts = [each for each in await web.operations.conflicts(table) if each.key == key]
-    hidden = (await hidden_rows(web, table)).get(key_token(key), "")
-    room = INSIDE // max(len(found.columns), 1)
+    hidden = (await hidden_rows(web, table)).get(key_token(key), "")  # why an adopted file does not show it
+    characters_per_column = INSIDE // max(len(explanation.columns), 1)
     return {
-        "found": found,
-        "standing": ("warn", "not in the file") if hidden else _badge(found),
+        "found": explanation,
+        "standing": ("warn", "not in the file") if hidden else _badge(explanation),
         "hidden": hidden,
         "keys": [
             (shown(name, 40), display_value(value, INSIDE // 16, PREVIEW))
             for name, value in without_internal(key).items()
         ],
-        "cells": [_cell(query, each, labels, room) for each in found.columns if not is_internal(each.name)],
-        "existence": _authorship(found.existence, labels),
-        "tombstone": _authorship(found.tombstone, labels),
+        "cells": [
+            _cell(query, each, labels, characters_per_column)
+            for each in explanation.columns
+            if not is_internal(each.name)
+        ],
+        "existence": _authorship(explanation.existence, labels),  # the write that decides whether it exists
+        "tombstone": _authorship(explanation.tombstone, labels),  # its latest delete
         "conflicts": conflicts[:CONFLICTS],
         "people": labels,
     }
@@ -106,11 +112,13 @@ def _badge(found: RowExplanation) -> tuple[str, str]:
         return "good", "visible"
     if found.withheld:
         return "warn", "withheld"
+    # A reason here means that another program removed the row from the SQL table.
     return "idle", "not in the table" if found.reason else "deleted"
 
 
 def _cell(query: Query, cell: CellView, labels: SiteLabels, room: int) -> DisplayedCell:
     """Format one column in up to `room` characters, with a link to the full value if it does not fit."""
+    # A cell is `cleared` by a delete, and `unmaterialized` if it was never written.
     value = {"cleared": CLEARED, "unmaterialized": UNMATERIALIZED}.get(cell.state)
     if value is None:
         value = EVICTED if cell.value is msgspec.UNSET else display_value(cell.value, room, PREVIEW)

@@ -76,6 +76,7 @@ async def table_named(web: Web, query: Query) -> TableView:
 
 
 async def _rows(web: Web, query: Query) -> Context:
+    """Return the variables for one page of rows. There is a `selection` only with a filter, order or time."""
     table = await table_named(web, query)
     selection, problem = None, ""
     try:
@@ -87,7 +88,7 @@ async def _rows(web: Web, query: Query) -> Context:
         listing, problem = Listing(), str(error)
     shown_columns = table.columns[:COLUMNS]
     names = [column.name for column in (*table.key, *shown_columns)]
-    hidden = await hidden_rows(web, table.table)
+    hidden = await hidden_rows(web, table.table)  # rows that an adopted file does not show
     return {
         "table": table,
         "headings": [_heading(name, query) for name in names],
@@ -118,7 +119,7 @@ async def _list_selection(web: Web, table: TableView, selection: RowSelection, q
     """Return one numbered page of filtered, sorted or past rows. One extra row shows whether another follows."""
     number = number_of(query, PAGES)
     rows: list[RowView] = []
-    uncertain: set[int] = set()
+    uncertain: set[int] = set()  # indexes of past rows that may be wrong because history is missing
     warnings: list[str] = []
     async for part in web.operations.find_rows(
         table.table, **asdict(selection), limit=ROWS + 1, offset=(number - 1) * ROWS
@@ -156,19 +157,19 @@ async def _list_by_key(web: Web, table: TableView, query: Query) -> Listing:
         return rows[::-1] if is_backward else rows
 
     if "k0" in query:  # the user typed a key to jump to, with one field per key column
-        found = await read(">=", parse_typed_key(table, query), ROWS)
+        page_rows = await read(">=", parse_typed_key(table, query), ROWS)
     elif "before" in query:
-        found = await read("<", key_of(query["before"]), ROWS)
+        page_rows = await read("<", key_of(query["before"]), ROWS)
     else:
-        found = await read(">", key_of(query["after"]) if "after" in query else None, ROWS)
+        page_rows = await read(">", key_of(query["after"]) if "after" in query else None, ROWS)
     has_position = not query.keys().isdisjoint(("k0", "before", "after"))
-    has_previous = has_position and found and await read("<", found[0].key, 1)
-    has_next = found and await read(">", found[-1].key, 1)
+    has_previous = has_position and page_rows and await read("<", page_rows[0].key, 1)
+    has_next = page_rows and await read(">", page_rows[-1].key, 1)
     return Listing(
-        found,
+        page_rows,
         first=_link(query) if has_position else "",
-        previous=_link(query, before=key_token(found[0].key)) if has_previous else "",
-        next=_link(query, after=key_token(found[-1].key)) if has_next else "",
+        previous=_link(query, before=key_token(page_rows[0].key)) if has_previous else "",
+        next=_link(query, after=key_token(page_rows[-1].key)) if has_next else "",
     )
 
 
@@ -192,6 +193,7 @@ def page(classes: Sequence[tuple[str, str]]) -> Page:
 
     async def static_context(web: Web, query: Query) -> Context:
         table = await table_named(web, query)
+        # The inputs for jumping to a key, as (field name, label, entered text).
         typed = [(f"k{at}", shown(column.name, 40), query.get(f"k{at}", "")) for at, column in enumerate(table.key)]
         return {
             "title": shown(table.table),

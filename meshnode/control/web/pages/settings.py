@@ -36,15 +36,15 @@ class SettingField:
 
 
 def field_of(view: SettingView) -> SettingField:
-    """Choose a control by the type of the setting's default."""
-    waits = view.pending is not msgspec.UNSET
-    value = view.pending if waits else view.value
+    """Choose a control by the type of the setting's default. It shows the value that applies after a restart."""
+    needs_restart = view.pending is not msgspec.UNSET
+    value = view.pending if needs_restart else view.value
     if isinstance(view.default, list):
         control, text = LINES, "\n".join(value)
     else:
         control = CHECKBOX if isinstance(view.default, bool) else TEXT
         text = value if isinstance(value, str) else _json(value)
-    return SettingField(view, control, text, _json(view.default), _json(view.value) if waits else "")
+    return SettingField(view, control, text, _json(view.default), _json(view.value) if needs_restart else "")
 
 
 def edited_values(fields: list[SettingField], form: Form) -> dict[str, Any]:
@@ -52,7 +52,8 @@ def edited_values(fields: list[SettingField], form: Form) -> dict[str, Any]:
     values = {}
     for field in fields:
         name = field.view.setting
-        if _SHOWN + name in form:
+        if _SHOWN + name in form:  # a hidden field has the value that the form started with
+            # Browsers do not submit an unchecked checkbox.
             value = _parsed(field, form.get(name, "false" if field.control == CHECKBOX else ""))
             if value != _parsed(field, form[_SHOWN + name]):
                 values[name] = value
