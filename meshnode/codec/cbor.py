@@ -62,7 +62,7 @@ def _ordered_keys(value: dict[Any, Any]) -> list[Any]:
 def _checked(value: Any, depth: int) -> bool:
     """Validate the types and key order of `value`, and return whether it contains a float."""
     kind = type(value)
-    if kind in _ATOMS:
+    if kind in _ATOMS:  # text, bytes, booleans and null
         return False
     if kind is int:
         if not -_UNSIGNED_END <= value < _UNSIGNED_END:
@@ -80,11 +80,11 @@ def _checked(value: Any, depth: int) -> bool:
         if len(value) > 0 and _ordered_keys(value) != list(value):
             raise CodecError("map keys are not in deterministic order")
         value = value.values()
-    floats = False
+    has_floats = False
     for item in value:
         if type(item) not in _ATOMS:
-            floats |= _checked(item, depth + 1)
-    return floats
+            has_floats |= _checked(item, depth + 1)
+    return has_floats
 
 
 def _sorted(value: Any, depth: int) -> Any:
@@ -190,6 +190,7 @@ def encode(value: Value) -> bytes:
 def decode_untrusted(data: bytes) -> Value:
     """Decode `data`. Raises CodecError unless it is exactly the deterministic encoding of its value."""
     value: Value = load_untrusted(data)
+    # `_checked` raises for a value outside the data model, and returns whether it contains a float.
     if dump(value, floats=_checked(value, 0)) != data:
         raise CodecError("the CBOR encoding is not deterministic")
     return value

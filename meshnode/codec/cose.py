@@ -100,22 +100,22 @@ def split_untrusted(data: bytes, content_type: str) -> Envelope:
     # A head of 1, 2 or 3 bytes holds a length of up to 23, 255 or 65,535.
     head_bytes = 1 if rest <= 1 + 23 else 2 if rest <= 2 + 255 else 3 if rest <= 3 + 65_535 else 5
     length = rest - head_bytes
-    opening = head(0x40, length)
-    tail = len(data) - _TAIL
+    payload_head = head(0x40, length)
+    signature_start = len(data) - _TAIL
     if (
         data[kid_end] != 0xA0  # the unprotected header must be an empty map
-        or not data.startswith(opening, payload_start)
-        or not data.startswith(_SIGNATURE_HEAD, tail)
-        or len(opening) + length != rest
+        or not data.startswith(payload_head, payload_start)
+        or not data.startswith(_SIGNATURE_HEAD, signature_start)
+        or len(payload_head) + length != rest  # some sizes, such as 25, fit no head and length
     ):
         raise MalformedError(f"not a canonical COSE_Sign1 message of type {content_type}")
     return Envelope(
         content_type,
         data[len(prefix) : kid_end],
-        data[payload_start + len(opening) : tail],
+        data[payload_start + len(payload_head) : signature_start],
         data[-SIGNATURE_BYTES:],
         data[1:kid_end],
-        data[payload_start:tail],
+        data[payload_start:signature_start],
     )
 
 
@@ -131,7 +131,10 @@ def check_signature(envelope: Envelope, external_aad: bytes, public_key: bytes) 
 
 
 def check_envelope(envelope: Envelope, *, external_aad: bytes, key_of: Callable[[bytes], bytes | None]) -> None:
-    """Raise UnknownSignerError or BadSignatureError unless a known site signed the envelope for this mesh."""
+    """Raise UnknownSignerError or BadSignatureError unless a known site signed the envelope for this mesh.
+
+    `external_aad` is signed but not sent, and names the mesh. `key_of` looks up a public key by site id.
+    """
     public_key = key_of(envelope.kid)
     if public_key is None:
         raise UnknownSignerError(f"no key is known for site {envelope.kid.hex()}")

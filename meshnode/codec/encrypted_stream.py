@@ -48,6 +48,7 @@ class StreamDecryptor:
         self._salt = read(SALT_BYTES)
         self._mark, self._read, self._number = mark, read, 0
         self._key = b""
+        # Read one chunk ahead, because a chunk's nonce depends on whether it is the last.
         self._first, self._next_chunk = read(CHUNK_BYTES + _TAG_BYTES), read(CHUNK_BYTES + _TAG_BYTES)
 
     def first(self, passphrase: bytes) -> bytes | None:

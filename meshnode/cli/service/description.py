@@ -55,15 +55,18 @@ def inherited_environment(environment: Mapping[str, str]) -> tuple[tuple[str, st
 def parse_service(
     command: Sequence[str], *, usual: bool, passphrase_file: str | None, environment: Sequence[tuple[str, str]]
 ) -> Service | None:
-    """Rebuild a Service from its command line, or return None if meshnode did not generate it."""
+    """Rebuild a Service from its command line, or return None if meshnode did not generate it.
+
+    `usual` marks the default home. Rendering the result again checks that the command has no other arguments.
+    """
     if "--home" not in command:
         return None
     at = command.index("--home")
     rest = list(command[at + 3 :])  # the form is PROGRAM… --home HOME up OPTION…
     level = rest[rest.index(_LEVEL) + 1] if _LEVEL in rest[:-1] else None
     program, home = tuple(command[:at]), "".join(command[at + 1 : at + 2])
-    found = Service(program, home, usual, level, passphrase_file, tuple(environment))
-    return found if found.command == tuple(command) else None
+    service = Service(program, home, usual, level, passphrase_file, tuple(environment))
+    return service if service.command == tuple(command) else None
 
 
 def check_serializable(service: Service) -> None:

@@ -54,7 +54,7 @@ class Launchd:
         return plistlib.dumps(plist, sort_keys=False)
 
     def read(self, text: bytes, *, usual: bool) -> Service | None:
-        """Parse a property list."""
+        """Parse a property list, or return None if meshnode did not write it. `usual` marks the default home."""
         try:
             plist = plistlib.loads(text)
             command = [str(word) for word in plist["ProgramArguments"]]

@@ -84,7 +84,7 @@ class Systemd:
         return _UNIT.format(about=_escape_specifiers(service.home), command=command, extra=lines).encode()
 
     def read(self, text: bytes, *, usual: bool) -> Service | None:
-        """Parse a unit file."""
+        """Parse a unit file, or return None if meshnode did not write it. `usual` marks the default home."""
         command: list[str] = []
         environment: list[tuple[str, str]] = []
         passphrase_file = None

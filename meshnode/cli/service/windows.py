@@ -97,16 +97,16 @@ class Windows:
         return text.replace("\n", "\r\n").encode("utf-16")
 
     def read(self, text: bytes, *, usual: bool) -> Service | None:
-        """Parse a task file. The result is only compared, never run."""
+        """Parse a task file, or return None if meshnode did not write it. `usual` marks the default home."""
         try:
             task = ElementTree.fromstring(text.decode("utf-16").partition("?>")[2])  # noqa: S314 - the user's own file
         except (ElementTree.ParseError, UnicodeError):
             return None
-        found = task.find(f".//{{{_NAMESPACE}}}Exec")
-        if found is None:
+        exec_element = task.find(f".//{{{_NAMESPACE}}}Exec")
+        if exec_element is None:
             return None
-        program = found.findtext(f"{{{_NAMESPACE}}}Command", "")
-        rest = split_words(found.findtext(f"{{{_NAMESPACE}}}Arguments", ""))
+        program = exec_element.findtext(f"{{{_NAMESPACE}}}Command", "")
+        rest = split_words(exec_element.findtext(f"{{{_NAMESPACE}}}Arguments", ""))
         return parse_service([program, *rest], usual=usual, passphrase_file=None, environment=())
 
     def start(self, service: Service, *, now: bool) -> Sequence[ServiceCommand]:
