@@ -22,6 +22,7 @@ from meshnode.limits import BATCH_BYTES, BATCH_EVENTS
 from meshnode.model.event import Event
 from meshnode.model.formatting import key_text
 from meshnode.model.hlc import Rank
+from meshnode.model.tokens import without_internal
 from meshnode.model.verdict import Verdict
 from meshnode.store.delivery import policies
 from meshnode.store.log import event_log, relay_positions
@@ -40,7 +41,7 @@ from meshnode.wire.frames import DeletedRow, LastValues, Stage
 class _Table(NamedTuple):
     no: int
     entry: TableEntry
-    columns: Collection[str]
+    columns: Collection[str]  # without the internal ones, which most rows never have
     values: DeletedValues
 
 
@@ -171,7 +172,9 @@ class DeletedRows:
             return None
         table = open_replicated_table(self._tx, entry)
         return (
-            None if isinstance(table, str) else _Table(table.no, entry, table.columns, DeletedValues(self._tx, entry))
+            None
+            if isinstance(table, str)
+            else _Table(table.no, entry, without_internal(table.columns), DeletedValues(self._tx, entry))
         )
 
     def _last_events(self, table: _Table, row: DeletedRow) -> list[Event]:

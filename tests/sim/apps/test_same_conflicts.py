@@ -66,3 +66,20 @@ def test_a_choice_follows_a_rename_in_a_released_file_once_a_member_has_seen_it(
             assert mesh.rows(a)["t0"][0]["title"] == "v1"
 
     assert play(script, "migrations", schema=RENAMING).findings == []
+
+
+def test_a_member_with_every_column_of_a_deleted_row_completes_it_after_a_full_eviction():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, w) VALUES ('p', 1)")
+        await act(mesh, a, "sync")
+        await b.node.evict("t0", before_ms=mesh.now_ms, everything=True)
+        columns = "id, tag, a, b, price, u, w, r0, r1"
+        await mesh.execute(b, f"INSERT INTO t0 ({columns}) VALUES ('k', 'v1', 'v2', 'v3', 40, 'x', 1, 'p', 'p')")
+        await act(mesh, a, "sync")
+        await a.node.evict("t0", before_ms=mesh.now_ms, everything=True)
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(b, "DELETE FROM t0 WHERE id = 'k'")
+        await mesh.execute(a, "UPDATE t0 SET a = 'v5' WHERE id = 'k'")
+
+    assert play(script, schema=TEXT_KEYS).findings == []
