@@ -62,9 +62,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     enabled: Annotated[  # NEOTH
         bool, _at_start("connect to other devices; false keeps the node off the network, with local reads and writes")
     ] = True
-    peers: Annotated[
-        list[str], _reloadable('addresses to connect to without discovery, as "host:port" or an iroh id')
-    ] = []
+    peers: Annotated[list[str], _reloadable('addresses to dial without discovery, as "host:port" or an iroh id')] = []
     transports: Annotated[
         list[str], _at_start('"quic" for the LAN and `peers`; add "iroh" to sync from anywhere (needs the extra)')
     ] = msgspec.field(default_factory=lambda: [TRANSPORT_QUIC])
@@ -90,7 +88,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         bool, _reloadable("when limited to trusted Wi-Fi, also use networks whose name cannot be read")
     ] = False
     announce_on_wired_networks: Annotated[
-        bool, _reloadable("when limited to trusted Wi-Fi, also use wired networks")
+        bool, _reloadable("when limited to trusted Wi-Fi networks, also use wired networks")
     ] = True
     max_links: Annotated[
         int,
