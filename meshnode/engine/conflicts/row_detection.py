@@ -185,7 +185,8 @@ class RowConflicts:
         theirs = found.theirs
         their_position = self._evidence.position(theirs.rank)
         if their_position is None or self._entry.no is None:
-            return False
+            return False  # their write is not in the log, so the order of arrival is unknown
+        # Later events must overwrite the conflict's column or, in a whole-row conflict, every column of their write.
         if found.column is not None:
             unreplaced = {found.column}
         else:
@@ -195,9 +196,10 @@ class RowConflicts:
             self._tx, self._entry.no, self._key_bytes, theirs.rank, their_position
         ):
             if event.site == self._own:
-                continue
+                continue  # we wrote it before their write arrived, so it cannot have knowingly replaced that
+            # `found.position` is that of our write, so we had any event with a lower position when we wrote.
             if event.site == theirs.site or (position < found.position and self._evidence.lacks_history):
-                if event.columns is None:
+                if event.columns is None:  # a delete replaces any earlier event
                     return True
                 unreplaced.difference_update(event.columns)
                 if not unreplaced and not is_delete:

@@ -70,9 +70,11 @@ class Completeness:
         return is_synced and self.is_gap_free(written_ms, max(at_ms + 1, next_ms))
 
     def is_gap_free(self, written_ms: int, event_ms: int) -> bool:
-        """Return whether the log must have all of a row's events between these two times. -1 is the start of time.
+        """Return whether the values that an event replaced are certain, despite any gaps in the log.
 
-        A gap is harmless if it ends before the first time, or if replayed rows are exact again by the second.
+        `event_ms` dates the event, and `written_ms` the logged write of those values (-1 if there is none). A gap
+        that ends before that write lacks only older events. If replayed rows are exact again before the event, logged
+        events have superseded the missing ones by then, so that gap is harmless too.
         """
         return all(written_ms > gap.until_ms or event_ms > gap.exact_from_ms for gap in self._log_gaps)
 

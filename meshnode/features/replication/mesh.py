@@ -77,6 +77,7 @@ class Mesh:
 
     @property
     def own_name(self) -> str:
+        """This device's name. A stopped node has no `settings`, so its name comes from the settings file."""
         return self.settings.name if self._runtime.running else self._runtime.home.config.name
 
     @property
