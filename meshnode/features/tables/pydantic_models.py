@@ -21,6 +21,7 @@ def is_model(python: Any) -> bool:
     """Return whether this is a subclass of pydantic 2's BaseModel."""
     pydantic = sys.modules.get("pydantic")
     is_subclass = pydantic is not None and isinstance(python, type) and issubclass(python, pydantic.BaseModel)
+    # The models of pydantic 1 have no `model_fields`.
     return is_subclass and hasattr(python, "model_fields")
 
 
@@ -80,6 +81,7 @@ def first_problem(error: Exception) -> tuple[str, str]:
     if not type(error).__module__.startswith("pydantic") or not hasattr(error, "errors"):
         return "", str(error)
     first = error.errors()[0]
+    # `loc` is empty if a validator rejected the whole model, or a bare value.
     return str(first["loc"][0]) if first["loc"] else "", first["msg"]
 
 

@@ -89,9 +89,11 @@ def explain_row(tx: Tx, schema: str, name: str, key: Values) -> RowExplanation |
         key=key,
         exists=row is not None,
         withheld=state.exists and stored.reason is not None,
+        # A row that is live in its merge state, not withheld and yet missing was removed by plain SQL.
         reason=withholding.describe(stored.reason) or (_TAKEN_OUT if state.exists and row is None else ""),
         existence=_clock(state.upsert or state.tombstone),
         tombstone=_clock(state.tombstone),
+        # The horizon is zero unless the table's history has been cut.
         horizon=(horizon.physical, horizon.logical) if any(horizon) else None,
         columns=[
             _cell(column, state.columns.get(column), state.tombstone, values) for column in table.destination.columns

@@ -74,6 +74,7 @@ def fields_of(python: Any) -> Iterator[Field]:
             yield _field(python, each.name, each.encode_name, hints[each.name], default)
         return
     pydantic_fields = getattr(python, "__pydantic_fields__", {})  # of a pydantic dataclass
+    # Rows are built through the constructor, so a field with `init=False` gets no column.
     for entry in dataclasses.fields(python):
         if entry.init and entry.name in pydantic_fields:
             yield _pydantic_field(python, entry.name, hints[entry.name], pydantic_fields[entry.name])
@@ -107,6 +108,7 @@ def _default(value: Any, factory: Any, missing: Any) -> Callable[[], Any] | None
 
 
 def _field(python: type, name: str, column: str, hint: Any, default: Callable[[], Any] | None) -> Field:
+    """Describe a field of the class `python`. None and UNSET mean "no value", so they do not affect the codec."""
     members = list(_members(hint))
     kind = _codec([each for each in members if each not in (_NONE, msgspec.UnsetType)])
     if kind is None:

@@ -59,7 +59,10 @@ class RowType(Generic[T]):
         return cls(table, python, tuple(fields_of(python)))
 
     def for_table(self, table: ReplicatedTable) -> RowType[T]:
-        """Return a row type that also finds its fields under the other names of the table's renamed columns."""
+        """Return a row type that also finds its fields under the other names of the table's renamed columns.
+
+        `table.aliases` maps each of those other names to the column's current name.
+        """
         if not (table.aliases and self.fields):
             return self
         field_of_column = {table.current_name(name): name for name in self._by_column}
@@ -148,6 +151,7 @@ class RowType(Generic[T]):
         if not (row.cleared and self.fields):
             return False
         row = self._with_field_names(row)
+        # An incomplete row is the remainder that an offline edit has left of a deleted row.
         return row.incomplete or any(field.required and field.column in row.cleared for field in self.fields)
 
     def row(self, view: RowView) -> T:
@@ -181,6 +185,7 @@ class RowType(Generic[T]):
         return {name: self._read_or_raw(name, value) for name, value in named.items()}
 
     def _read_or_raw(self, column: str, value: Any) -> Any:
+        """Convert a stored value to its field's type. Return it unchanged if it has no field or does not fit."""
         field = self._by_column.get(column)
         if field is None or value is None:
             return value

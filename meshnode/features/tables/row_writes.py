@@ -76,7 +76,10 @@ class RequestedWrite(msgspec.Struct, frozen=True):
     base: Mapping[str, Scalar] | None = None  # the row that the caller started from, if it has named one
 
     def for_table(self, table: ReplicatedTable) -> RequestedWrite:
-        """Return an upsert or patch under the current names of the table's columns."""
+        """Return an upsert or patch under the current names of the table's columns.
+
+        `table.aliases` holds the other names of renamed columns. A put is unchanged: it must use the current names.
+        """
         if not table.aliases or self.intent is Intent.PUT:
             return self
         columns = {table.current_name(name): value for name, value in self.columns.items()}
@@ -136,6 +139,7 @@ def check_patches(tx: Tx, schema: str, writes: Sequence[RequestedWrite]) -> None
     # Skip tables in which this transaction may insert the row again before patching it.
     inserted = {write.table for write in writes if write.intent in (Intent.UPSERT, Intent.PUT)}
     for write in writes:
+        # With a base, a patch of a deleted row may become a conflict instead. Dict rows (no fields) are never hidden.
         is_plain_patch = write.intent is Intent.PATCH and write.base is None
         if is_plain_patch and write.row_type and write.row_type.fields and write.table not in inserted:
             table = queries.Table(tx, schema, write.table)
@@ -180,6 +184,7 @@ class _Plan:
     def changes(self, write: RequestedWrite) -> list[LocalChange]:
         """Return the changes for one write, given the row as the earlier writes of this transaction leave it."""
         destination, table = self._table(write.schema, write.table)
+        # Only `delete_where` has a condition.
         if write.condition is not None:
             return self._delete_all(write, destination, matching_keys(self._tx, table, write.condition))
         write = write.for_table(destination)
@@ -266,6 +271,7 @@ class _Plan:
             conflicts = conflict_store.derived(self._tx, row_id[0], stored.key_bytes) if with_rule and stored else []
             in_conflict = {each.column for each in conflicts}
             for name in with_rule:
+                # An unwritten cell that reads as the base's value, through the field's default, is unchanged.
                 current = before.row.columns.get(name) if _differs(before.row, name, base[name], write) else base[name]
                 edit = CellEdit(base[name], columns[name], current, columns)
                 stale |= self._rule_edits.apply(
@@ -347,6 +353,7 @@ def _load_row(table: queries.Table, key: Mapping[str, Any], row_type: RowType[An
 
 
 def _written_cells(row: queries.Row | None) -> dict[str, Any]:
+    """Return a row's values, without the columns that a delete has cleared."""
     return {} if row is None else {name: value for name, value in row.columns.items() if name not in row.cleared}
 
 

@@ -90,6 +90,7 @@ class TableService:
         if adopted and rules:
             return await self.alter_table(text, merge=merge)
         if not adopted and await self._runtime.write(register):
+            # `register` does not report whether fewer or more tables now replicate, so assume both.
             await self._runtime.peers.policy_changed(PolicyChange(narrowed=True, widened=True))
         return await self._changed_table(text)
 
@@ -194,6 +195,7 @@ class TableService:
         return await self._runtime.write(write, rows_of={(each.schema, each.table) for each in writes})
 
     async def _put_rows(self, table: str, rows: Sequence[RowChange]) -> Receipt:
+        """Write exactly the given columns of each row. Raises UsageError inside a `transaction()` block."""
         self._transactions.check_outside()
         schema, name = parse_table(table)
         changes = [LocalChange(schema, name, validate_values(row.key), validate_values(row.columns)) for row in rows]
@@ -218,6 +220,7 @@ def undelivered_warnings(context: Context, tx: Tx, entry: TableEntry) -> list[st
     """Return a warning for each active member that wants the table and has not acknowledged all of its events."""
     warnings, table = [], (entry.schema, entry.name)
     for member in context.membership.members():
+        # A member with a cutoff is retired.
         is_peer = member.site != context.site and member.cutoff is None
         if not (is_peer and peers.scope_of(tx, member.site).contains(*table)):
             continue

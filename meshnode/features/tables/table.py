@@ -186,6 +186,7 @@ class Table(Generic[T]):
         await self.upsert(row, base=base)
 
     async def _get_to_edit(self, key: Key) -> T:
+        """Return the row as the base for an edit, including recent plain SQL writes. Raises if it does not exist."""
         await self._host._capture_sql_writes(self.schema, self.plain_name)
         if (row := await self.get(key)) is None:
             raise no_row_to_edit(self.name, repr(key))

@@ -49,6 +49,7 @@ class UnseenWrites:
                 for conflict in conflicts
                 if conflict.column == name and conflict.status is Status.OPEN and not conflict.derived
             ]
+            # Overwriting this device's own write is not a conflict between devices.
             if rank[SITE_OF_RANK] != self._context.site and stored.row is not None:
                 logged = lookup_values(self._tx, self._context.sites, {name: rank})
                 sides.append(Side(rank, logged.get(name, stored.row.columns[name])))
