@@ -261,6 +261,7 @@ def _errors(config: Config) -> Iterator[str]:
 
 
 def _transport_errors(config: Config) -> Iterator[str]:
+    """Yield a message for each invalid transport or relay setting."""
     names = config.transports
     if not names or len(set(names)) < len(names) or not set(names) <= set(TRANSPORTS):
         yield f'transports must be ["quic"], ["iroh"] or ["quic", "iroh"], not {_short_repr(names)}'

@@ -72,14 +72,15 @@ def find_config_errors(text: str) -> list[Fault]:
 
 
 def _syntax_error(text: str, error: str) -> Fault:
-    """Locate a TOML syntax error and, if possible, the setting on its line."""
-    found = _AT_LINE.search(error)
-    line = int(found[1]) if found else text.count("\n") + 1
-    written = text.split("\n")[line - 1].partition("=")[0].strip()
-    if written in SETTINGS and error.startswith("Cannot overwrite a value"):
-        return Fault(line, written, f"{written} is set twice; remove one of the lines")
+    """Find the line that tomllib's message `error` refers to and, if possible, the setting on it."""
+    at_line = _AT_LINE.search(error)
+    # tomllib names no line for an error at the end of the document.
+    line = int(at_line[1]) if at_line else text.count("\n") + 1
+    name = text.split("\n")[line - 1].partition("=")[0].strip()
+    if name in SETTINGS and error.startswith("Cannot overwrite a value"):
+        return Fault(line, name, f"{name} is set twice; remove one of the lines")
     reason = _PLACE.sub("", error)
-    return Fault(line, written if written in SETTINGS else "", f"invalid TOML: {reason[:1].lower()}{reason[1:]}")
+    return Fault(line, name if name in SETTINGS else "", f"invalid TOML: {reason[:1].lower()}{reason[1:]}")
 
 
 def parse_valid_settings(text: str) -> Config:

@@ -136,6 +136,7 @@ def _adopted_files(home: Home) -> list[adopted_files.AdoptedFile]:
 def read_adopted_files(store: DatabaseFile, *, immutable: bool = False) -> list[adopted_files.AdoptedFile]:
     """Return the adopted files that a store of any format lists."""
     with closing(store.reader(immutable=immutable or store.is_immutable)) as reader, reader.snapshot() as tx:
+        # Formats from before adoption lack this table.
         listed = tx.execute("SELECT 1 FROM sqlite_master WHERE name = 'meshnode_files'").fetchone()
         return adopted_files.read_all(tx) if listed else []
 

@@ -191,6 +191,7 @@ class Home:
 
     def incarnation(self) -> bytes | None:
         """Return the stored incarnation id, or None if the file is missing. Raises IdentityError if it is damaged."""
+        # The database stores the same random id. A mismatch reveals that one of them was restored or replaced.
         try:
             text = self.incarnation_path.read_text(encoding="ascii").strip()
             incarnation = bytes.fromhex(text)

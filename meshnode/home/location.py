@@ -51,6 +51,7 @@ def network_file_system(path: PurePath) -> str:
     if path.drive:  # resolving turns a mapped drive into its share
         return "" if path.drive.endswith(":") else "a Windows share"
     mounts = _mounts()
+    # The nearest mount point at or above the path decides.
     kind = next((mounts[str(each)] for each in (path, *path.parents) if str(each) in mounts), "")
     return kind if _NETWORK_TYPES.fullmatch(kind) else ""
 

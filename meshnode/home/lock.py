@@ -124,8 +124,9 @@ def holder_of(path: Path) -> Holder | None:
 
 
 def live_holder(path: Path) -> Holder | None:
-    """Return the holder if it is alive. Only on Windows does this touch the lock."""
+    """Return the process that the lock file names, if it still holds the lock. Only on Windows is the lock tried."""
     holder = holder_of(path)
+    # `os.kill` would take a pid of 0 or less for a group of processes.
     if holder is None or holder.pid <= 0:
         return None
     if sys.platform == "win32":

@@ -44,6 +44,7 @@ class Passphrase:
     @property
     def may_ask(self) -> bool:
         """Whether getting the passphrase may prompt the user, which must happen on the terminal's thread."""
+        # `nobody` is the default for `ask`, and never prompts. A `say` function (`_source`) might.
         return self._cached is None and (self._ask is not nobody or callable(self._source))
 
     def said(self) -> bytes | None:
@@ -65,6 +66,7 @@ class Passphrase:
 
         Raises LockedError if no passphrase is available, and IdentityError if it is wrong.
         """
+        # `unseal` returns None for a wrong passphrase. `_accept` raises in that case, and caches a right one.
         known = self.said()
         if known is not None:
             plaintext = unseal(known)

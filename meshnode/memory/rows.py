@@ -96,6 +96,7 @@ def with_namespaced_sources(truth: GroundTruth, origin: str) -> GroundTruth:
 
 
 def _column_value(name: str, value: Any) -> Any:
+    """Encode a snapshot's field for its column, canonically, so that equal content gives equal rows."""
     if name in _JSON_COLUMNS:
         return msgspec.json.encode(value, order="sorted").decode()
     if isinstance(value, datetime):

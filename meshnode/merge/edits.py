@@ -32,6 +32,7 @@ class CellHistory:
     """The logged values of one cell."""
 
     def __init__(self, heads: RowHeads, column: str) -> None:
+        """Index the logged upserts that set `column` by clock, which is how parent links name them."""
         self._column = column
         values = (each for each in heads.history(column) if each.kind is Kind.UPSERT and column in each.cells)
         self._writes = {each.rank[:CLOCK_BYTES]: each for each in values if each.is_logged}  # latest first
@@ -65,7 +66,8 @@ class CellHistory:
     def _unmerged_edits(self, head: Write, merged: Ranges) -> dict[Write, Write | None] | None:
         """Follow parent links from `head` back to `merged`, and map each edit on the way to the write that it changed.
 
-        Returns None if one of those writes is no longer in the log.
+        `merged` holds the writes that the result already includes. An edit of a cell that had no value maps to None.
+        Returns None if a linked write is no longer in the log.
         """
         parent_of: dict[Write, Write | None] = {}
         visited, todo = {head}, [head]
@@ -109,7 +111,10 @@ class CellHistory:
         )
 
     def _have_same_root(self, one: Ranges, other: Ranges) -> bool:
-        """Return whether the last value that was set, rather than edited, is the same for both sides."""
+        """Return whether the last value that was set, rather than edited, is the same for both sides.
+
+        `one` and `other` are the writes that each side includes. Two sides without such a value also agree.
+        """
         claims = ((each, each.claim(self._column)) for each in self._writes.values())
         # A write that is not known to be an edit (UNKNOWN_WRITE) counts as setting its value. Latest first.
         roots = [each for each, claim in claims if claim is None or claim.parents in (None, (UNKNOWN_WRITE,))]

@@ -73,7 +73,10 @@ class Write(msgspec.Struct, eq=False):
         return claim.parents if claim and claim.is_write_back and claim.parents else (self.rank[:CLOCK_BYTES],)
 
     def adds_nothing_to(self, other: Write, column: str) -> bool:
-        """Return whether nothing is lost if a concurrent write is shown instead of this one."""
+        """Return whether nothing is lost if a concurrent write is shown instead of this one.
+
+        `other` is the concurrent write. An *edit* is a write whose change the column's merge rule can apply.
+        """
         if column not in self.cells:
             return True
         is_edit, other_is_edit = self.is_mergeable(column), other.is_mergeable(column)
@@ -120,6 +123,7 @@ class RowHeads:
         self._by_column: dict[str, list[Write]] = {}
         self._heads: dict[str | None, list[Write]] = {}
         for write in self.writes:
+            # A write belongs to each column that it sets or has a claim about. A claim under None names no column.
             for column in dict.fromkeys([*write.cells, *(write.claims or ())]):
                 if column is not None:
                     self._by_column.setdefault(column, []).append(write)
