@@ -43,7 +43,7 @@ def peer_state(peer: PeerView, table_problem: str, *, has_connection: bool) -> t
     """
     if peer.retired:
         return RETIRED, ""
-    if peer.stuck:
+    if peer.stuck:  # its delivery state is unreadable until it is repaired
         return STALLED, peer.note
     if not peer.linked:
         syncs_through_relay = bool(peer.via) and has_connection  # `via` is the member that relayed its progress report
@@ -55,6 +55,7 @@ def peer_state(peer: PeerView, table_problem: str, *, has_connection: bool) -> t
 
 def _remaining_work(peer: PeerView) -> str:
     """Describe what has yet to be sent to a peer or received from it."""
+    # `in_folder` means that all outgoing data is already in the shared sync folder.
     parts, outgoing = [], LEFT_IN_FOLDER if peer.in_folder else "to send"
     if peer.behind:  # events that the peer has not acknowledged
         parts.append(f"{pluralize(peer.behind, 'event')} {outgoing}")

@@ -48,12 +48,13 @@ async def iroh_address(home: Home, socket_address: str) -> str:
 
 
 async def _admit(node: LocalNode, folder: Path, address: str) -> Home:
+    """Create a home in `folder` for a new member of the mesh of `node`, which listens at `address`."""
     home = Home(folder, Config())
     home.prepare()
     home.begin(JOINING)
     key = home.write_site_key(secrets.token_bytes(SEED_BYTES))
     records = await PairingJobs(node.storage).grant_access(key.public_key, folder.name)
-    if isinstance(records, CloseCode):
+    if isinstance(records, CloseCode):  # admission was refused
         raise StoreError(f"could not admit {folder.name}: {records.name.lower()}")
     context = node.storage.engine.context
     initialize_joined_home(

@@ -78,6 +78,7 @@ def number(value: float) -> str:
 
 
 def _lines(figures: Figures) -> Iterator[Line]:
+    """Yield the table's lines. A scenario that was skipped has None as its result, and gets no line."""
     yield from _of_ceilings(figures.ceilings)
     if (stream := figures.goodput) is not None:
         yield Line("ceiling", "bulk stream, bare aioquic", number(stream.bare_mb_per_s), "MB/s", "defaults")
@@ -157,6 +158,7 @@ def _of_catch_up(found: CatchUpResult | None, group: str) -> Iterator[Line]:
 
 
 def _of_live(found: LiveResult | None, how: str) -> Iterator[Line]:
+    """Yield the latency lines, unless the scenario was skipped. `how` labels the way that writes reached the node."""
     if found is None:
         return
     note = f"{found.writes} writes, from the call to a subscriber on the other node"

@@ -77,7 +77,7 @@ class JsonLines(logging.Formatter):
         fields = {name: sanitize(value) if isinstance(value, str) else value for name, value in line.values.items()}
         entry: dict[str, object] = {"time": _time(record), "level": record.levelname.lower(), "event": line.event.value}
         entry.update(fields)
-        if _left_out(record):
+        if _left_out(record):  # the number of lines that rate limiting suppressed
             entry["left_out"] = _left_out(record)
         trace = _trace(self, record)
         if trace:

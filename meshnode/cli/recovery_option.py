@@ -42,6 +42,7 @@ def recovery_from_options(options: argparse.Namespace) -> Recovery:
 
 
 def _passphrase(path: Path, descriptor: int | None) -> str | None:
+    """Read the key file's passphrase from a file descriptor or the terminal. Return None if none has to be entered."""
     if not is_protected(path):
         return None
     if descriptor is not None:

@@ -100,4 +100,5 @@ def _least_width(text: str) -> int:
 
 
 def _total(widths: Sequence[int]) -> int:
+    """Return the table's width, with the gaps between columns. A column of width 0 is not shown."""
     return sum(each + len(GAP) for each in widths if each) - len(GAP)

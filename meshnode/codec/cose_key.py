@@ -65,6 +65,7 @@ def _decode(data: bytes) -> Any:
         key: Any = CoseKey.decode(data)
     except Exception as error:  # pycose raises KeyError, TypeError, cbor2's errors and its own
         raise CodecError(f"not a COSE_Key: {error}") from None
+    # Re-encoding the public (`x`) and private (`d`) parts rejects extra fields and other encodings.
     if not isinstance(key, OKPKey) or key.crv is not Ed25519 or _encode(key.x, key.d) != data:
         raise CodecError("the COSE_Key is not an Ed25519 key in meshnode's format")
     return key

@@ -71,6 +71,7 @@ def open_seed(data: bytes, passphrase: bytes) -> bytes | None:
     plain = decryptor.update(ciphertext) + decryptor.finalize()
     seed = plain[len(_PRIVATE_KEY_INFO) :][:SEED_BYTES]
     padding = len(plain) - len(_PRIVATE_KEY_INFO) - SEED_BYTES
+    # A wrong passphrase decrypts to random bytes, without the fixed header and the PKCS#7 padding.
     return seed if plain == _PRIVATE_KEY_INFO + seed + bytes([padding]) * padding else None
 
 

@@ -60,7 +60,7 @@ class ControlClient(ControlOperations):
         try:
             async with asyncio.timeout(PING_S):
                 exchange = await Exchange.open(address)
-                if exchange is None:
+                if exchange is None:  # nothing listens at the recorded address
                     return None
                 await _round_trip(exchange, PING, b"{}")
         except TransportError:
@@ -77,6 +77,7 @@ class ControlClient(ControlOperations):
         return view
 
     async def invited(self, invite_id: str, *, seen: str = "open", timeout_s: float = 0.0) -> InvitedView:
+        # Wait until the invite's state differs from `seen`. There is always at least one slice.
         for slice_s in _time_slices(timeout_s):
             view = await super().invited(invite_id, seen=seen, timeout_s=slice_s)
             if view.state != seen:
@@ -84,6 +85,7 @@ class ControlClient(ControlOperations):
         return view
 
     async def nearby(self, *, seen: str = "", timeout_s: float = 0.0) -> NearbyView:
+        # Wait until the pairing state differs from `seen`. There is always at least one slice.
         for slice_s in _time_slices(timeout_s):
             view = await super().nearby(seen=seen, timeout_s=slice_s)
             if view.state != seen:

@@ -95,10 +95,12 @@ def _kind(kind: CompletionKind) -> str:
 
 
 def _about(text: str) -> str:
+    """Shorten a help text for a completion menu."""
     return text if len(text) <= _ABOUT else text[: _ABOUT - 1].rstrip() + "…"
 
 
 def _quoted(text: str, *, fish: bool = False) -> str:
+    """Single-quote text for a shell. Unlike POSIX shells, fish interprets backslashes inside single quotes."""
     if fish:
         return "'" + text.replace("\\", "\\\\").replace("'", "\\'") + "'"
     return "'" + text.replace("'", "'\\''") + "'"

@@ -167,6 +167,7 @@ def zone_rows() -> list[RowChange]:
 
 
 def _row(line: str) -> RowChange:
+    """Convert a line of the time zone table, the demo's sample data, to a row. Its last field is optional."""
     countries, coordinates, zone, *comments = line.split("\t")
     columns = {"countries": countries, "coordinates": coordinates}
     if comments:

@@ -69,7 +69,7 @@ def page(command: Command, root: Command) -> str:
 
 def _synopsis(command: Command) -> list[str]:
     name, rest = " ".join(("meshnode", *command.words)), command.usage
-    if not command.words:
+    if not command.words:  # the top-level page
         return ["\\fBmeshnode\\fR [\\fB\\-\\-home\\fR \\fIDIR\\fR] \\fICOMMAND\\fR ..."]
     return [f"\\fB{_escape(name)}\\fR {_escape(rest.removeprefix(name).strip())}".rstrip()]
 

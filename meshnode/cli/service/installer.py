@@ -129,6 +129,7 @@ def _renewed(stored: Service, service: Service, manager: Manager) -> bytes | Non
 
 
 def _reinstall_advice(stored: Service | None) -> str:
+    """Say why the service must be reinstalled. `stored` is parsed from its file, and is None if that failed."""
     if stored is None:
         return "the file was not written by meshnode: run `meshnode service install` to replace it"
     if stored.program and not os.access(stored.program[0], os.X_OK):

@@ -55,6 +55,7 @@ class Systemd:
 
     def __init__(self, environment: Mapping[str, str], user_home: Path) -> None:
         xdg = environment.get("XDG_CONFIG_HOME", "")
+        # The XDG specification requires a relative path to be ignored.
         configuration = Path(xdg) if xdg.startswith("/") else user_home / ".config"
         self._folder = configuration / "systemd" / "user"
 

@@ -365,7 +365,7 @@ class Attached(TableAccess):
         at once any error that needs user action.
         """
         loop, changed = asyncio.get_running_loop(), self.storage.changed
-        end = None if timeout_s is None else loop.time() + timeout_s
+        deadline = None if timeout_s is None else loop.time() + timeout_s
         reconnect_deadline: float | None = None
         while True:
             notified = changed.listen()
@@ -379,10 +379,10 @@ class Attached(TableAccess):
                 reconnect_deadline = None
             elif reconnect_deadline is None:  # the node has just gone down
                 reconnect_deadline = now + self._timeout_s
-            deadlines = [each for each in (end, reconnect_deadline) if each is not None]
+            deadlines = [each for each in (deadline, reconnect_deadline) if each is not None]
             if reconnect_deadline is not None and now >= reconnect_deadline:
                 raise error or TransportError(not_running_message(self._home))
-            if end is not None and now >= end:
+            if deadline is not None and now >= deadline:
                 raise BusyError(f"timed out waiting for {self._file.path}; it is still catching up with the node")
             await ChangeNotifier.wait(notified, min(deadlines) - now if deadlines else None)
             if self._detached:
@@ -391,7 +391,8 @@ class Attached(TableAccess):
     def _to_row_writes(self, tx: Tx, write: RequestedWrite, earlier: Sequence[RowWrite]) -> list[RowWrite]:
         """Convert a write to the form that the node accepts, in which every key names its columns.
 
-        A condition is evaluated here, in the copy, and becomes one delete per row that `earlier` does not delete.
+        A condition is evaluated here, in the copy, and becomes one delete per matching row. Rows already deleted by
+        `earlier`, the preceding writes of the transaction, are skipped.
         """
         name = self._checked_name(table_text(write.schema, write.table))
         if write.intent is Intent.DELETE_WHERE:

@@ -65,7 +65,7 @@ class ProjectionFollower:
                     raise TransportError(not_running_message(self._home))
                 self._set_state(client, None)
                 await self._follow(client)
-            except (TransportError, BusyError) as error:
+            except (TransportError, BusyError) as error:  # the node is down or busy, so retry soon
                 self._set_state(None, error)
                 await asyncio.sleep(LOOK_S)
             except MeshError as error:

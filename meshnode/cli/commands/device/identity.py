@@ -142,6 +142,7 @@ async def _import(options: argparse.Namespace) -> tuple[MovedView, str]:
 
 
 async def _resume(options: argparse.Namespace) -> tuple[IdentityView, str]:
+    # `taking_back` opens the home even if its identity was exported, so that the move can be cancelled.
     async with connect.open_for_writing(options, "identity resume", taking_back=True) as operations:
         identity = await operations.resume()
     message = f"This copy continues as {printable(identity.name)!r} (site {identity.short})."

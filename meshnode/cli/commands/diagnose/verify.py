@@ -86,6 +86,7 @@ def _table_row(table: ComparedTableView) -> dict[str, object]:
 
 
 def _differing_row(row: ComparedRowView) -> dict[str, object]:
+    # The key is None if the row's event is unreadable. Columns that meshnode added to it are not shown.
     return {"kind": row.kind, "table": row.table, "key": row.key and without_internal(row.key), "what": row.what}
 
 
@@ -105,6 +106,7 @@ def _events(row: ComparedRowView) -> Iterator[str]:
 
 
 def _footnotes(report: VerifyReport) -> Iterator[str]:
+    """Yield advice, and notes on the report's omissions. Each `*_more` field counts the items cut from a list."""
     if report.rows_more:
         yield f"and {pluralize(report.rows_more, 'row')} more"
     if report.unnamed:
@@ -112,7 +114,7 @@ def _footnotes(report: VerifyReport) -> Iterator[str]:
             f"at least {pluralize(report.unnamed, 'further difference')} not examined: run `meshnode wait` first if a "
             "sync is in progress; otherwise use --repair or --table"
         )
-    if any(each.kind == "fault" and not each.events and not each.events_more for each in report.rows):
+    if any(row.kind == "fault" and not row.events and not row.events_more for row in report.rows):
         yield ("some rows differ although both sides have the same events: run `meshnode check --repair` on both")
     if report.tables_more:
         yield f"{pluralize(report.tables_more, 'table')} did not fit into one comparison: select one with --table"

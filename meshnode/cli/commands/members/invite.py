@@ -87,13 +87,13 @@ def _answer(options: argparse.Namespace) -> None:
 def _list(options: argparse.Namespace) -> None:
     if options.named is not None:
         raise UsageError("invite list takes no arguments")
-    found = connect.run_with(connect.open_for_inspection(options), lambda node: node.invites())
+    invites = connect.run_with(connect.open_for_inspection(options), lambda node: node.invites())
     if options.output in ("json", "jsonl"):
-        print_many(found, options.output)
-    elif not found:
+        print_many(invites, options.output)
+    elif not invites:
         print_note("No open invites.")
     else:
-        print_table([_row(each) for each in found])
+        print_table([_row(each) for each in invites])
 
 
 def _withdraw(options: argparse.Namespace) -> None:
@@ -106,7 +106,7 @@ def _withdraw(options: argparse.Namespace) -> None:
 
 
 def _row(view: OpenInviteView) -> dict[str, str]:
-    who = "" if view.who is None else candidate_label(view.who)
+    who = "" if view.who is None else candidate_label(view.who)  # the device that awaits approval, if any
     return {
         "id": view.id,
         "expires": time_text(view.expires_ms),

@@ -44,7 +44,7 @@ def print_acknowledgements(view: MemberView | RecordView) -> None:
 
 
 def _row(view: MemberView) -> dict[str, Any]:
-    role = view.role if view.seniority is None else f"{view.role} {view.seniority}"
+    role = view.role if view.seniority is None else f"{view.role} {view.seniority}"  # only authorities have a seniority
     return {
         "site": view.short,
         "name": view.name,

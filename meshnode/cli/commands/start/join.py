@@ -107,7 +107,9 @@ def _enable_iroh(home: Home, relays: list[str] | None) -> None:
 
 
 def _confirmed(invite: Invite, from_stdin: bool) -> bool:
+    """Ask the user whether to join. `from_stdin` means that the invite was read from standard input."""
     if from_stdin or not sys.stdin.isatty():  # there is no terminal input to answer with
         return False
     question = f"Join mesh {mesh_tag(invite.mesh_id).hex()}, invited by site {short_text(invite.site)}?"
+    # `ask` returns None at the end of input.
     return ask(question) or False

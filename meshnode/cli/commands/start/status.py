@@ -105,7 +105,7 @@ def _print_blobs(blobs: BlobsView) -> None:
 def _state(status: Status) -> str:
     if not status.running:
         return "not running"
-    if not status.reachable:
+    if not status.reachable:  # the node has no control socket
         return f"running in an application, process {status.pid}"
     return f"running, process {status.pid}" + (f", UDP port {status.port}" if status.enabled else "")
 

@@ -121,6 +121,7 @@ def _show(options: argparse.Namespace) -> int:
 
 async def _view(options: argparse.Namespace) -> ConfigView:
     async with connect.open_for_config(options, None) as (home, node):
+        # `node` is None if no node is running.
         return await (node or _offline_config(home)).config()
 
 

@@ -58,6 +58,7 @@ def run(options: argparse.Namespace) -> int:
 async def _export(
     options: argparse.Namespace, path: Path, *, force: bool, spool_key: bytes | None = None
 ) -> ExportView:
+    """Write a bundle with a progress bar. `spool_key` encrypts the temporary file used for standard output."""
     last = ExportView(file=str(path))
     async with connect.open_for_writing(options, "export-events") as operations:
         with progress(os.path.basename(options.file), "events") as advance:

@@ -61,8 +61,8 @@ async def _import(options: argparse.Namespace, path: Path, spool_key: bytes | No
 
 
 def _print(view: IntakeView) -> None:
-    whom = repr(view.name) if view.name else view.short
-    print(printable(f"From {whom} ({view.short}): {pluralize(view.events, 'event')}{_verdicts(view)}"))
+    sender = repr(view.name) if view.name else view.short
+    print(printable(f"From {sender} ({view.short}): {pluralize(view.events, 'event')}{_verdicts(view)}"))
     records = [(view.records, "new"), (view.records_dropped, "dropped"), (view.records_rejected, "rejected")]
     if any(count for count, _ in records):
         print(f"records: {', '.join(f'{count} {what}' for count, what in records if count)}")

@@ -149,6 +149,7 @@ def _parse_reference(text: str) -> tuple[str, str]:
 
 
 def _parse_rename(text: str) -> tuple[str, str]:
+    """Parse OLD=NEW. An empty NEW means that the migration drops the table or column."""
     old, equals, new = text.partition("=")
     if not (old and equals):
         raise argparse.ArgumentTypeError(f"invalid rename {quoted(text)}: use TABLE=NEW or TABLE.COLUMN=NEW")

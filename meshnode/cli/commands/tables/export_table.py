@@ -43,7 +43,7 @@ async def _to_file(operations: Operations, options: argparse.Namespace) -> None:
             table.table, options.file, format=options.format, force=options.force
         ):
             advance(last.rows, last.total, last.rows)
-    if last is None or not last.done:
+    if last is None or not last.done:  # the stream ended early
         raise TransportError(_INCOMPLETE)
     print_result(last, options.output, f"{pluralize(last.rows, 'row')} written to {printable(options.file)}")
 

@@ -71,6 +71,7 @@ def _print(found: RowExplanation) -> None:
 
 
 def _line(column: CellView) -> dict[str, Any]:
+    """Return one column's line of `--explain`, with the site and clock of its winning write, if it has one."""
     line: dict[str, Any] = {"column": column.name, "state": column.state}
     if column.value is not msgspec.UNSET:  # unset if the cell has no value or its event was evicted
         line["value"] = to_json_builtins(column.value)

@@ -54,6 +54,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _transactions(options: argparse.Namespace) -> list[TransactionView]:
+    """Fetch the latest `--limit` transactions, or one page of them by default, and print any warnings."""
     async with connect.open_for_rows(options, "history") as operations:
         table = None if options.table is None else (await find_table(operations, options.table)).table
         transactions, limit = list[TransactionView](), options.limit or ACTIVITY_PER_PAGE
@@ -91,6 +92,7 @@ def _transaction_lines(each: TransactionView) -> Iterator[Row]:
 
 
 async def _history(options: argparse.Namespace) -> tuple[list[HistoryEntry], list[str]]:
+    """Return the latest `--limit` changes of one row, or all by default, and the warnings about its history."""
     async with connect.open_for_rows(options, "history") as operations:
         table, key = await find_key(operations, options.table, options.fields, "history")
         entries: list[HistoryEntry] = []

@@ -155,7 +155,7 @@ def _summary(result: TableImport, *, dry_run: bool) -> str:
         text += f" ({pluralize(result.duplicates, 'duplicate key')})"
     if result.refused:
         text += f", {result.refused} refused"
-    if not result.created:
+    if not result.created:  # it holds the column types of a table that the import creates
         return text
     columns = ", ".join(f"{name} {kind}".strip() for name, kind in result.created.items())
     return printable(f"{'Would create' if dry_run else 'Created'} table {result.table}: {columns}") + f"\n{text}"

@@ -91,6 +91,7 @@ async def _preview(options: argparse.Namespace, scope: dict[str, Any]) -> tuple[
 
 
 def _preview_text(preview: RevertReport, scope: dict[str, Any]) -> str:
+    """Describe the changes that a revert would make. `scope` holds the arguments that select what to revert."""
     subject = f"{printable(preview.table or scope['file'] or 'every table')} to {time_text(preview.to_ms)}"
     if "transaction" in scope:
         subject = f"transaction {scope['transaction']}"
@@ -98,9 +99,9 @@ def _preview_text(preview: RevertReport, scope: dict[str, Any]) -> str:
         return f"Reverting {subject} changes nothing."
     counts = f"{preview.restored:,} to restore, {preview.updated:,} to update, {preview.deleted:,} to delete"
     listed = preview.rows[:_ROWS_LISTED]
-    rest = preview.changed + preview.skipped - len(listed)
+    unlisted = preview.changed + preview.skipped - len(listed)
     lines = [f"Reverting {subject}: {counts}.", *(_row_text(row, names_table=not preview.table) for row in listed)]
-    return "\n".join([*lines, f"  and {rest:,} more"] if rest else lines)
+    return "\n".join([*lines, f"  and {unlisted:,} more"] if unlisted else lines)
 
 
 def _row_text(row: RevertedRow, *, names_table: bool) -> str:
