@@ -440,15 +440,16 @@ class Preparation:
 
     def _dense_tables_with_blocks(self, db: sqlite3.Connection) -> list[AppTable]:
         """Return the tables with dense ids that are still set up for blocks."""
-        session, found = self._session, []
+        session, dense = self._session, []
         for table in (each for each in session.tables if each.is_numbered and not each.has_blocks):
             sequence = id_blocks.raised_sequence(db, table.app, session.blocks)
             # A sequence at an id that no row has had was raised by the node, and not by an insert.
+            # `setup.AUTOINCREMENT` is the keyword as the node adds it, with a marker.
             if setup.AUTOINCREMENT in table.app.sql or (
                 sequence and not session.run(partial(_has_had_id, table, sequence))
             ):
-                found.append(table.app)
-        return found
+                dense.append(table.app)
+        return dense
 
     def _has_wrong_sequence(self, db: sqlite3.Connection, numbered: list[AppTable]) -> bool:
         """Return whether a new or rebuilt table would take another device's ids, or one with dense ids would jump.

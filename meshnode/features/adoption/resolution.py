@@ -113,7 +113,7 @@ def keep_former_values(workspace: Workspace, row: RowId, chosen: Rank, cells: Va
 def _was_carried_over(tx: Tx, row: RowId, name: str, former: str, value: Cell) -> bool:
     """Return whether `value` was written under a column's new name, after the last write under its former one."""
     for event in reversed(whole_rows.history(tx, *row)):
-        written = event.columns or {}
+        written = event.columns or {}  # a delete has none
         if former in written:
             break
         if name in written and same_value(written[name], value):
@@ -132,7 +132,10 @@ def require_column(workspace: Workspace, row: RowId, column: str) -> None:
 
 
 def share_choice(workspace: Workspace, conflict: FileConflict, *, prefer_first: bool) -> None:
-    """Tell the members which row of a UNIQUE clash stays hidden, once the decision's changes are signed."""
+    """Tell the members which row of a UNIQUE clash stays hidden, once the decision's changes are signed.
+
+    `prefer_first` says that the user chose the hidden row over its rival.
+    """
     row, rival = conflict.row, conflict.detail.rival
     if conflict.detail.kind != Hidden.UNIQUE or rival is None or base_rows.get(workspace.tx, row) is None:
         return

@@ -151,8 +151,9 @@ def _content(table: AppTable, row: Values) -> tuple[Any, ...]:
 
 
 def _share_unique_value(table: AppTable, ours: Sequence[Values], theirs: Sequence[Values]) -> bool:
-    """Return whether a UNIQUE index will make one row of two."""
-    uniques = [each for each in table.indexes if each.columns]
+    """Return whether one of the file's rows, `ours`, has the same UNIQUE value as one of the store's, `theirs`."""
+    uniques = [each for each in table.indexes if each.columns]  # not those on expressions
+    # A claim is a row's value in one index. It is None if it contains a null, which never clashes.
     claims = [
         {each.claim([row[name] for name in each.columns or ()]) for row in rows for each in uniques}
         for rows in (ours, theirs)

@@ -187,7 +187,10 @@ class AdoptionService:
         return None if file is None else adopted_database(self._runtime.home, file)
 
     async def adopt_if_in_file(self, table: str, *, own_numbers: bool, table_class: str | None) -> bool:
-        """Adopt a table that the application created in the primary file, and return whether it is there."""
+        """Adopt a table that the application created in the primary file, and return whether it is there.
+
+        The primary file is the adopted file that used to be the node's own database.
+        """
         file = await self.primary_file()
         if file is None or not await asyncio.to_thread(lifecycle.has_table, file.path, table):
             return False
@@ -260,8 +263,8 @@ class AdoptionService:
     async def run_for_table(self, table_no: int, job: Callable[[Workspace, Session], T], *, writes: bool = True) -> T:
         """Run a job for the file that shows a table, between two rounds, and then write its changes to the file.
 
-        A job that only reads needs no new round, unless the file has had none. Raises BusyError if the file cannot be
-        read or lacks the table now, and NotFoundError if no file syncs the table.
+        Without `writes`, the job needs no new round, unless the file has had none. Raises BusyError if the file cannot
+        be read or lacks the table now, and NotFoundError if no file syncs the table.
         """
         for follower in list(self._followers.values()):
             step = follower.last_step

@@ -67,8 +67,10 @@ def unfinished_work(tx: Tx, home: Path) -> dict[str, str]:
     for file in adopted_files.read_all(tx):
         view = _view(tx, home, file)
         unsigned = UNSIGNED if view.unsigned else ""
+        # `planned` is the position of a write to the file that is not confirmed yet.
         pending = "some changes are not in the file yet: run the node" if view.pending or file.state.planned else ""
-        problem = "" if file.state.wait is Wait.CLOSE else view.problem  # it may have been closed since
+        # A recorded wait for the application to close the file may be out of date, so `_uncaptured` checks again.
+        problem = "" if file.state.wait is Wait.CLOSE else view.problem
         reasons[view.database] = problem or pending or _uncaptured(tx, Path(view.database), file) or unsigned
     return {path: reason for path, reason in reasons.items() if reason}
 

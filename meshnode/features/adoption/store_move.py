@@ -55,6 +55,7 @@ def check_movable(tx: Tx) -> None:
 def move_store_out(home: Home) -> None:
     """Give the store a file of its own. The home must be locked, and no node may be writing."""
     old = home.database_path
+    # `setting` is the old file's path as configured, under which it is recorded as adopted.
     setting = str(Path(home.config.database or DATABASE).expanduser())
     if is_encrypted(old):
         raise StoreError(

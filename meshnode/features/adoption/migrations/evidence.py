@@ -96,7 +96,7 @@ def record_rewrites(
 
 
 def _factor(old: Any, new: Any) -> float:
-    """Return the factor by which a number has changed, or NaN if there is none."""
+    """Return `new / old`, or NaN unless both are non-zero numbers."""
     are_numbers = isinstance(old, int | float) and isinstance(new, int | float)
     return new / old if are_numbers and old and new else math.nan
 

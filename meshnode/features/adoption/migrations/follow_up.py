@@ -68,7 +68,7 @@ def restore_edits(workspace: Workspace, state: FileState) -> None:
     """
     tx = workspace.tx
     if not any(table.fillers or table.rewritten_by or table.sweeps for table in workspace.mesh.tables.values()):
-        return
+        return  # no member's migration has generated a value
     while may_write(workspace.context) and (page := conflict_store.changed_after(tx, state.seen_conflict, _PAGE)):
         state.seen_conflict = page[-1].change
         changes = []
@@ -168,7 +168,7 @@ def _may_hold_unseen_edit(
     provenance = workspace.provenance(table)
     if column not in provenance.rewritten:
         # A new column. Both migrations may have computed it from a dropped one, which this side's author had edited.
-        first_write = stored.newest([])
+        first_write = stored.newest([])  # without columns, this gives the rank of the row's oldest cell
         has_edited_source = store_rows.has_edited_dropped(table, stored, side.site, first_write)
         return has_edited_source and provenance.came_with_migration(rival.rank)
     if conflict.derived:
@@ -193,7 +193,7 @@ def _last_editor(workspace: Workspace, conflict: Conflict) -> bytes | None:
     column = conflict.column or ""
     events = whole_rows.history(workspace.tx, conflict.table_no, conflict.key_bytes)
     for event in reversed(events):
-        cells = event.columns or {}
+        cells = event.columns or {}  # a delete has none
         if column in cells and not provenance.seems_generated(column, event.rank, cells[column]):
             return event.site
     return None

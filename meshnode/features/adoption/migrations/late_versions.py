@@ -51,7 +51,8 @@ def _overwritten(
 ) -> dict[tuple[int, str], dict[bytes, Rank]]:
     """Return the ranks of `site`'s writes that this device has overwritten, by table and column, and then by key.
 
-    A write counts only if it came shortly before its author's upgrade: `other` for that site, `own` for this one.
+    `other` and `own` are the upgrades of `site`'s file and of this one. A write counts only if it came shortly before
+    its author's upgrade, in a column that `site` has not reported as converted.
     """
     tables = {(each.schema, each.name): each for each in workspace.tables.values()}
     columns = {name: _unconverted(workspace, table, site, other) for name, table in tables.items()}

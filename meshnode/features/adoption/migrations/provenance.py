@@ -75,6 +75,7 @@ class Provenance:
 
     def sweep_of(self, column: str, rank: Rank) -> bytes | None:
         """Return the id of the version whose sweep wrote an event, or None if another statement may have."""
+        # A migration is exact if it was captured with no sign of other writes.
         is_exact = column in self._table.sweeps and self.came_with_exact_migration(rank)
         return self._sweep(column, rank[SITE_OF_RANK], self._version(rank)) if is_exact else None
 
@@ -98,6 +99,7 @@ class Provenance:
 
     def seems_generated(self, column: str, rank: Rank, value: Any) -> bool:
         """Return whether a value is more likely a migration's than a user's."""
+        # A migration rewrote this column, and the event was captured with it, with no sign of a user's writes.
         if self.came_with_exact_migration(rank) and self._version(rank) in self._table.rewritten_by.get(column, ()):
             return True
         return self.seems_filler(column, rank, value) or self.is_generated(column, rank, value)
@@ -158,5 +160,6 @@ class Provenance:
         return version.id if version and site in self._table.sweeps.get(column, {}).get(version.id, ()) else None
 
     def _version(self, rank: Rank) -> AppVersion | None:
+        """Return the version at which an event was written, or None if its author has published none."""
         period = self._table.period(rank)
         return period and period.version

@@ -48,6 +48,7 @@ def find_columns(
     taken = {*stated, *binding.renamed.values()}
     added = [name for name in binding.added if name not in binding.renamed]
     traced = ((name, binding.traced[name]) for name in added if name in binding.traced)
+    # If the migration also converted the values, the old ones mean nothing under the new name.
     renames = {name: former for name, former in traced if former not in taken and not _is_converted(rows, former, name)}
     # For the columns without a trace of ALTER TABLE, compare the sampled values.
     old_names = {name for old, _ in rows for name in old}
@@ -88,7 +89,10 @@ def _count_equal(rows: _Rows, former: str, name: str) -> int:
 
 
 def _source(rows: _Rows, name: str, old_names: Iterable[str]) -> str | None:
-    """Return the old column that agrees best with a new one, or None if the values could be from either of two."""
+    """Return the old column that agrees best with a new one, or None if the values could be from either of two.
+
+    `rows` pairs each sampled row before the migration with the same row after it.
+    """
     best = Counter({former: _count_equal(rows, former, name) for former in old_names}).most_common(2)
     return best[0][0] if best and (len(best) == 1 or best[0][1] > best[1][1]) else None
 
@@ -125,7 +129,11 @@ def _evidence_bits(rows: _Rows, former: str, name: str, default: Any) -> float:
 
 
 def _rarity(value: Any) -> int:
-    """Return the bits that a value has by itself. Flags and small numbers have none."""
+    """Return the evidence, in bits, that one match of this value gives.
+
+    Flags, small numbers and stock words give none. A large number or a word is enough to identify a column, and a
+    phrase to identify a table.
+    """
     if not isinstance(value, str | bytes):
         return _COLUMN_BITS if abs(value) > _SMALL_NUMBER else 0
     if len(value) < _WORD_LENGTH or value.lower() in _STOCK_WORDS:

@@ -166,6 +166,7 @@ class RuntimeTables:
             origins = _with_linked(origins, others.existing)
             rivals = [each for each in others.existing if origins.isdisjoint(each.origins)]
             if rivals and name not in state.same_tables:  # created separately, and the user has not been asked
+                # Each device counts for itself, so two tables named `field_1` may be unrelated even if defined alike.
                 if self._is_numbered(name) or not self._has_definition(name, rivals):
                     return False
                 workspace.notice(RUNTIME_TABLE, table, "two devices created this table; it has the rows of both")
@@ -309,7 +310,7 @@ class RuntimeTables:
         Return False if that must wait for a peer, because the rows that name a table should leave the file first.
         """
         session, tables = self._session, self._dropped_elsewhere()
-        if not tables or session.is_behind:
+        if not tables or session.is_behind:  # behind: this file lacks a migration that a member has run
             return True
         if not session.host.caught_up() or session.run(lambda each: pending_rows.exist(each.tx, each.file_no)):
             return False
@@ -359,6 +360,7 @@ class RuntimeTables:
     # --- The members' records
 
     def _tables(self) -> list[BoundTable]:
+        """Return the synced tables that are run-time tables."""
         return [table for table in self._session.tables if table.app.name in self._objects]
 
     def _read_members(self, workspace: Workspace, state: FileState) -> dict[str, _MemberTables]:
@@ -428,6 +430,7 @@ def _with_linked(origins: set[bytes], creations: list[Creation]) -> set[bytes]:
 
 
 def _has_open_conflicts(workspace: Workspace, table_no: int) -> bool:
+    """Return whether a table has an open conflict of either kind: between events, or in showing rows in the file."""
     sql = "SELECT 1 FROM meshnode_conflicts WHERE table_no = ? AND status = 'open' LIMIT 1"
     in_file = file_conflicts.page(workspace.tx, table_no=table_no, everything=False, limit=1)
     return bool(in_file or workspace.tx.execute(sql, (table_no,)).fetchall())

@@ -42,6 +42,7 @@ def _find(workspace: Workspace, table: BoundTable) -> dict[bytes, list[Values]]:
     )
     provenance, keys = workspace.provenance(table), dict[bytes, list[Values]]()
     for _, events in whole_rows.histories(workspace.tx, table.no, [key for (key,) in absent]):
+        # A row's first event is its insert, unless it is a delete, which has no `columns`.
         insert = events[0] if events and provenance.came_with_migration(events[0].rank) else None
         # A row from an older version than the file's came with an earlier migration than the one that just ran.
         if insert and insert.columns is not None and provenance.order(insert.rank) is not Order.OLDER:

@@ -37,7 +37,7 @@ class _KnownTables:
         self.columns.setdefault(table, set()).update(columns)
 
     def table_problem(self, old: str, new: str) -> str:
-        """Return why a table cannot have been renamed so, or an empty string."""
+        """Return why the table `old` cannot have been renamed to `new`, or an empty string."""
         if old in self.in_file:  # stated before the migration
             return "the file has both tables" if new in self.in_file else ""
         if new and new not in self.in_file:  # an empty name says that the table was dropped
@@ -45,7 +45,10 @@ class _KnownTables:
         return "the two tables have different keys" if new and self.keys[old] != self.keys[new] else ""
 
     def column_problem(self, names: Iterable[str], old: str, new: str) -> str:
-        """Return why a column cannot have been renamed so, or an empty string. `names` are its table's names."""
+        """Return why the column `old` cannot have been renamed to `new`, or an empty string.
+
+        `names` has the former and present names of its table.
+        """
         names = [name for name in names if name in self.columns]
         if not any(old in self.columns[name] for name in names):
             return "it names neither a synced table nor, as TABLE.COLUMN, a column outside such a table's key"

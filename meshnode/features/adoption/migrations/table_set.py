@@ -200,7 +200,7 @@ def _rename(workspace: Workspace, options: FileOptions, renames: Mapping[str, st
         options,
         tables=list(dict.fromkeys([*map(now, options.tables), *renames.values()])),
         flags=options.flags.with_renamed_tables(renames),
-        renamed={now(name): each for name, each in replicated.items() if now(name) != each},
+        renamed={now(name): in_mesh for name, in_mesh in replicated.items() if now(name) != in_mesh},
     )
 
 
@@ -212,11 +212,12 @@ def _adopt_new_tables(
     `tables` are the new ones, and `names` has every table in the file.
     """
     context, tx, refused = workspace.context, workspace.tx, {}
+    # Forget the dropped tables, except those that the node itself creates in the file.
     options = replace(options, tables=[name for name in options.tables if name in names or name in options.created])
     # A table that the user kept local has vanished. A new one may have its rows, which must not sync by accident.
-    if tables and (gone := [name for name in state.local if name not in names and options.flags.is_local(name)]):
+    if tables and (lost := [name for name in state.local if name not in names and options.flags.is_local(name)]):
         reason = (
-            f"it may be {gone[0]!r}, which was left out, under a new name; `meshnode adopt FILE --table NAME` adds it"
+            f"it may be {lost[0]!r}, which was left out, under a new name; `meshnode adopt FILE --table NAME` adds it"
         )
         flags = options.flags.with_tables((table.name for table in tables), local=True)
         return replace(options, flags=flags), {table.name: reason for table in tables}
@@ -240,7 +241,9 @@ def _adopt_new_tables(
                 continue
             if options.table_class is not None and entry.table_class is TableClass.SHARED:
                 set_class(context, tx, entry, options.table_class)
-            is_matching_others = any(each.scan is Scan.MATCH for each in bound.values())  # they need `existing`
+            # `state.existing` says how the unmatched rows of the whole file relate to the mesh's, so it cannot change
+            # while another table is being matched.
+            is_matching_others = any(each.scan is Scan.MATCH for each in bound.values())
             if not is_matching_others and state.existing is Existing.COPY:
                 # Its rows come from the migration, so they are dated before any edit that other devices made to them.
                 state.existing, state.modified_ms = Existing.MERGE, 1

@@ -154,7 +154,10 @@ class Versions:
         return any(self.compare(each, version).is_ahead for each in self.by_id.values())
 
     def _leads_to(self, start: AppVersion, end: AppVersion) -> bool:
-        """Return whether a chain of the members' upgrades leads from one version to another."""
+        """Return whether a chain of the members' upgrades leads from one version to another.
+
+        `a.is_within(b)` means that `b` has had all the migrations of `a`.
+        """
         seen, todo = {start}, [start]
         while todo:
             if (version := todo.pop()).is_within(end):

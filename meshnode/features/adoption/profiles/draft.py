@@ -124,14 +124,15 @@ class _TableDraft:
     ) -> None:
         self._is_log = sql_text.fold_case(name) in logs
         self.name, self._db, self._table = name, db, table
-        found = db.execute("SELECT name, pk FROM pragma_table_info(?, 'main')", (name,)).fetchall()
-        self.columns = [column for column, _ in found if isinstance(column, str)]
-        self._key = table.key_names if table else tuple(column for column, in_key in found if in_key)
+        table_info = db.execute("SELECT name, pk FROM pragma_table_info(?, 'main')", (name,)).fetchall()
+        self.columns = [column for column, _ in table_info if isinstance(column, str)]
+        self._key = table.key_names if table else tuple(column for column, in_key in table_info if in_key)
         self._suspects = [each for each in suspects if each.table == name]
         self.references = [key.columns[0] for key in foreign_keys.declared(db, name) if key.columns[0] in self.columns]
         self.references += [each.column for each in self._suspects if each.likely]
         self._plain = [each for each in self.columns if each not in (*self._key, *self.references)]
         self._rows: list[dict[str, Any]] = []
+        # Long values are sampled as null, to bound the memory used.
         short = (f"CASE WHEN length({each}) <= {_SAMPLE_LENGTH} THEN {each} END" for each in map(quote, self.columns))
         with suppress(sqlite3.OperationalError):  # reading it needs the application's own collation
             rows = db.execute(f"SELECT {', '.join(short)} FROM main.{quote(name)} LIMIT {_SAMPLE_ROWS}")  # noqa: S608
@@ -152,6 +153,7 @@ class _TableDraft:
             yield _commented_out(f"local_columns = {_list(state)}", "the name suggests the state of one device")
         if not self._key:
             yield self._key_line()
+        # A suspect's `parents` are the tables that it may refer to, and `likely` is the probable one, if any.
         for each in self._suspects:
             setting = f"references.{_key(each.column)} = {_text(literal(each.likely or each.parents[0]))}"
             doubt = f'{each.evidence}; write "" if it is no reference'
@@ -182,6 +184,7 @@ class _TableDraft:
 
     def _unique_rules(self) -> Iterator[str]:
         """Yield a rule for each UNIQUE index, and for the columns that seem unique by name or index and by sample."""
+        # The first of `uniques` is the table's key, and one without `columns` is an index on an expression.
         declared = [each.columns for each in self._table.uniques[1:] if each.columns] if self._table else []
         for columns in declared:
             yield self._rule(columns, "declared UNIQUE; without a rule, the later row is hidden")
@@ -201,6 +204,7 @@ class _TableDraft:
                 yield self._rule(columns, f"{clue}, and {self._distinct_text}")
 
     def _rule(self, columns: Sequence[str], evidence: str) -> str:
+        """Return a commented-out `unique` rule: rows with the same serial number are renumbered, and others merged."""
         on_clash = "renumber" if self._is_serial(columns[-1]) else "merge"
         return _commented_out(f'{{ columns = {_list(columns)}, on_clash = "{on_clash}" }},', evidence)
 
@@ -275,6 +279,7 @@ def _comment(text: str) -> str:
 
 
 def _key(name: str) -> str:
+    """Return a name as a TOML key, quoted unless it is valid bare."""
     return name if re.fullmatch("[A-Za-z0-9_-]+", name) else _text(name)
 
 

@@ -125,6 +125,7 @@ def _precedence(published: PublishedProfile) -> tuple[bool, int, str]:
 
 
 def _decode(published: PublishedProfile) -> ChosenProfile:
+    """Parse and validate a member's profile. Raises QuestionError if this release cannot read it."""
     try:
         return ChosenProfile(checked(msgspec.json.decode(published.json)), published.by_user, published.at_ms)
     except (ProfileError, msgspec.DecodeError, RecursionError) as error:
