@@ -27,7 +27,6 @@ def spool_folder(home: Path) -> Iterator[Path]:
     """Create a temporary folder that the node can reach too. Raises UsageError."""
     with ExitStack() as stack:
         try:
-            # The home may not exist yet, as before a restore.
             folder = stack.enter_context(scratch_folder(home if home.is_dir() else Path(tempfile.gettempdir())))
         except OSError as error:
             raise cannot_spool(error) from error

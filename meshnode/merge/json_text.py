@@ -50,7 +50,10 @@ def _merge_elements(old: Any, edited: Any, winning: Any) -> list[Any]:
 
 
 def _merge_members(old: Any, edited: Any, winning: Any) -> Any:
-    """Merge objects member by member. Any other value may have been changed by only one side, or by both alike."""
+    """Merge objects member by member. Any other value may have been changed by only one side, or by both alike.
+
+    `old` is the common ancestor. `_ABSENT` stands for a member that a side lacks, so removals merge like any change.
+    """
     if isinstance(edited, dict) and isinstance(winning, dict) and (old is _ABSENT or isinstance(old, dict)):
         sides: tuple[Any, ...] = ({} if old is _ABSENT else old, edited, winning)
         merged = {name: _merge_members(*[side.get(name, _ABSENT) for side in sides]) for name in winning | edited}
@@ -76,6 +79,7 @@ def _parse_untrusted(text: str) -> Any:
 
 
 def _object_without_duplicates(members: list[tuple[str, Any]]) -> dict[str, Any]:
+    """Build a JSON object. A repeated name is unmergeable, because only one of its values would survive."""
     if len(unique := dict(members)) < len(members):
         raise UnmergeableError
     return unique

@@ -54,6 +54,7 @@ class RowState(msgspec.Struct, gc=False):
     def pack(self) -> bytes:
         """Serialize the state, grouping columns by rank."""
         upsert = self.upsert
+        # A deleted row has only its tombstone. Otherwise the first group is the highest upsert, even without columns.
         if upsert is None:
             return _encode((self.tombstone, ()))
         groups: dict[Rank, list[str]] = {upsert: []}
@@ -133,6 +134,7 @@ class RowMerge:
     def changed(self) -> bool:
         """Whether the visible row may have changed."""
         exists = self.state.upsert is not None
+        # `values` are the cells that merged events won. A later tombstone may have cleared others.
         return exists != self.existed or (exists and bool(self.values or self.tombstone_moved))
 
     @property

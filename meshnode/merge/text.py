@@ -51,7 +51,10 @@ def merge_text(ancestor: str, edit: str, winner: str) -> str:
 def _merge(
     old: list[str], winning: list[Hunk], edited: list[Hunk], combine: Callable[[_Region], list[str]]
 ) -> list[str]:
-    """Apply the changes of both sides. `combine` decides the regions that they have changed differently."""
+    """Apply the changes of both sides. `combine` decides the regions that they have changed differently.
+
+    `old` is the ancestor's lines or words, and `winning` and `edited` are each side's changes to it.
+    """
     merged, at = [], 0
     for region in _regions(winning, edited):
         versions = [_apply(old, region, side) for side in region.sides if side]

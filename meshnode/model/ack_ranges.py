@@ -30,7 +30,10 @@ class AckRange(NamedTuple):
 
 
 def acked_by(ranges: Sequence[AckRange], position: int) -> Hlc | None:
-    """Return the earliest peer HLC by which the event at `position` is known to have arrived, or None."""
+    """Return the earliest peer HLC by which the event at `position` is known to have arrived, or None.
+
+    Each range covers the log positions `first` to `last`. Its `hlc` is None if the clock of its ack is unknown.
+    """
     clocks = [each.hlc for each in ranges if each.hlc is not None and each.first <= position <= each.last]
     return min(clocks, default=None)
 

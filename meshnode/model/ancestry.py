@@ -202,6 +202,7 @@ def decode_untrusted(cell: bytes) -> Claims:
     """Return the claims in an ancestry cell. An invalid one includes nothing."""
     if len(cell) > ANCESTRY_BYTES:
         return _NO_CLAIMS
+    # Caching only short cells bounds the cache's memory.
     return _decode(cell) if len(cell) > _CACHED_BYTES else _decode_cached(cell)
 
 

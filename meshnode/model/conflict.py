@@ -92,6 +92,7 @@ def has_reference(value: WrittenValue) -> bool:
 
 def same_value(one: Any, other: Any) -> bool:
     """Compare values by their encoding, so `true`, 1 and 1.0 all differ, as do 0.0 and -0.0 (profile §2)."""
+    # A reference to a blob equals the text or bytes that it stands for.
     if type(one) is LargeValue or type(other) is LargeValue:
         return bool(one.stands_for(other) if type(one) is LargeValue else other.stands_for(one))
     if type(one) is not type(other):

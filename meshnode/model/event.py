@@ -84,6 +84,7 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     @property
     def is_annotation(self) -> bool:
         """Whether the event writes no cell, and only carries ancestry or values that have lost (profile §27.1)."""
+        # The first byte of the ancestry cell is 1 for an annotation. Lost values travel under reserved column names.
         is_flagged = self.ancestry is not None and self.ancestry[:1] == b"\1"
         return is_flagged and all(map(is_lost_value, self.columns or ()))
 
@@ -304,7 +305,10 @@ def draft_event(
 
 
 def _large_value_candidates(columns: Mapping[str, Any]) -> list[tuple[int, str]]:
-    """Return the size and column of each value that may move to a blob, smallest first."""
+    """Return the size and column of each value that may move to a blob, smallest first.
+
+    Raises UsageError for a value that is too large even for that.
+    """
     sizes = [
         (len(content_of(value)), name)
         for name, value in columns.items()
@@ -348,7 +352,7 @@ def _ordered(given: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _encode(schema: Any, table: Any, key_bytes: bytes, columns: Any, physical: Any, logical: Any) -> bytes:
-    """Encode an event payload. Raises MalformedError if it violates the profile."""
+    """Encode an event payload, a delete if `columns` is None. Raises MalformedError if it violates the profile."""
     if type(schema) is not str or type(table) is not str:
         raise MalformedError(f"table_schema and table_name must be text of 1 to {NAME_BYTES} bytes")
     if type(physical) is not int or not 0 <= physical <= U64_MAX:

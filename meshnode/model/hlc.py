@@ -77,6 +77,7 @@ def observe(last: Hlc, remote: Hlc, now_ms: int) -> Hlc:
 def observe_all(last: Hlc, remotes: Sequence[Hlc], now_ms: int) -> Hlc:
     """Observe each of `remotes` in turn, saturating at the clock's maximum (profile §4)."""
     physical = max(last.physical, now_ms)
+    # Each observation adds 1, except that the first restarts the counter at 0 if the wall clock has passed `last`.
     logical = (last.logical if last.physical == physical else -1) + len(remotes)
     if remotes and max(remotes).physical < physical and logical <= U64_MAX:
         return Hlc(physical, logical)  # older readings only increment the counter

@@ -25,6 +25,7 @@ def retirement_proof(membership: Membership, records: Mapping[bytes, Record], si
         for each in records.values()
         if isinstance(each.body, Retirement) and each.body.site == site and each.record_id in membership.counted
     ]
+    # A site that retired itself needs no proof of its own key.
     signers = [each.signer for each in retirements if each.signer != site]
     return [*_record_chains(membership, records, signers, signing=True).values(), *retirements]
 

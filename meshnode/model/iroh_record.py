@@ -45,4 +45,5 @@ def open_iroh_record_untrusted(data: bytes, mesh_id: bytes, key_of: Callable[[by
     text, issued = fields["address"], fields["issued"]
     if type(text) is not str or type(issued) is not int or not 0 <= issued < 2**63:
         raise MalformedError("an iroh record's address must be text, and issued a time")
+    # An empty address withdraws the earlier one.
     return IrohRecord(envelope.kid, parse_iroh_address_untrusted(text) if text else None, issued, data)

@@ -69,7 +69,10 @@ class Member(msgspec.Struct, frozen=True):
 
 
 def acceptable_beyond(new: Member | None, old: Member | None) -> bool:
-    """Compare two versions of a member: return whether `new` accepts events at an HLC at which `old` does not."""
+    """Compare two versions of a member: return whether `new` accepts events at an HLC at which `old` does not.
+
+    None stands for a site that is not a member, and so has no accepted events.
+    """
     if new is None or new is old:
         return False
     old_spans = old.spans() if old is not None else []
