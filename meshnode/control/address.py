@@ -39,6 +39,7 @@ def control_address(home: Home) -> ControlAddress | None:
     # The node may have been started under another path to this home, so either kind can be in use.
     if sys.platform != "win32" and os.path.exists(home.socket_path):
         by_socket = ControlAddress(path=home.socket_path)
+        # If this path is too long for a socket, prefer the port. Without one, the client shortens the path.
         return by_socket if unix_socket_usable(home.socket_path) else _port_address(home) or by_socket
     return _port_address(home)
 

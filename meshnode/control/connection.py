@@ -93,7 +93,7 @@ class LimitedConnection(H11Protocol):
         if self.cycle is None or self.cycle.response_complete:
             self._cancel_idle_timer()
             self.transport.close()
-        elif self.cycle.more_body:
+        elif self.cycle.more_body:  # the request's body is still arriving
             self._reject(503, TransportError(STOPPED))
         else:
             self.cycle.keep_alive = False
@@ -112,9 +112,9 @@ class LimitedConnection(H11Protocol):
         if self.cycle is not None and not self.cycle.response_complete:
             self._cancel_idle_timer()
         elif self._idle_timer is None and not self.transport.is_closing():
-            late = UsageError(f"no request was received within {HEAD_S:.0f} seconds")
+            timeout_error = UsageError(f"no request was received within {HEAD_S:.0f} seconds")
             self._idle_since = self.loop.time()
-            self._idle_timer = self.loop.call_later(HEAD_S, self._reject, 408, late)
+            self._idle_timer = self.loop.call_later(HEAD_S, self._reject, 408, timeout_error)
 
     def _cancel_idle_timer(self) -> None:
         if self._idle_timer is not None:

@@ -106,6 +106,7 @@ class ControlServer:
             return
         try:
             async with asyncio.timeout(ANSWER_S):
+                # A Unix socket that accepts a connection always has a live server.
                 is_running = address.path is not None or await exchange.ask(PING.path, b"") == 200
         except (MeshError, TimeoutError):
             is_running = False

@@ -107,9 +107,9 @@ class Hub:
                 await cancel_and_wait(*work)
 
     async def html(self, fragment: LiveFragment, *, first: bool) -> str | None:
-        """Render a fragment, sharing the result among streams that wake together.
+        """Render a fragment, sharing the result among streams that wake together. Return None if rendering fails.
 
-        A stream's first rendering is always fresh, since its page may reflect a change that fired no trigger.
+        A stream's `first` rendering is always fresh, since its page may reflect a change that fired no trigger.
         """
         now_s = asyncio.get_running_loop().time()
         trigger_counts = tuple(self.seen[each] for each in RefreshTrigger if each in fragment.triggers)
@@ -232,6 +232,7 @@ class LiveResponse(Response):
             for fragment in throttle.due(self._hub.seen, loop.time()):
                 html = await self._hub.html(fragment, first=fragment.name not in rendered)
                 rendered.add(fragment.name)
+                # If rendering failed (None), the page keeps its content.
                 if html is not None and throttle.has_changed(fragment, html, loop.time()):
                     await _send(send, event_text(fragment.name, html))
                     sent_s = loop.time()

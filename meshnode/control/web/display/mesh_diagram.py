@@ -138,8 +138,9 @@ def build_diagrams(status: Status, rate_of: Callable[[str], Rate]) -> Sequence[P
 def _ellipse(canvas: Canvas, peer: PeerView, index: int, total: int) -> Spot:
     """Place one of a few peers on an ellipse around this device, with room for its label and state."""
     # For symmetry, an even number starts on the left and an odd one at the top. A single peer is on the right.
-    begin = 180.0 if total % 2 == 0 else -90.0 if total > 1 else 0.0
-    angle = math.radians(begin + 360.0 * index / total)
+    start_degrees = 180.0 if total % 2 == 0 else -90.0 if total > 1 else 0.0
+    angle = math.radians(start_degrees + 360.0 * index / total)
+    # The subtracted pixels are margins for the labels. Only the wide layout has room for a peer's detail.
     x = canvas.width / 2 + (canvas.width / 2 - (110 if canvas is WIDE else 52)) * math.cos(angle)
     y = canvas.height / 2 + (canvas.height / 2 - 76) * math.sin(angle)
     state = badge_of(peer.state)
@@ -181,6 +182,7 @@ def _line(x: float, y: float, spot: Spot, peer: PeerView, traffic: Rate, ring: b
     dx, dy = (spot.x - x) / length, (spot.y - y) / length
     # The line stops short of the shapes at its two ends.
     start_gap, end_gap = (30.0, 7.0) if ring else (40.0, 27.0)
+    # The arrow shows which side opened the connection, if that is known.
     has_arrow = peer.linked and peer.opened_by_us is not None and not ring
     has_traffic = peer.linked and traffic.any
     directions = (("out", "↑", traffic.sent), ("in", "↓", traffic.received))

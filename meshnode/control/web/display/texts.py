@@ -41,11 +41,11 @@ def label(value: object, most: int) -> str:
 
 
 def whole(value: object, most: int = 100_000) -> str:
-    """Format like `shown`, but keep newlines and tabs."""
+    """Return text with control characters escaped, except newlines and tabs. Cut it after `most` characters."""
     text = str(value)
-    kept = "".join(c if c in _KEEPS else _CONTROLS.sub(_escape, c) for c in text[:most].replace("\r\n", "\n"))
-    kept = kept.encode("utf-8", "backslashreplace").decode()
-    return kept if len(text) <= most else f"{kept}…"
+    escaped = "".join(c if c in _KEEPS else _CONTROLS.sub(_escape, c) for c in text[:most].replace("\r\n", "\n"))
+    escaped = escaped.encode("utf-8", "backslashreplace").decode()
+    return escaped if len(text) <= most else f"{escaped}…"
 
 
 def hue(site: str) -> int:
@@ -58,10 +58,10 @@ def hue(site: str) -> int:
 
 def size(number: float) -> str:
     """Format a byte count as the CLI does: `12 KiB`."""
-    at = 0
-    while number >= 1024 and at < len(_BYTES) - 1:
-        number, at = number / 1024, at + 1
-    return f"{number:.0f} {_BYTES[at]}" if at == 0 or number >= 10 else f"{number:.1f} {_BYTES[at]}"
+    unit = 0
+    while number >= 1024 and unit < len(_BYTES) - 1:
+        number, unit = number / 1024, unit + 1
+    return f"{number:.0f} {_BYTES[unit]}" if unit == 0 or number >= 10 else f"{number:.1f} {_BYTES[unit]}"
 
 
 def rate(number: float) -> str:

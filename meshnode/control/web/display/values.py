@@ -115,6 +115,7 @@ def parse_typed_key(table: TableView, typed: Mapping[str, str]) -> Values:
 
 
 def _parse_key_field(text: str, column: ColumnView) -> int | str | bytes:
+    """Convert a key value typed in a form to the column's type. Raises UsageError."""
     kind = column.type.upper()
     if "INT" in kind:
         if not _INTEGER.fullmatch(text.strip()):
@@ -129,9 +130,9 @@ def _parse_key_field(text: str, column: ColumnView) -> int | str | bytes:
 
 
 def address(path: str, **query: str) -> str:
-    """Build a URL, or return an empty string if it would be too long."""
-    found = f"{path}?{urlencode({name: value for name, value in query.items() if value})}"
-    return found if len(found) <= ADDRESS else ""
+    """Build a URL from the non-empty parameters, or return an empty string if it would be too long."""
+    url = f"{path}?{urlencode({name: value for name, value in query.items() if value})}"
+    return url if len(url) <= ADDRESS else ""
 
 
 def element_id(*parts: str) -> str:

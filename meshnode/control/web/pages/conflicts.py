@@ -31,18 +31,18 @@ async def _cards(web: Web, query: Query) -> Context:
     missing = ""
     try:
         conflicts = await web.operations.conflicts(table, everything=everything, limit=CONFLICTS_PER_PAGE)
-    except NotFoundError as error:
+    except NotFoundError as error:  # the filter names an unknown table
         conflicts, missing = [], str(error)
     groups = defaultdict(list)
     for each in conflicts:
         groups[each.group].append(each.id)
     filters = {name: text for name, text in (("show", "all" if everything else ""), ("table", table or "")) if text}
     part = paginate(list(groups.values()), CARDS, PATH, {**filters, "page": query.get("page", "1")})
-    on_page = [each for ids in part.items for each in ids]
+    ids_on_page = [each for ids in part.items for each in ids]
     undecided = [each for each in conflicts if each.status == "open"]
     return {
         "counts": (await web.reads.status()).conflicts,
-        "cards": await web.operations.explain_conflicts(on_page) if on_page else [],
+        "cards": await web.operations.explain_conflicts(ids_on_page) if ids_on_page else [],
         "part": part,
         "open_groups": list({each.group: each.id for each in undecided}.values()),  # one conflict id per open card
         "authors": _authors(undecided),

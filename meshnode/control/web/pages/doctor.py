@@ -94,6 +94,7 @@ def summary_of(doctor: DoctorRunner) -> str:
 
 
 async def _run(web: Web, request: Request, form: Form) -> Response:
+    """Start the check that the form names, or all checks if it names none."""
     name = form.get("check", "")
     if not web.doctor.begin([name] if name else []):
         return action_response(web, request, "Checks are already running. Results appear here.", back="/doctor")
