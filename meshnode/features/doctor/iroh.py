@@ -53,6 +53,7 @@ def evaluate_iroh(facts: IrohFacts) -> list[FindingView]:
     discovery = f"discovery is {'on' if facts.discovery else 'off'}"
     if not facts.relays:
         return passed("iroh", f"on without relays, so only direct paths work; {discovery}")
+    # `relay` is the one in use: None if iroh is not running, and empty if it has reached none of the `relays`.
     if facts.relay is None:
         return passed("iroh", f"enabled but not running; relays: {format_list(facts.relays)}; {discovery}")
     if not facts.relay:

@@ -149,7 +149,8 @@ class IdentityFacts:
 def probe_identity(context: DiagnosticContext) -> IdentityFacts:
     """Read the incarnation from both the home and the database."""
     home, stored, error = context.home, _stored_identity(context), ""
-    mark = read_move_marker(home)
+    # Exporting the device to another home leaves this marker behind.
+    move_marker = read_move_marker(home)
     in_home: bytes | None = None
     try:
         in_home = home.incarnation()
@@ -161,7 +162,7 @@ def probe_identity(context: DiagnosticContext) -> IdentityFacts:
         is_unreadable(home.incarnation_path),
         stored.incarnation,
         stored.twin,
-        "" if mark is None else moved_text(mark),
+        "" if move_marker is None else moved_text(move_marker),
         home.renewed_key_path.exists(),
     )
 

@@ -35,6 +35,7 @@ async def probe_clock(context: DiagnosticContext) -> ClockFacts:
 
 def evaluate_clock(facts: ClockFacts) -> list[FindingView]:
     """Check that clocks are close enough for devices to accept each other's writes."""
+    # An offset that was measured long ago may have been corrected since.
     reported = [
         peer
         for peer in facts.peers
@@ -43,11 +44,14 @@ def evaluate_clock(facts: ClockFacts) -> list[FindingView]:
     findings = list(_peer_clock_problems(reported, facts.now_ms)) + list(_own_clock_problems(facts, reported))
     if not reported:
         return or_passed("clock", findings, "no peer reported its time in the last day; nothing to compare")
-    most = max(abs(peer.clock_offset_ms or 0) for peer in reported)
-    return or_passed("clock", findings, f"within {most / 1000:.0f} s of {pluralize(len(reported), 'peer')}")
+    largest_offset_ms = max(abs(peer.clock_offset_ms or 0) for peer in reported)
+    return or_passed(
+        "clock", findings, f"within {largest_offset_ms / 1000:.0f} s of {pluralize(len(reported), 'peer')}"
+    )
 
 
 def _peer_clock_problems(reported: Sequence[PeerView], now_ms: int) -> Iterator[FindingView]:
+    """Report the peers whose clocks differ from ours. A positive offset means that the peer is ahead."""
     skewed = [peer for peer in reported if abs(peer.clock_offset_ms or 0) >= CLOCK_OFFSET_NOTICE_MS]
     # If several peers are all off in the same direction, this device's clock is the likely cause.
     is_ours_wrong = len(skewed) == len(reported) > 1 and len({(peer.clock_offset_ms or 0) > 0 for peer in skewed}) == 1
@@ -61,8 +65,8 @@ def _peer_clock_problems(reported: Sequence[PeerView], now_ms: int) -> Iterator[
             else "correct the clock that is wrong"
         )
         if abs(offset) > SKEW_MS:
-            ahead = "this device rejects its writes" if offset > 0 else "it rejects this device's writes"
-            yield failed("clock", f"{found}: {ahead}", todo)
+            consequence = "this device rejects its writes" if offset > 0 else "it rejects this device's writes"
+            yield failed("clock", f"{found}: {consequence}", todo)
         else:
             yield warned("clock", found, f"{todo}; writes are rejected beyond 300 s")
 
@@ -154,7 +158,7 @@ async def probe_links(context: DiagnosticContext) -> LinkFacts:
 
 
 def evaluate_links(facts: LinkFacts) -> list[FindingView]:
-    """Report each unreachable peer with the dialer's reason."""
+    """Report each unreachable device with the dialer's reason. `facts.peers` are the configured addresses."""
     if not facts.reachable:
         return passed("links", "not checked, because the node runs in an application without a control socket")
     if not facts.enabled:
@@ -220,6 +224,7 @@ def evaluate_membership(facts: MembershipFacts) -> list[FindingView]:
 
 
 def _own_membership(own: MemberView | None) -> Iterator[FindingView]:
+    """Report if this device is retired or is not in the member list, in which case `own` is None."""
     if own is None:
         todo = "wait for its membership records to arrive, or get a new invite and join in a new home"
         yield failed("membership", "this device is not a member of its mesh", todo)

@@ -51,8 +51,9 @@ async def _selection(context: DiagnosticContext) -> Selection:
     selected = await asyncio.to_thread(select_interfaces, context.config)
     if not context.running:
         return selected.without((await make_wifi_guard(context.config).look(selected.used)).reasons)
-    reported = {view.name: view.reason for view in (await context.discovery()).interfaces}
-    return selected.without({each.name: reported[each.name] for each in selected.used if reported.get(each.name)})
+    # A `reason` says why the node avoids an interface. It is empty for one in use.
+    reasons = {view.name: view.reason for view in (await context.discovery()).interfaces}
+    return selected.without({each.name: reasons[each.name] for each in selected.used if reasons.get(each.name)})
 
 
 def _interfaces(selected: Selection) -> tuple[InterfaceFacts, ...]:
@@ -145,7 +146,7 @@ async def probe_mdns(context: DiagnosticContext) -> MdnsFacts:
 
 
 def evaluate_mdns(facts: MdnsFacts) -> list[FindingView]:
-    """Check that peers can discover this device."""
+    """Check that peers can discover this device. `facts.state` is "on", "off" or a description of the problem."""
     if not facts.enabled:
         return passed("mdns", "disabled by `mdns_enabled = false`; only known addresses are dialed")
     if facts.state == "on":

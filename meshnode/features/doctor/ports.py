@@ -39,6 +39,7 @@ async def probe_node(context: DiagnosticContext) -> NodeFacts:
     if context.running:
         status = await context.status()
         return NodeFacts(running=True, pid=status.pid, software=status.software)
+    # `unanswered` is the error from a control socket that exists but did not answer.
     holder = live_holder(context.home.lock_path)
     if holder is None:
         return NodeFacts(running=False, unanswered=context.unanswered)
@@ -120,6 +121,7 @@ def _is_tcp_port_in_use(port: int) -> bool:
 
 def _try_udp_port(context: DiagnosticContext, port: int, listen: str) -> PortFacts:
     """Try to bind the port. If it is taken, find out whether the process that uses this home has it."""
+    # The port is 0 until one has been chosen.
     if not port:
         return PortFacts(port, listen)
     try:
@@ -211,6 +213,7 @@ _PORT_TAKEN = (
 
 
 def _running_node_port(facts: PortFacts) -> list[FindingView]:
+    """Warn if the port in use (`bound`) is not the configured `port`, which is 0 if none was chosen."""
     if not facts.online:
         return passed("port", "not bound, because this node is offline")
     if facts.bound != facts.port and facts.port:

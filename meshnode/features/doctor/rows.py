@@ -149,7 +149,7 @@ async def probe_conflicts(context: DiagnosticContext) -> ConflictCounts:
 
 
 def evaluate_conflicts(counts: ConflictCounts) -> list[FindingView]:
-    """Report unresolved conflicts (profile §5.9)."""
+    """Report unresolved conflicts (profile §5.9). One is only `possible` if its writes may not have been concurrent."""
     open_ones = counts.certain + counts.possible
     if not open_ones:
         return passed("conflicts", "no unresolved conflicts")

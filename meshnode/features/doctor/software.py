@@ -76,9 +76,9 @@ def _version(name: str) -> str:
 
 def evaluate_versions(facts: VersionFacts) -> list[FindingView]:
     """Check the versions of Python, SQLite and the dependencies."""
-    of_packages = ", ".join(f"{name} {version}" for name, version in facts.packages if version)
-    known = "" if _has_wal_reset_fix(facts.sqlite) else " (has the WAL-reset bug, harmless with a single writer)"
-    summary = f"Python {_text(facts.python)}, SQLite {_text(facts.sqlite)}{known}, {of_packages}"
+    packages = ", ".join(f"{name} {version}" for name, version in facts.packages if version)
+    bug_note = "" if _has_wal_reset_fix(facts.sqlite) else " (has the WAL-reset bug, harmless with a single writer)"
+    summary = f"Python {_text(facts.python)}, SQLite {_text(facts.sqlite)}{bug_note}, {packages}"
     return or_passed("versions", _versions(facts), f"meshnode {facts.meshnode}, {summary}")
 
 

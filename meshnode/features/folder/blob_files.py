@@ -58,6 +58,7 @@ async def read_blob(storage: Storage, channel: Channel, blob: Blob, peer: bytes)
 
 
 def _stored_part(tx: Tx, *, blob: Blob, number: int) -> bytes | None:
+    """Return a part from this device's store, or None if it is missing or damaged."""
     stored = content.find(tx, blob)
     return None if stored is None else parts.read_part(tx, stored, number)
 

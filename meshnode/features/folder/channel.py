@@ -39,7 +39,10 @@ class Channel:
         self._intact: dict[str, bool] = {}
 
     def scan(self) -> bool:
-        """List the files, ignoring foreign names. Return whether any changed."""
+        """Refresh `files` with each file's size and modification time, and return whether any changed.
+
+        Names that meshnode does not write are ignored.
+        """
         found = {}
         with suppress(FileNotFoundError), os.scandir(self.path) as entries:
             for entry in entries:
@@ -47,7 +50,10 @@ class Channel:
                     with suppress(FileNotFoundError):
                         found[entry.name] = entry.stat().st_size, entry.stat().st_mtime_ns
         before, self.files = self.files, found
-        self._intact = {name: known for name, known in self._intact.items() if found.get(name) == before.get(name)}
+        # A file that changed has to be authenticated again.
+        self._intact = {
+            name: is_intact for name, is_intact in self._intact.items() if found.get(name) == before.get(name)
+        }
         return found != before
 
     def is_intact(self, name: str) -> bool:

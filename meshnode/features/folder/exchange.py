@@ -102,6 +102,7 @@ class PeerExchange:
         if site in self._runtime.peers.linked and not (stopping and (due.needs_reply or due.blobs)):
             return
         is_intact = await in_thread(partial(self.outbox.is_intact, bundle_name(state.written)))
+        # `epoch` is that of our latest bundle, and is cleared once that file is lost or damaged.
         if state.epoch and not is_intact:
             await self._save(epoch=b"")  # the status must not claim that the changes are in the folder
         absent = await self._check_blobs(due.blobs)
@@ -117,6 +118,7 @@ class PeerExchange:
             await self._save(lacks_blobs=False)
 
     async def _is_ready(self, name: str) -> bool:
+        """Return whether a file from the peer has fully arrived, is authentic, and has not failed to import."""
         return name not in self._failed and await in_thread(partial(self.inbox.is_intact, name))
 
     async def _read_bundle(self, number: int) -> None:

@@ -139,9 +139,11 @@ class FolderSync:
                     await in_thread(partial(exchange.outbox.remove, *exchange.outbox.files))
 
     def _is_active(self, site: bytes) -> bool:
+        """Return whether both this device and `site` are still members."""
         return not self._is_retired(site) and not self._is_retired(self._mesh.settings.key.site)
 
     def _is_retired(self, site: bytes) -> bool:
+        """Return whether `site` is retired or is not a known member."""
         membership = self._runtime.storage.engine.context.membership
         return membership.key_of(site) is None or membership.retired(site) is not None
 
@@ -155,6 +157,7 @@ class FolderSync:
         except MeshError as error:
             self._errors.append(str(error))
         except Exception as error:
+            # Log the traceback once, not on every poll while the problem lasts.
             if not self._mesh.folder_problem:
                 log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work="sync folder")
             self._errors.append(f"internal error ({type(error).__name__})")

@@ -31,6 +31,7 @@ def activity(tx: Tx, membership: Membership, table: str | None, before: str | No
     found = transactions.newest_first(tx, None if before is None else transactions.find(tx, before))
     table_nos = set(usable_tables(tx)) if table is None else {TableHistory(tx, table, membership).table.no}
     found = (each for each in found if not table_nos.isdisjoint(each.table_nos))
+    # `view` returns None for a transaction with nothing to show. One extra item tells whether more follow.
     page = list(islice(filter(None, map(_Describer(tx, membership).view, found)), limit + 1))
     return ActivityPage(transactions=page[:limit], more=len(page) > limit, warnings=file_warnings(tx, table_nos))
 
@@ -95,5 +96,6 @@ class _Describer:
             key=plain_key,
             label=row_name(plain_key, {name: known[name] for name in columns if name in known}),
             action=action,
+            # An update that only rewrote the same values lists those columns instead.
             columns=(changed or written) if action == "update" else [],
         )

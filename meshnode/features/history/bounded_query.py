@@ -63,6 +63,7 @@ async def run_bounded(files: Sequence[DatabaseFile], sql: str, params: Params, l
 def bounded_pages(runtime: Runtime, search: Search, at_ms: int | None) -> Generator[RowPage]:
     """Return the pages of a search, from a child process if its condition could build large values."""
     file, sql = runtime.storage.file, search.condition.sql
+    # A frozen program has no interpreter to start, so it has no `command`.
     if not _may_grow(sql.lower()) or (command := query_process.command()) is None:
         return matching_pages(RowSource(file, runtime.storage.open_reader, runtime.membership), search, at_ms)
     open_reader = partial(file.reader, immutable=not runtime.running and file.is_immutable)

@@ -154,11 +154,13 @@ class RevertPlan:
             return step.skipped(WAITING)
         current = history.current(key, state)
         past = history.past(key_bytes, state, current, cutoff)
+        # The label uses past values too, so that a deleted row still has a name.
         known = without_internal({**past.values, **current})
         label = row_name(view.key, {name: known[name] for name in history.table.columns if name in known})
         step = step._replace(view=replace(view, label=label))
         if self._merged.are_inseparable(past, cutoff):
             return step.skipped(_MERGED)
+        # Nothing changes if all of the row's winning writes stay.
         if not cutoff.affects(state):
             return None
         if not past.certain:
@@ -253,6 +255,7 @@ class RevertPlan:
     def _lacks_its_insert(self, past: PastRow) -> bool:
         """Return whether the row's insert is being undone, so that only other devices' edits would remain of it."""
         last_delete = past.state.tombstone or b""
+        # An event without `columns` is a delete.
         writes = (event for _, event in past.events if event.rank > last_delete and event.columns is not None)
         first = next(writes, None)
         if first is None or not self.cutoff.excludes(first.rank):
@@ -283,6 +286,7 @@ class UndoPlan(RevertPlan):
         self._transaction = transaction
 
     def steps(self, key: Key, after: bytes = b"") -> Iterator[list[RevertStep]]:
+        """Yield the steps for the transaction's rows after the key `after`. It is undone whole, so `key` is unused."""
         keys = sorted(self._transaction.rows(self.history.tx, self.history.table.no))
         return self._grouped_steps((each, self.history.state(each)) for each in keys if each > after)
 
@@ -299,6 +303,7 @@ class UndoPlan(RevertPlan):
         after = self._row_after_transaction(past)
         refused = full_revert._replace(obstacle=_CHANGED_AGAIN)
         if not after.state.exists:  # the transaction deleted the row
+            # If the row did not exist before the transaction either, there is nothing to undo.
             if not past.state.exists:
                 return None
             # An edit that missed the delete is all that is left of the row, and it stays.

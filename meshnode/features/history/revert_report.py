@@ -68,7 +68,7 @@ class Tally:
         self._room = PAGE_BYTES
 
     def add(self, row: RevertedRow) -> None:
-        """Count one row."""
+        """Count one row, and keep it for the report unless the row limit or the byte budget (`_room`) is used up."""
         self._actions[row.action] += 1
         if row.reason:
             self._reasons[row.reason] += 1

@@ -55,11 +55,14 @@ class RevertScope:
             ]
             self._plans = [RevertPlan(each, Cutoff(self.to_ms, site), request.previewed) for each in histories]
         else:
-            found, usable = transactions.find(tx, request.transaction), usable_tables(tx)
-            self.to_ms = max(found.start.physical - 1, 0)
-            histories = [TableHistory(tx, name, membership) for no, name in usable.items() if no in found.table_nos]
-            self._plans = [UndoPlan(each, found, request.previewed) for each in histories]
-            if found.is_partial or len(histories) < len(found.table_nos):
+            transaction, usable = transactions.find(tx, request.transaction), usable_tables(tx)
+            self.to_ms = max(transaction.start.physical - 1, 0)
+            histories = [
+                TableHistory(tx, name, membership) for no, name in usable.items() if no in transaction.table_nos
+            ]
+            self._plans = [UndoPlan(each, transaction, request.previewed) for each in histories]
+            # Some of its events may be missing from the log, or belong to a table that cannot be used here.
+            if transaction.is_partial or len(histories) < len(transaction.table_nos):
                 self._warnings.append(_PARTIAL)
         self._warnings += file_warnings(tx, [each.table.no for each in histories])
         self.table = "" if request.table is None else histories[0].table.text
@@ -96,5 +99,5 @@ def _tables_to_revert(tx: Tx, home: Path, request: RevertRequest) -> list[str]:
     file = adopted_files.find(tx, home, path_of(request.file, "file").absolute())
     if file is None:
         raise NotFoundError(f"{request.file} is not adopted: `meshnode status` lists the adopted files")
-    shown = tables_of(tx, file)
-    return [name for no, name in usable_tables(tx).items() if no in shown]
+    file_tables = tables_of(tx, file)
+    return [name for no, name in usable_tables(tx).items() if no in file_tables]

@@ -66,6 +66,7 @@ def _with_large_values(tx: Tx, entry: HistoryEntry, doubts: set[str]) -> History
     changes = []
     for each in entry.changes:
         old, new = large_values.load(tx, each.old), large_values.load(tx, each.new)
+        # `load` returns the `LargeValue` reference itself if the content is missing.
         if not isinstance(old, LargeValue) and not isinstance(new, LargeValue):
             changes.append(replace(each, old=presentable(old), new=presentable(new)))
         else:
@@ -98,6 +99,7 @@ def _entries(
     state, columns = row.state, history.table.columns
     for event, following in zip_longest(events, events[1:]):
         cells, time_ms = history.cells(event), event.hlc.physical
+        # `cells` is None for a delete, which replaces every column.
         shown = [name for name in columns if name in (row.values if cells is None else cells)]
         replaced = [state.upsert, *map(state.columns.get, columns if cells is None else cells)]
         # The old values are certain only if no event can be missing since the oldest of them was written.

@@ -69,6 +69,7 @@ class RevertService:
             return tally, batch, more
 
         await runtime.files.flush()
+        # An adopted file hides a row that its constraints refuse, which reverted values can cause.
         hidden = await runtime.storage.read(_count_hidden_rows)
         tally, batch, more = await runtime.storage.read_isolated(partial(next_batch, FIRST_ROW, None))
         while batch:

@@ -47,7 +47,7 @@ class Cutoff(NamedTuple):
     first: Rank | None = None
 
     def excludes(self, rank: Rank | None) -> bool:
-        """Return whether the event with this rank is selected, and so left out of the past row."""
+        """Return whether the event with this rank is selected, and so left out of the past row. None means no event."""
         if rank is None or (self.first is not None and rank < self.first):
             return False
         return time_of(rank) > self.at_ms and self.site in (None, rank[SITE_OF_RANK])
@@ -169,16 +169,17 @@ class TableHistory:
         kept = [(event.rank, self.cells(event)) for _, event in events if not cutoff.excludes(event.rank)]
         unchanged = {name: rank for name, rank in state.columns.items() if not cutoff.excludes(rank)}
         # The events of unchanged cells may have been evicted, so the current row stands in for them.
+        # Each item is a rank with the cells that it wrote, or with None for a delete.
         known: list[tuple[Rank | None, Mapping[str, Any] | None]] = [(state.tombstone, None), (state.upsert, {})]
         known += [(rank, {name: current[name]}) for name, rank in unchanged.items() if name in current]
         past = merge_events(None, [(rank, cells) for rank, cells in known if rank and not cutoff.excludes(rank)] + kept)
         values = large_values.load_available(self.tx, past.values)
 
         undone = [event for _, event in events if cutoff.excludes(event.rank)]
-        next_ms = undone[0].hlc.physical if undone else 0
+        first_undone_ms = undone[0].hlc.physical if undone else 0
 
         def is_last_before_cutoff(rank: Rank | None) -> bool:
-            return self.completeness.is_last_write(time_of(rank or past.state.tombstone), cutoff.at_ms, next_ms)
+            return self.completeness.is_last_write(time_of(rank or past.state.tombstone), cutoff.at_ms, first_undone_ms)
 
         if cutoff.excludes(state.tombstone):  # it cleared every column that was not written again
             changed = self.table.columns.keys() - unchanged.keys()

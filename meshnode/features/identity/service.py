@@ -23,6 +23,10 @@ class IdentityService:
         self._status = status
 
     async def resume(self) -> IdentityView:
+        """Store a new random incarnation id in both the database and the home, and start sending again.
+
+        Sending is paused while the two ids differ, because the database may then be a copy.
+        """
         incarnation = secrets.token_bytes(INCARNATION_BYTES)
         asked = await self._runtime.storage.write(
             lambda engine: delivery_incarnation.resume(engine.context, incarnation)

@@ -132,6 +132,7 @@ def _rename(home: Home, temporary: Path, file: Path) -> None:
 
 
 def _check_not_copy(home: Home, key: SiteKey) -> None:
+    """Raise IdentityError if sending is paused, as when the database and the home hold different incarnation ids."""
     with closing(database_of(home, key).reader()) as reader, reader.snapshot() as tx:
         if not may_publish(tx, home.incarnation()):
             raise IdentityError(f"cannot export a node that may be a copy of the device: {IDENTITY_CHOICE_HINT}")

@@ -191,6 +191,7 @@ class _TableChecker:
         if self._is_forgotten(key_bytes):
             self._report(_row_label(key_bytes), "the row was forgotten but its clocks remain: forget it again")
             return
+        # `absent` are the stored ranks whose events are not in the log.
         replayed, absent = self._replay(key_bytes, None, state.ranks())
         self._rows_with_events += replayed.touched
         if absent:
@@ -238,6 +239,7 @@ class _TableChecker:
                 )
 
     def _is_forgotten(self, key_bytes: bytes) -> bool:
+        # `forgotten` says whether any row of the table was erased with `forget`, which usually saves the lookup.
         return self._entry.forgotten and held.is_forgotten(self._tx, self._table.no, key_bytes)
 
     def _report_row(self, key_bytes: bytes, what: str) -> None:
