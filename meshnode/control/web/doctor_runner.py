@@ -62,6 +62,7 @@ class DoctorRunner:
     @property
     def current(self) -> str:
         """The name of the running check, or an empty string."""
+        # `wanted` lists the checks of this run in order, and the first `done` of them have finished.
         return self.wanted[self.done] if self.running and self.done < len(self.wanted) else ""
 
     def begin(self, names: Sequence[str] = ()) -> bool:

@@ -41,7 +41,7 @@ class Invites:
         states = []
         for invite in reversed(tuple(self._made.values())):
             view = self._finished.get(invite.id) or await operations.invited(invite.id)
-            if view.state not in WAITING:
+            if view.state not in WAITING:  # neither open nor awaiting approval, so its state is final
                 self._finished[invite.id] = view
             states.append((invite, view))
         return states

@@ -67,9 +67,16 @@ def format_message(text: object, most: int = texts.SHOWN, *, home: str = "") -> 
 
 
 def command(text: str, home: str) -> str:
-    """Add `--home` to a command for this node. Commands such as `join` run on another device and are unchanged."""
-    named = _LOCAL_COMMAND.match(text)
-    return f"meshnode --home {texts.shown(shlex.quote(home), 400)} {text[named.end() :]}" if home and named else text
+    """Add `--home` to a command for this node. Commands such as `join` run on another device and are unchanged.
+
+    `home` is empty for the default home, which needs no option.
+    """
+    local_prefix = _LOCAL_COMMAND.match(text)
+    return (
+        f"meshnode --home {texts.shown(shlex.quote(home), 400)} {text[local_prefix.end() :]}"
+        if home and local_prefix
+        else text
+    )
 
 
 def named_home(home: str, usual: str) -> str:

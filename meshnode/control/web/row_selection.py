@@ -42,6 +42,7 @@ def selection_of(table: TableView, query: Query, now_ms: int) -> RowSelection | 
             raise UsageError(f"table {shown(table.table)} has no column {shown(name)!r}")
     if test not in TESTS:
         raise UsageError(f"unknown filter {shown(test)!r}; choose from {', '.join(TESTS)}")
+    # "is empty" compares with "". Other tests filter only if text is given, in every column unless one is named.
     text = "" if test == "is empty" else query.get("text", "")
     searched = ([column] if column else names) if text or test == "is empty" else []
     at = query.get("at", "").strip()

@@ -127,7 +127,10 @@ class AncestryWriter:
     def _rewrite_table(
         self, entry: TableEntry, table: ReplicatedTable, changes: Sequence[LocalChange], indexes: Sequence[int]
     ) -> Iterator[tuple[int, list[LocalChange]]]:
-        """Yield the index and replacement of each of one table's changes that may not have the default ancestry."""
+        """Yield the index and replacement of each of one table's changes that may not have the default ancestry.
+
+        `indexes` selects that table's entries in `changes`.
+        """
         if self._is_only_author(table) and all(changes[index].view is None for index in indexes):
             return
         keys = {index: encode_key(changes[index].key) for index in indexes}
@@ -197,7 +200,7 @@ class AncestryWriter:
 
     def _rewrite(self, row: _Row, change: LocalChange) -> Iterator[LocalChange]:
         """Yield what to sign for one change: the change with its ancestry, after an annotation if it needs one."""
-        columns = change.columns
+        columns = change.columns  # None for a delete
         view = change.view or self._default_view
         if columns is not None and len(columns) == PAYLOAD_COLUMNS:  # no room for the ancestry cell
             *most, last = columns.items()
@@ -205,6 +208,7 @@ class AncestryWriter:
                 yield from self._rewrite(row, replace(change, columns=dict(part)))
             return
         row_id = row.table.no, row.key
+        # The row's earlier changes in this transaction, which its stored state may not reflect yet.
         earlier = self._unmerged.get(row_id) or self._last_page.get(row_id, _NO_CHANGES)
         if columns is None and earlier.is_deleted:  # a second delete marks a key change; one annotation serves both
             yield change
@@ -337,6 +341,7 @@ class AncestryWriter:
             is_shown = view.sees_conflicts and clash.column not in row.table.merge_rules
             if not (is_named or (is_touched and (is_shown or conflict_id in dismissed))):
                 continue
+            # Include each side of the conflict, and the other losers that it stands for, such as equal values.
             for column, head in clash.heads.items():
                 losers = (each for each in heads.heads(column) if each is not heads.winner(column))
                 seen.setdefault(column, []).extend(

@@ -286,6 +286,7 @@ class IngestBatch:
 
 
 def _author_and_table(checked: VerificationResult) -> tuple[bytes, str, str] | None:
+    """Return an event's (site, schema, table), or None if it failed verification."""
     if isinstance(checked, VerifiedEvent):
         event = checked.event
         return event.site, event.schema, event.table

@@ -240,7 +240,8 @@ def _check_change(change: LocalChange, destination: ReplicatedTable) -> None:
             f"invalid key for table {destination.text!r}: expected exactly the key columns {named}, "
             f"got {key_text(change.key) or 'an empty key'}"
         )
-    if change.columns is None or destination.accepted(change.columns) is change.columns:  # nothing was left out
+    # A delete has no columns to check. `accepted` returns its argument itself if every column is valid.
+    if change.columns is None or destination.accepted(change.columns) is change.columns:
         return
     for name, value in change.columns.items():
         if name in destination.key_names:
@@ -260,6 +261,7 @@ def _check_change(change: LocalChange, destination: ReplicatedTable) -> None:
 
 
 def _check_origin(change: LocalChange, destination: ReplicatedTable, site: bytes) -> None:
+    """Raise UsageError if the row's key names another device as its origin, the only one that may write it."""
     if not may_sign(site, change.key):
         raise UsageError(
             f"only its origin can change a row of table {destination.text!r}: {ORIGIN} must be this device's site id "
@@ -272,7 +274,7 @@ def _check_deleted(tx: Tx, changes: Sequence[LocalChange], destinations: Sequenc
     exists: dict[tuple[int, bytes], bool] = {}
     for change, destination in zip(changes, destinations, strict=True):
         row = (destination.no, encode_key(change.key))
-        if change.columns is None and not change.missing_ok:
+        if change.columns is None and not change.missing_ok:  # a delete that requires the row
             if row not in exists:
                 state = row_states.get(tx, *row)
                 exists[row] = state is not None and state.exists

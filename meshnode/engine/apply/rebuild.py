@@ -91,11 +91,11 @@ class Rebuild:
     def step(self, tx: Tx) -> bool:
         """Run one bounded step. Return whether more remains."""
         newest = self._context.next_position - 1
-        if self._selected_to is not None:
+        if self._selected_to is not None:  # the first pass is still running
             self._select_rows(tx, self._selected_to)
             more = self._selected_to is not None or self._has_rows
         else:
-            if self._merged_to < newest:
+            if self._merged_to < newest:  # the second pass has not reached the end of the log
                 self._merge_log_page(tx, newest)
             more = self._merged_to < newest or self._write_rows(tx)
         if not more:
@@ -108,6 +108,7 @@ class Rebuild:
         keys = [key for key, state, _ in page if self._choice is None or self._choice(key, state)]
         self._buffer.expect(tx, keys)
         self._has_rows = self._has_rows or bool(keys)
+        # The key to continue after, or None if this was the last page.
         self._selected_to = page[-1][0] if len(page) == ROWS_LOOKED_AT else None
 
     def _merge_log_page(self, tx: Tx, newest: int) -> None:
@@ -186,7 +187,7 @@ class Rebuild:
         if logged.tombstone is not None:
             merge.delete(logged.tombstone)
         if logged.upsert is not None:
-            merge.upsert(logged.upsert, {})
+            merge.upsert(logged.upsert, {})  # the row's newest upsert may have won no column
         for name, rank in logged.columns.items():
             merge.upsert(rank, {name: from_log.values[name]})
         return merge
@@ -249,7 +250,7 @@ def key_values(destination: ReplicatedTable, key_bytes: bytes) -> tuple[Any, ...
 
 def _note_partial(context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable, update: RowUpdate) -> None:
     """Mark a row as partial if it lost a write whose predecessor may lie below the horizon."""
-    if update.before is None or entry.horizon == ZERO:
+    if update.before is None or entry.horizon == ZERO:  # the row is new, or nothing was ever evicted
         return
     after = update.after
     known = ((name, rank) for name, rank in update.before.columns.items() if name in destination.columns)

@@ -171,6 +171,7 @@ class Rematerializer:
         """Return the full row to write, or None if the table already matches.
 
         Values come from `update`, or else from the table. The log supplies those that are missing or suspect there.
+        `shown` has (value, is the default) for each column, and is None if the table lacks the row.
         """
         after = update.after
         if not after.exists:  # delete it if the table has it, or it is marked as withheld
@@ -248,6 +249,7 @@ class Rematerializer:
 
     def _feed_entry(self, update: RowUpdate, write: MergedRow, shown: Shown | None) -> changes.ChangeRow | None:
         """Return a row's change feed entry, or None if readers see no difference. Report withheld or partial rows."""
+        # A `reason` says why the row is withheld: in `update` before the rewrite, and in `write` after it.
         was_visible = write.merge.existed and update.reason is None
         if write.reason is not None:
             sample = f"row {key_text(update.key)} is withheld: {withholding.describe(write.reason)}"
@@ -282,6 +284,7 @@ class Rematerializer:
 
     def _operation(self, update: RowUpdate, write: MergedRow) -> str:
         """Return the kind of change that the change feed reports for a rewritten row."""
+        # A `reason` says why the row is withheld: in `update` before the rewrite, and in `write` after it.
         if write.reason is not None and update.after.exists:
             return changes.WITHHOLD
         if self._taken_back and update.after != update.before:

@@ -94,7 +94,7 @@ class EventValidator:
             return ValidationResult(Verdict.DROPPED, reason)
         if not signer.own and beyond_skew(event.hlc.physical, self.now_ms):
             return REJECTED_SKEW
-        if event.hlc.physical < target.oldest_ms:
+        if event.hlc.physical < target.oldest_ms:  # this device's scope or replay budget excludes it
             return SCOPE
         entry = target.entry
         if entry.reserved:  # the table's name may not be replicated
@@ -134,7 +134,7 @@ class EventValidator:
         return next_logged == hlc
 
     def finish(self) -> None:
-        """Cache each signer's highest clock for later batches."""
+        """Cache the highest clock of each signer for which this batch logged events, for later batches."""
         for signer in self._signers.values():
             if signer.newest is not None and signer.appended:
                 self._context.newest.observe(signer.no, signer.newest)
@@ -147,7 +147,7 @@ class EventValidator:
 
     def is_known(self, event: Event, signer: Signer) -> bool:
         """Return whether the event is already in this batch or in the log (SSP/1 §12, step 4)."""
-        if signer.newest is None or event.hlc > signer.newest:
+        if signer.newest is None or event.hlc > signer.newest:  # it is newer than all its author's logged events
             return False
         if event.event_id in signer.appended.get(event.hlc, ()):
             return True

@@ -73,7 +73,7 @@ class WatermarkTracker:
             signer.untracked.settle(*clocks)
             self._untracked[signer.no] = signer.untracked
         group = self.track(signer, target) if raises_watermark else self._find(signer, target)
-        if group is None:
+        if group is None:  # the group is not stored
             return
         if group.has_rejections:
             group.settle(*clocks)
@@ -133,6 +133,7 @@ class WatermarkTracker:
             watermarks.save(self._tx, untracked)
         changed = []
         for group in self._groups:
+            # `applied` is the watermark, and `reached` the highest clock that it may advance to.
             if group.reached > group.applied:
                 group.advance(held=watermarks.is_stalled(self._tx, group))
             if group.changed:
@@ -155,8 +156,9 @@ class WatermarkTracker:
         """Return the stored group of an author and a table, or None. It is loaded once per batch."""
         if signer.no in target.groups:
             return target.groups[signer.no]
-        number = target.entry.no
-        group = None if number is None else watermarks.load(self._tx, signer.no, number)
+        # `no` is None for a table that was never stored, which has no groups.
+        table_no = target.entry.no
+        group = None if table_no is None else watermarks.load(self._tx, signer.no, table_no)
         target.groups[signer.no] = group
         if group is not None:
             self._groups.append(group)

@@ -61,24 +61,22 @@ async def _read(web: Web, query: Query) -> EventPage:
 
 async def _events(web: Web, query: Query) -> Context:
     """Return a page of the log with its links. It follows new events, unless the address names a position."""
-    found = await _read(web, query)
+    page = await _read(web, query)
     labels, filters = SiteLabels(await web.reads.status()), _active_filters(query)
-    live = _position(query, "above") is None and _position(query, "upto") is None
-    newest = found.events[0].position if found.events else 0
-    arrived = web.reads.recent_event_count(newest) if live and not filters else 0
+    is_live = _position(query, "above") is None and _position(query, "upto") is None
+    newest = page.events[0].position if page.events else 0
+    arrived = web.reads.recent_event_count(newest) if is_live and not filters else 0
     return {
-        "events": [_line(each, labels) for each in found.events],
-        "live": live,
+        "events": [_line(each, labels) for each in page.events],
+        "live": is_live,
         "came": max(arrived - EVENTS, 0),  # recent events that did not fit on the page
         "filtered": bool(filters),
-        "pause": address("/events", upto=str(newest), **filters) if live and newest else "",
+        "pause": address("/events", upto=str(newest), **filters) if is_live and newest else "",
         "resume": "/events" if not filters else address("/events", **filters),
-        "older": address("/events", upto=str(found.position - 1), **filters)
-        if found.more and found.position > 1
-        else "",
-        "newer": "" if live or not newest else address("/events", above=str(newest), **filters),
+        "older": address("/events", upto=str(page.position - 1), **filters) if page.more and page.position > 1 else "",
+        "newer": "" if is_live or not newest else address("/events", above=str(newest), **filters),
         # Where a filtered search stopped before it had filled the page.
-        "looked": found.position if found.more and len(found.events) < EVENTS else 0,
+        "looked": page.position if page.more and len(page.events) < EVENTS else 0,
     }
 
 
@@ -91,11 +89,11 @@ def _line(event: EventView, labels: SiteLabels) -> tuple[object, ...]:
 
 async def _newer(web: Web, query: Query) -> Context:
     """Estimate how many events have arrived since the page was paused."""
-    top = _position(query, "upto")
-    if top is None:
+    paused_at = _position(query, "upto")
+    if paused_at is None:
         return {"newer_than": 0}
     found = await web.operations.events(_event_query(query), before=_END_OF_LOG, limit=1)
-    return {"newer_than": max(found.events[0].position - top, 0) if found.events else 0}
+    return {"newer_than": max(found.events[0].position - paused_at, 0) if found.events else 0}
 
 
 async def _choices(web: Web, query: Query) -> Context:
@@ -171,6 +169,7 @@ async def _event_bytes(web: Web, request: Request) -> Response:
 
 
 async def _event_by_id(web: Web, request: Request) -> Response:
+    """Redirect to the page of the event that the URL names by its `id` and its timestamp, `ms`."""
     query = request.query_params
     position = await position_of(web, query.get("id", ""), _position({"ms": query.get("ms", "")}, "ms") or 0)
     return RedirectResponse(address("/events/one", position=str(position)), 303)

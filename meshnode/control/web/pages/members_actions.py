@@ -44,6 +44,7 @@ async def _withdraw(web: Web, request: Request, form: Form) -> Response:
 
 
 async def _decide(web: Web, request: Request, form: Form) -> Response:
+    """Approve or deny a device that has presented an invite."""
     yes = form.get("answer") == "yes"
     who = await web.operations.decide(form.get("site", ""), approve=yes)
     name = f"{shown(who.name, 40)} ({who.short})"
@@ -57,6 +58,7 @@ async def _nearby_open(web: Web, request: Request, _form: Form) -> Response:
 
 
 async def _nearby_answer(web: Web, request: Request, form: Form) -> Response:
+    """Pass on the user's answer to whether both devices show the same pairing digits."""
     yes = form.get("answer") == "yes"
     view = await web.operations.nearby_answer(form.get("code", ""), yes=yes)
     if not yes:

@@ -90,6 +90,7 @@ def _choices(kinds: Counter[str], chosen: str | None, *, everything: bool) -> li
 
 async def _acknowledge(web: Web, request: Request, form: Form) -> Response:
     number = form.get("id", "")
+    # 18 digits always fit SQLite's integers.
     if not (number.isascii() and number.isdigit() and len(number) < 19):
         raise UsageError("the notice id must be a number")
     await web.operations.acknowledge([int(number)])
@@ -100,12 +101,12 @@ async def _acknowledge_all(web: Web, request: Request, form: Form) -> Response:
     """Acknowledge the notices on all pages, except those raised since the page was rendered."""
     until = form.get("until_ms", "")
     until_ms = int(until) if until.isascii() and until.isdigit() and len(until) < 19 else 0
-    found = await web.operations.notices(kind=form.get("kind") or None)
-    seen = [each.id for each in found if each.last_ms <= until_ms]
+    notices = await web.operations.notices(kind=form.get("kind") or None)
+    seen = [each.id for each in notices if each.last_ms <= until_ms]
     done = (await web.operations.acknowledge(seen)).acknowledged if seen else 0
-    newer = len(found) - len(seen)
-    rest = f" Kept {count(newer, 'newer notice')}." if newer else ""
-    return _respond(web, request, f"{count(done, 'notice')} acknowledged.{rest}")
+    newer = len(notices) - len(seen)
+    kept_text = f" Kept {count(newer, 'newer notice')}." if newer else ""
+    return _respond(web, request, f"{count(done, 'notice')} acknowledged.{kept_text}")
 
 
 def _respond(web: Web, request: Request, text: str) -> Response:

@@ -123,7 +123,7 @@ def _cell(query: Query, cell: CellView, labels: SiteLabels, room: int) -> Displa
     if value is None:
         value = EVICTED if cell.value is msgspec.UNSET else display_value(cell.value, room, PREVIEW)
     href = ""
-    if value.large and not value.whole:
+    if value.large and not value.whole:  # the preview is cut, and so is the expanded text
         href = address("/tables/value", table=query["table"], key=query["key"], column=cell.name)
     return DisplayedCell(
         shown(cell.name, 60), element_id(cell.name), cell.state, value, _authorship(cell.clock, labels), href
@@ -131,6 +131,7 @@ def _cell(query: Query, cell: CellView, labels: SiteLabels, room: int) -> Displa
 
 
 def _authorship(clock: ClockView | None, labels: SiteLabels) -> Authorship | None:
+    """Return the author and time of a write, or None if there is no such write."""
     return None if clock is None else Authorship(labels.of(clock.site), *clock.hlc, clock.event)
 
 
