@@ -52,7 +52,11 @@ class Membership(msgspec.Struct, frozen=True):
         return self.founder_key if site == self.founder else None
 
     def judge(self, site: bytes, hlc: Hlc) -> str | None:
-        """Return why an event by `site` at `hlc` is dropped, or None. Retirement outranks role (profile §9)."""
+        """Return why an event by `site` at `hlc` is dropped, or None (profile §9).
+
+        An event is dropped if its signer is unknown, has voided it, or was retired or a reader at that time. The first
+        reason that applies is returned. The founder is not in `by_site`, and may always write.
+        """
         member = self.by_site.get(site)
         if member is None:
             return None if site == self.founder else "unknown-signer"
@@ -97,6 +101,7 @@ class Membership(msgspec.Struct, frozen=True):
         member = self.by_site.get(site)
         if member is None:
             return site == self.founder
+        # Only present and former authorities have a path, and only retired sites a cutoff.
         return member.path is not None and member.cutoff is None and member.role_at(hlc) == AUTHORITY
 
     def retired(self, site: bytes) -> Hlc | None:
@@ -169,6 +174,7 @@ class _Evaluation:
     """One evaluation of a set of records. `settled` maps each processed authority to its path."""
 
     def __init__(self, records: Iterable[Record], founder_key: bytes) -> None:
+        """Group the distinct records by signer, in the order of issue, and queue the founder to be settled first."""
         self.founder = site_id_of(founder_key)
         self.founder_key = founder_key
         self.counted: set[bytes] = set()
@@ -193,6 +199,7 @@ class _Evaluation:
         """Settle the authorities by seniority, and then apply what other sites have signed about themselves."""
         while self._queue:
             path, site = heappop(self._queue)
+            # A site that was promoted several times is queued once for each. Its most senior path comes first.
             if site not in self.settled:
                 self.settled[site] = path
                 self._apply_voids(site)

@@ -37,6 +37,7 @@ class Policy(msgspec.Struct, frozen=True):
         """Return how many days of history this class replicates: 0 for none, infinity for all."""
         if table_class is TableClass.SHARED:
             return math.inf
+        # The third class, raw, replicates only with the opt-in. A budget of 0 means no limit.
         if table_class is TableClass.PRIVATE or not self.replicate_raw_ingress:
             return 0
         return self.replay_budget_days or math.inf

@@ -45,6 +45,7 @@ def row_noun(table: str) -> str:
 
 
 def _first_line(value: Any) -> str:
+    """Return the first non-blank line of a text, or "" for any other value. Only the start of a long text is read."""
     return value[: 8 * NAME_CHARACTERS].strip().partition("\n")[0].strip() if isinstance(value, str) else ""
 
 

@@ -130,6 +130,7 @@ def _check_names(names: Iterable[str]) -> None:
 
 
 def _check_table(table: TableDefinition) -> None:
+    """Raise MalformedError unless a definition is valid. One that announces the table's removal needs no key."""
     _check_names((table.schema, table.table))
     _require(not is_reserved(table.schema, table.table), "the table's name is reserved")
     _require(bool(table.key) or table.removed, "a table needs a key")
@@ -189,6 +190,7 @@ def _check_creation(creation: Creation, table: str) -> None:
 
 
 def _check_cut(cut: HistoryCut) -> None:
+    """Raise MalformedError unless a history cut is valid. `authors` counts and checksums each site's events."""
     _check_names((cut.schema, cut.table))
     _require(not is_reserved(cut.schema, cut.table), "the table's name is reserved")
     _require(all(0 <= each <= U64_MAX for each in (cut.until_ms, cut.erased_ms)), "a time must not be negative")

@@ -72,8 +72,8 @@ def added_patterns(before: Scope, after: Scope) -> list[tuple[str, str]]:
     if len(schemas) * len(tables) > _MAX_COMPARED_PAIRS:
         return [(WILDCARD, WILDCARD)]
     pairs = [(schema, table) for schema in sorted(schemas) for table in sorted(tables)]
-    found = [pair for pair in pairs if after.contains(*pair) and not before.contains(*pair)]
-    return [pair for pair in found if not any(_covers(other, pair) for other in found if other != pair)]
+    added = [pair for pair in pairs if after.contains(*pair) and not before.contains(*pair)]
+    return [pair for pair in added if not any(_covers(other, pair) for other in added if other != pair)]
 
 
 def _covers(wide: tuple[str, str], narrow: tuple[str, str]) -> bool:

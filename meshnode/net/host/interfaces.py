@@ -81,6 +81,7 @@ def virtual_reason(name: str, device: Device = UNKNOWN) -> str:
     A bridge with a physical port is the LAN regardless of its name, as on a NAS or VM host. So is a container's `eth0`,
     regardless of its type.
     """
+    # A `card` is backed by hardware. In a container, a port may reach the LAN without being one.
     if is_physical(name, device) or any(port.card for _, port in device.ports):
         return ""
     if device.bridge and any(not virtual_reason(port_name, port) for port_name, port in device.ports):

@@ -61,7 +61,10 @@ class WifiGuard:
         self._cache_expires_at = float("-inf")
 
     async def look(self, interfaces: Sequence[Interface]) -> BlockedInterfaces:
-        """Return the blocked interfaces. Networks are cached until the interfaces change or WIFI_POLL_S passes."""
+        """Return the blocked interfaces. Networks are cached until the interfaces change or WIFI_POLL_S passes.
+
+        The result's `moved` flag says that an interface became blocked because it joined another network.
+        """
         if self._policy.everywhere:
             self._allowed.clear()
             return BlockedInterfaces()

@@ -56,6 +56,7 @@ class IrohSocket:
     @property
     def address(self) -> IrohAddress:
         """The current address. Its relay is empty until iroh has chosen one."""
+        # While the socket is closed, only the id is known.
         if self._raw is None:
             return IrohAddress(self.id)
         own = self._raw.addr()

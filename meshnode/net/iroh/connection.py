@@ -31,6 +31,9 @@ class IrohConnection:
 
     `greeting` proves this device's identity, and is written to the control stream first. `sink` is the link that gets
     the peer's data. `on_ended` is called once, after the sink was notified.
+
+    `_raw` is None until iroh has completed its handshake. `sink` and `_liveness`, which pings the peer, are None until
+    the peer is authenticated. `_raw` and `_liveness` are None again once the connection is released.
     """
 
     def __init__(
@@ -193,6 +196,7 @@ class IrohConnection:
         self.close(CloseCode.PROTOCOL_ERROR, "the peer opened a second event stream")
 
     async def _accept_side_streams_untrusted(self, raw: iroh.Connection) -> None:
+        """Hand each further stream that the peer opens to the link, once the peer is authenticated."""
         while True:
             stream = await raw.accept_bi()
             if await self._await_authentication() and self.sink is not None and not self.closing:

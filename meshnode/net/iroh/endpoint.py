@@ -77,6 +77,7 @@ class IrohEndpoint:
 
         `on_proven` is called once the peer is authenticated.
         """
+        # Do not start a connection while the socket is being replaced.
         async with self._rebinding:
             if self._background.stopped:
                 raise TransportError("the endpoint is closed", CloseCode.SHUTTING_DOWN)

@@ -59,6 +59,7 @@ class Liveness:
         """Answer pings and record answers until the connection ends. Other datagrams are ignored."""
         while True:
             datagram = await self._raw.read_datagram()
+            # Pings are numbered. An answer that is late, repeated or for an unsent ping proves nothing.
             kind, number = datagram[:1], datagram[1 : 1 + _NUMBER_BYTES]
             if kind == _PING:
                 self._send(_PONG + number)

@@ -82,11 +82,13 @@ class IrohSideStream:
         self._writing = spawn(self._write_queued())
 
     async def read(self, most: int) -> bytes:
+        """Return up to `most` bytes, or none at the end of the stream. Buffered data comes before any error."""
         while not self._unread:
             if self._read_error is not None:
                 raise self._read_error
             if self._at_eof:
                 return b""
+            # A cancelled call may have left its task running.
             self._reading = self._reading or self._spawn(self._read_chunk())
             await self._changed.listen().wait()
         data = bytes(self._unread[:most])
@@ -94,6 +96,7 @@ class IrohSideStream:
         return data
 
     async def write(self, data: bytes) -> None:
+        """Queue all of `data`, waiting whenever CHUNK_BYTES are already queued. Raises TransportError."""
         sent = 0
         while sent < len(data):
             if self._write_error is not None:
@@ -117,7 +120,7 @@ class IrohSideStream:
         self._close(abort=True)
 
     def ended(self, ending: CloseInfo) -> None:
-        """Fail pending and later calls, because the connection has ended."""
+        """Fail pending and later calls, because the connection has ended. Data that is complete stays readable."""
         self._closed = True
         self._write_error = self._write_error or closed_error(ending)
         if not self._at_eof:

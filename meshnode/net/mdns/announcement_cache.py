@@ -65,6 +65,7 @@ class _Entry(msgspec.Struct, frozen=True):
         return self.status is AnnouncementStatus.VERIFIED or self.status in _UNVERIFIABLE
 
     def seen(self) -> SeenAnnouncement:
+        """Describe the entry for display. An unverifiable one has no reason of its own, so its status gives one."""
         claim = self.announcement
         reason = self.reason or _UNVERIFIABLE.get(self.status, "")
         return SeenAnnouncement(claim.instance, self.status, reason, claim.site, claim.tag, claim.port, claim.addresses)
@@ -105,8 +106,10 @@ class AnnouncementCache:
     def would_keep(self, announcement: Announcement) -> bool:
         """Return whether `add` would cache it, so that the caller can skip the expensive address lookup."""
         entry = self._verify(announcement)
+        # Rejected announcements have their own bounded list, for diagnostics.
         if not entry.is_accepted:
             return self.can_list_rejected(announcement.instance)
+        # None means that the cache is full, and that nothing may be evicted for this entry.
         return announcement.instance in self._instances or self._evictions_for(entry) is not None
 
     def can_list_rejected(self, instance: str) -> bool:

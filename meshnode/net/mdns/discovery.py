@@ -366,6 +366,7 @@ class Discovery:
             responder.forget(instance)
 
     async def _resolve(self, responder: Responder, instance: str) -> None:
+        """Query an instance's DNS records and store it, or forget it if no answer arrives in time."""
         resolved = await responder.resolve(instance, self._timing.resolve_s)
         if resolved is None:
             self._dispatch(self._cache.remove(instance))
@@ -404,13 +405,13 @@ class Discovery:
     def _dispatch(self, changes: list[DiscoveryEvent]) -> None:
         """Schedule the callbacks on the event loop, so that their exceptions cannot reach zeroconf."""
         loop = asyncio.get_running_loop()
-        for one in changes:
-            if isinstance(one, DiscoveredSite):
-                loop.call_soon(self._on_sighting, one)
-            elif isinstance(one, SiteLost):
-                loop.call_soon(self._on_gone, one.site)
+        for change in changes:
+            if isinstance(change, DiscoveredSite):
+                loop.call_soon(self._on_sighting, change)
+            elif isinstance(change, SiteLost):
+                loop.call_soon(self._on_gone, change.site)
             else:
-                self._count_ignored(one, loop.time())
+                self._count_ignored(change, loop.time())
 
     def _count_ignored(self, one: IgnoredAnnouncement, now: float) -> None:
         """Post at most one notice a minute, with a count, since any host can send invalid announcements."""

@@ -348,6 +348,7 @@ class MutualConnection(QuicConnection):
         """Return the earlier of aioquic's timer and the MTU probe timer."""
         at = super().get_timer()
         probe_at = self._path_size.next_at() if self._can_probe else None
+        # aioquic has no timer before the connection starts or after it has ended, and no probe is due then either.
         return at if probe_at is None or at is None else min(at, probe_at)
 
     @property
@@ -356,6 +357,7 @@ class MutualConnection(QuicConnection):
 
     @property
     def _can_probe(self) -> bool:
+        """Whether an MTU probe may be sent: the connection is established, and the peer's address is validated."""
         return (
             self._handshake_confirmed
             and self._state is QuicConnectionState.CONNECTED
@@ -363,6 +365,7 @@ class MutualConnection(QuicConnection):
         )
 
     def _resize(self, size: int) -> None:
+        """Set the datagram size. The connection, its pacer and its congestion control each keep a copy."""
         if size != self._max_datagram_size:
             self._max_datagram_size = self._loss._pacer._max_datagram_size = size
             self._congestion.resize(size)

@@ -268,6 +268,7 @@ class Connection:
         """Handle aioquic's queued events, and then hand the collected stream data to the link in one call."""
         while (event := self.quic.next_event()) is not None:
             self._handle_untrusted(event)
+        # A datagram that only looked like the start of a handshake must not hold a connection until the timeout.
         if not self.opened_by_us and not self.quic.decrypted_something:
             self.abandon("no packet could be decrypted")
         if self.closing:

@@ -205,6 +205,7 @@ class Endpoint:
         self._by_id.pop(connection_id, None)
 
     def on_handshake_untrusted(self, connection: Connection, certificates: list[x509.Certificate], alpn: str) -> None:
+        """Verify the peer's certificate after the TLS handshake, and report the result to the authenticator."""
         try:
             peer = authenticate_untrusted(certificates, self.identity.mesh_id)
         except TransportError as error:

@@ -124,6 +124,7 @@ class QuicSideStream:
 
     def refill(self) -> None:
         """Fill the send buffer. Waking the writer for this would cost a second transmission for every ack."""
+        # `_unsent` is the rest of the data that a `write` call is waiting to hand over.
         room = _UNACKNOWLEDGED_BYTES - self._quic.unacknowledged(self._id) if self._unsent else 0
         if room > 0 and self._write_error is None:
             self._stream.sender.write(self._unsent[:room])  # type: ignore[arg-type]  # it copies any buffer
