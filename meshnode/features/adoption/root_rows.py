@@ -152,7 +152,7 @@ def _content(table: AppTable, row: Values) -> tuple[Any, ...]:
 
 def _share_unique_value(table: AppTable, ours: Sequence[Values], theirs: Sequence[Values]) -> bool:
     """Return whether one of the file's rows, `ours`, has the same UNIQUE value as one of the store's, `theirs`."""
-    uniques = [each for each in table.indexes if each.columns]  # not those on expressions
+    uniques = [each for each in table.indexes if each.columns]  # a partial or expression index has none
     # A claim is a row's value in one index. It is None if it contains a null, which never clashes.
     claims = [
         {each.claim([row[name] for name in each.columns or ()]) for row in rows for each in uniques}

@@ -189,7 +189,7 @@ class AdoptionService:
     async def adopt_if_in_file(self, table: str, *, own_numbers: bool, table_class: str | None) -> bool:
         """Adopt a table that the application created in the primary file, and return whether it is there.
 
-        The primary file is the adopted file that used to be the node's own database.
+        The primary file is the adopted file that stands for the node's database, as in `query`.
         """
         file = await self.primary_file()
         if file is None or not await asyncio.to_thread(lifecycle.has_table, file.path, table):

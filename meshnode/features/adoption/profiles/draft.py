@@ -184,7 +184,7 @@ class _TableDraft:
 
     def _unique_rules(self) -> Iterator[str]:
         """Yield a rule for each UNIQUE index, and for the columns that seem unique by name or index and by sample."""
-        # The first of `uniques` is the table's key, and one without `columns` is an index on an expression.
+        # The first of `uniques` is the table's key, and a partial or expression index has no `columns`.
         declared = [each.columns for each in self._table.uniques[1:] if each.columns] if self._table else []
         for columns in declared:
             yield self._rule(columns, "declared UNIQUE; without a rule, the later row is hidden")

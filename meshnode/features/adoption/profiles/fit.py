@@ -116,6 +116,7 @@ def _impossibilities(section: TableProfile, table: AppTable, tables: Mapping[str
         if parent in tables and len(tables[parent].key) > 1:
             text = f"one column cannot refer to table {quoted(parent)}, whose key has several"
             yield ProfileError((*path, "references", column), text)
+        # A `references` value other than the parent's name is a list of possible parents.
         elif parent in tables and tables[parent].rowid_key and section.references[column] != parent:
             text = f"table {quoted(parent)} has integer ids, so a value would not say which of several tables it means"
             yield ProfileError((*path, "references", column), text)

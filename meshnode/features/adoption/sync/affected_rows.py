@@ -82,12 +82,12 @@ class AffectedRows:
         changed, decided = [], []
         for row, (old, _) in region.rows.items():
             verdict = region.verdicts.get(row)
-            new = verdict and verdict.base
+            new = verdict and verdict.base  # a deleted row has no verdict
             # `!=` alone would take 1 and 1.0 for the same value.
             differs = old != new or bool(old and new and differing(old.values, new.values, new.values))
             if differs:
                 changed.append((row, old, new))
-            # A row that stays hidden may need another repair, or another text in its conflict.
+            # A row that stays hidden or lacks a parent may need another repair, or another text in its conflict.
             has_problem = verdict and (verdict.unmet or verdict.base.hidden)
             was_decided_earlier = row in self.after
             if differs or row in incoming or was_decided_earlier or has_problem:
@@ -233,18 +233,19 @@ class _Region:
         claims = {
             each for row, base in rows for each in workspace.parent_claims(workspace.tables[row[0]], base.mesh_row)
         }
+        # The roles from ALIAS to RIVAL select the rows that had, have or want one of the referenced values.
         parents = self._linked(claims - self._parents_known, Role.ALIAS, Role.RIVAL)
         self._parents_known |= claims
-        found: dict[RowId, BaseRow] = {}
+        loaded: dict[RowId, BaseRow] = {}
         while parents := [row for row in parents if row not in self._parents and row not in self.rows]:
             page = {row: self._as_parent(row, base) for row, base in self._load(parents)}
-            found.update(page)
+            loaded.update(page)
             self._parents.update(page)
             # Go on with the rows that are shown in the place of hidden duplicates.
             parents = [
                 (row[0], base.rival) for row, base in page.items() if base.hidden is Hidden.DUPLICATE and base.rival
             ]
-        return found
+        return loaded
 
     def _as_parent(self, row: RowId, base: BaseRow) -> BaseRow:
         """Keep only the columns that a reference can name, because the others may be large."""

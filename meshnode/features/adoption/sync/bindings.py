@@ -370,6 +370,7 @@ def _new_binding(table: AppTable, earlier: Binding | None) -> Binding:
     """Return a binding for a table's present definition, with what an earlier one knows about its columns' past."""
     types = [(column.name, column.declared, column.not_null) for column in (*table.key, *table.columns.values())]
     definition = repr((types, table.uniques, table.references, sorted(table.checked)))
+    # Stand-ins replace the application's own collations, so they also decide which values are equal.
     definition += "".join(repr(each.stand_ins) for each in table.uniques if each.stand_ins)
     binding = Binding(
         table.name,
@@ -423,9 +424,10 @@ def _with_stated(binding: Binding, stated: Mapping[str, str]) -> Binding:
 
     If that changes any, the table is scanned again, so that values under the old names reach the new columns.
     """
-    gone = {old: new for old, new in stated.items() if old not in binding.columns}
-    renamed = {name: former for name, former in binding.renamed.items() if former not in gone}
-    renamed.update({new: old for old, new in gone.items() if new in binding.columns})
+    # A rename may be stated before its migration, and applies only once the old column is gone.
+    carried_out = {old: new for old, new in stated.items() if old not in binding.columns}
+    renamed = {name: former for name, former in binding.renamed.items() if former not in carried_out}
+    renamed.update({new: old for old, new in carried_out.items() if new in binding.columns})
     if renamed == binding.renamed:
         return binding
     return msgspec.structs.replace(binding, renamed=renamed, scan=binding.scan or Scan.COMPARE)
@@ -450,7 +452,7 @@ def _register(context: Context, tx: Tx, entry: TableEntry, table: BoundTable, st
     columns.update({old: columns[new] for old, new in stated.items() if new in columns and fold_case(old) not in taken})
     before = context.destination(tx, entry)
     if not create_store_table(tx, entry.text, key, columns) and entry.registered:
-        return
+        return  # the store's table needed no change
     if before is not None and before.key_names != key.keys():
         request_table_history(context, tx, entry)  # events with the new key were dropped on arrival
     # Both key forms share one SQL table, so only one can be registered.

@@ -94,7 +94,8 @@ class Capture:
     def _reused_keys(self, rows: Sequence[FileRow], moved: Collection[Key]) -> set[Key]:
         """Return the keys that were deleted and now belong to a different row, rather than to the same one again.
 
-        `moved` has the keys that a row has left or taken in an UPDATE.
+        `moved` has the keys that a row has left or taken in an UPDATE. A row has no `values` if the file now has
+        nothing under its key.
         """
         table = self._table
         deleted = [row for row in rows if row.note and row.note.deleted_ms is not None]
@@ -105,9 +106,9 @@ class Capture:
         for row in deleted:
             if not limits.is_valid_key(row.key):
                 continue
-            if found := base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(row.key)):
-                former_rows.append(found)
-                _, base = found
+            if holder := base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(row.key)):
+                former_rows.append(holder)
+                _, base = holder
                 if row.values and differing(row.values, base.file_row, table.app.columns):
                     changed.append((row.key, base.file_row, row.values))
         reused = {row.key for row in deleted if row.key in moved}  # an UPDATE of the key leaves no doubt
@@ -168,6 +169,7 @@ class Capture:
         row = (table.no, table.encode_key(key))
         self._record_write_span(row, note)
         before = base_rows.get(self._tx, row)
+        # If the key's previous row has a delete that is not signed yet, both the delete and the insert must be.
         action = Action.RECREATE if before is not None and before.hidden is Hidden.DELETED else Action.INSERT
         names = list(table.app.columns)
         unsigned = Unsigned(action, names) if self._migration is None else Unsigned(action, unproven=names)
@@ -234,7 +236,7 @@ class Capture:
         unset = []
         for name in self._binding.shared:
             value, logged = values[name], [each[name] for each in writes if name in each]
-            is_superseded = len(logged) >= 2 and same_value(value, logged[-2])
+            is_superseded = len(logged) >= 2 and same_value(value, logged[-2])  # the latest write has replaced it
             is_placeholder = same_value(value, self._arrival_values[name])
             # If the mesh has no value, other files need even a placeholder, unless it is null.
             if is_superseded or (is_placeholder and (name in has_mesh_value or value is None)):

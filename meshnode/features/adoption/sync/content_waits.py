@@ -63,7 +63,7 @@ class ContentWaits:
         stored = store_rows.load(tx, table, row[1])
         if stored is None:
             return []  # a forgotten row is removed at once
-        if stored.whole:
+        if stored.whole:  # it is live, and not just what an edit has left of a deleted row
             keys = ((each, parent_key(workspace, each, stored.values)) for each in table.app.references)
             parents = ((workspace.parent_table(reference).no, key) for reference, key in keys if key is not None)
             return [each for each in parents if not self._is_shown(each)]

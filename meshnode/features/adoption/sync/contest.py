@@ -128,7 +128,7 @@ class Contest:
         return not self._theirs_is_only_migrated(name, stored.newest([name]))
 
     def row_wins(self, unsigned: Unsigned, row: Values) -> bool:
-        """Return whether the file's row beats the store's delete."""
+        """Return whether the file's row beats the store's delete, and record the conflicts and doubts between them."""
         action, tombstone = unsigned.action, self._stored.state.tombstone or self._stored.latest
         is_user_edit = action is Action.UPDATE and not self._latest.issuperset(unsigned.written)
         if action is Action.FOUND or is_user_edit:  # a row found at adoption has no date, so it always loses
@@ -168,7 +168,10 @@ class Contest:
         return written_ms(rank) <= self._at_ms or self._provenance.seems_generated(name, rank, theirs)
 
     def group_wins(self, cells: Values) -> bool:
-        """Return whether the file's `cells` beat the store's, in columns that the profile says win or lose together."""
+        """Return whether the file's `cells` beat the store's, in columns that the profile says win or lose together.
+
+        They win if the file has seen the store's values. Otherwise the later write wins, and the conflict is recorded.
+        """
         stored = self._stored
         unseen = differing(stored.values, self._base.values, [name for name in cells if name in stored.values])
         if not unseen:
@@ -195,6 +198,7 @@ class Contest:
         """Return whether the log shows that some columns have had only the store's values."""
         writes = [each.columns or {} for each in whole_rows.history(self._tx, *self._row)]
         values = self._stored.values
+        # The first write is the insert, in which an absent column is null. Later ones have only the changed columns.
         later = (differing(each, values, [name for name in names if name in each]) for each in writes[1:])
         return bool(writes) and not differing(writes[0], values, names) and not any(later)
 

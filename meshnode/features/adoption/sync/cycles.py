@@ -63,7 +63,10 @@ def _record_new_cycles(
 
 
 def undo_move(workspace: Workspace, conflict: FileConflict, *, first: bool) -> list[LocalChange]:
-    """Return the change that gives one side's row its former parent, unless the cycle has ended."""
+    """Return the change that gives one side's row its former parent, unless the cycle has ended.
+
+    `first` selects the row of the conflict's first side, which is the later move.
+    """
     table, detail = workspace.tables[conflict.row[0]], conflict.detail
     key = conflict.row[1] if first else detail.rival or b""  # `rival` is the second side's row
     if _cycle_through(workspace, (table.no, key)) is None:

@@ -156,7 +156,10 @@ class FileEdits:
         return base.hidden is Hidden.SAME_ID
 
     def _identity(self, row: RowId, base: BaseRow | None) -> tuple[int, object]:
-        """Return a row's table and birth token, which survive renumbering. Without a token, return the row's key."""
+        """Return a row's table and birth token, which survive renumbering. Without a token, return `row`.
+
+        The token is the last key column in the mesh. It tells apart rows that got one id on different devices.
+        """
         table = self._workspace.tables[row[0]]
         return (row[0], base.values[table.key_names[-1]]) if base is not None and table.has_own_token else row
 

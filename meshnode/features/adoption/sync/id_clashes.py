@@ -61,16 +61,17 @@ def hidden_neighbors(workspace: Workspace, rows: Iterable[RowId]) -> list[RowId]
 
     A lone id may be a product code, and is not renumbered. The arrival of row 8 shows that 7 is only a counter.
     """
-    tx, found = workspace.tx, []
+    tx, hidden = workspace.tx, []
     for table_no, keys in by_table(rows).items():
         table = workspace.tables[table_no]
+        # This concerns tables with per-device id ranges. Every clash has a conflict, so without any there is none.
         if table.has_blocks and file_conflicts.any_active(tx):
             ids = (key_of(key).get(table.key_names[0]) for key in keys)
             nearby = sorted({each for row_id in ids if isinstance(row_id, int) for each in _neighbors(row_id)})
             claims = [claim for each in nearby if (claim := table.app.uniques[0].claim([each]))]
             rivals = list(base_rows.linked_to_any(tx, table_no, claims, Role.RIVAL, Role.RIVAL))
-            found += [row for row in rivals if _has_undecided_clash(workspace, row)]
-    return found
+            hidden += [row for row in rivals if _has_undecided_clash(workspace, row)]
+    return hidden
 
 
 def unused_ids(workspace: Workspace, table: BoundTable) -> Iterator[int]:

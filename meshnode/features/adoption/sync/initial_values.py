@@ -113,7 +113,10 @@ def _is_inserted_default(table: BoundTable, heads: RowHeads, name: str, write: W
 
 
 def _group_cells(table: BoundTable, write: Write, name: str) -> Values:
-    """Return a write's cells in a column's group, with those that say which rows they refer to."""
+    """Return a write's cells in the `together` group of the column `name`.
+
+    A foreign key in the group brings along its internal cell, which identifies the parent row.
+    """
     group = group_of(table, name)
     parents = (each.cell for each in table.app.references if not set(group).isdisjoint(each.columns))
     return {each: write.cells[each] for each in (*group, *parents) if each in write.cells}

@@ -114,22 +114,23 @@ def renumbered(workspace: Workspace, table: BoundTable, key: bytes, delete: Rank
     """
     if table.token is None or not table.app.has_moving_key:
         return None
-    found = _new_key(workspace, table, key, delete)
-    if isinstance(found, Fate):
+    new_key = _new_key(workspace, table, key, delete)
+    if isinstance(new_key, Fate):  # the delete is not marked as a key change
         return None
-    stored = store_rows.load(workspace.tx, table, found)
+    stored = store_rows.load(workspace.tx, table, new_key)
     if stored is None or not stored.whole:  # it may have moved again
-        found = trace(workspace, table, found)
-    return found if isinstance(found, bytes) and key_of(found)[table.token] == key_of(key)[table.token] else None
+        new_key = trace(workspace, table, new_key)
+    return new_key if isinstance(new_key, bytes) and key_of(new_key)[table.token] == key_of(key)[table.token] else None
 
 
 def load_renumbered(workspace: Workspace, table: BoundTable, stored: StoreRow | None) -> StoreRow | None:
     """Return the row under its new key if `stored` was deleted only in order to renumber it, or else None."""
+    # A row is `whole` unless it is deleted, or is only what an edit has left of a deleted row.
     if stored is None or stored.whole or stored.state.tombstone is None:
         return None
     key = renumbered(workspace, table, table.encode_key(stored.values), stored.state.tombstone)
-    found = None if key is None else store_rows.load(workspace.tx, table, key)
-    return found if found is not None and found.whole else None
+    moved = None if key is None else store_rows.load(workspace.tx, table, key)
+    return moved if moved is not None and moved.whole else None
 
 
 def _new_key(workspace: Workspace, table: BoundTable, key: bytes, tombstone: Rank) -> bytes | Fate:
@@ -137,6 +138,7 @@ def _new_key(workspace: Workspace, table: BoundTable, key: bytes, tombstone: Ran
     before = _two_before(workspace, tombstone)
     if before and all((each.schema, each.table) == (table.schema, table.name) for each in before):
         write, delete = before
+        # An event without `columns` is a delete.
         if write.columns is not None and delete.columns is None and cbor.encode(delete.key) == key:
             new_key = cbor.encode(write.key)
             return Fate.DELETED if new_key == key else new_key
