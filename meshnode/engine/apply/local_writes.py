@@ -240,7 +240,7 @@ def _check_change(change: LocalChange, destination: ReplicatedTable) -> None:
             f"invalid key for table {destination.text!r}: expected exactly the key columns {named}, "
             f"got {key_text(change.key) or 'an empty key'}"
         )
-    # A delete has no columns to check. `accepted` returns its argument itself if every column is valid.
+    # A delete has no columns to check. If `accepted` returns its argument itself, every column is valid.
     if change.columns is None or destination.accepted(change.columns) is change.columns:
         return
     for name, value in change.columns.items():

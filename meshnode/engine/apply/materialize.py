@@ -199,7 +199,7 @@ class Materializer:
                 merge.delete(rank)
                 continue
             accepted = destination.accepted(columns)
-            if accepted is not columns:  # it is a copy only if a column was left out or renamed
+            if accepted is not columns:  # a copy, which may lack some columns
                 self._count_ignored(destination, event, accepted)
             merge.upsert(rank, accepted)
         return merge

@@ -85,7 +85,7 @@ def _ack_clock(ack: Settlement, now_ms: int) -> Hlc | None:
 
 
 def _resent_ranges(tx: Tx, stream: Stream, row: StagedRow, ack: Settlement, hlc: Hlc) -> list[AckRange]:
-    """Return ranges for the resent events that no earlier ack covered."""
+    """Return ranges for the events of the resent frame `row` that the peer refused before and has now accepted."""
     known = ack_history.of_peer(tx, stream.no)
     # A range has no clock if the peer refused part of its frame. A SENT range dates from before a stream restart.
     unacked = [each for each in known if each.hlc is None and each.kind != SENT]

@@ -116,10 +116,12 @@ class Concurrency:
     def position(self, rank: Rank) -> int | None:
         """Return the log position of an event, or None if it is not in the log."""
         if rank not in self._positions:
-            number = self._context.sites.find(self._tx, rank[SITE_OF_RANK])
+            site_no = self._context.sites.find(self._tx, rank[SITE_OF_RANK])
             event_id = rank[EVENT_ID_OF_RANK]
-            found = None if number is None else event_log.position_of(self._tx, number, hlc_of_rank(rank), event_id)
-            self._positions[rank] = found
+            position = (
+                None if site_no is None else event_log.position_of(self._tx, site_no, hlc_of_rank(rank), event_id)
+            )
+            self._positions[rank] = position
         return self._positions[rank]
 
     def note_peer_has_ours(self, hlc: Hlc) -> None:
@@ -139,6 +141,7 @@ class Concurrency:
         return sends_all_history and self._scopes[site].contains(entry.schema, entry.name)
 
     def _ack_ranges(self, number: int) -> list[AckRange]:
+        """Return the ack history of the peer with this site number."""
         if number not in self._ranges:
             self._ranges[number] = ack_history.of_peer(self._tx, number)
         return self._ranges[number]
@@ -147,10 +150,11 @@ class Concurrency:
         """Return whether this device may have had an event before, and lost it to an eviction, purge or restore."""
         site = rank[SITE_OF_RANK]
         if site not in self._replay_bounds:
-            number = self._context.sites.find(self._tx, site)
-            self._replay_bounds[site] = None if number is None else replay_bounds.up_to(self._tx, number)
-        end = self._replay_bounds[site]
-        return end is not None and hlc_of_rank(rank) <= end
+            site_no = self._context.sites.find(self._tx, site)
+            self._replay_bounds[site] = None if site_no is None else replay_bounds.up_to(self._tx, site_no)
+        # The clock up to which the site's events may have been lost here, or None if none were.
+        bound = self._replay_bounds[site]
+        return bound is not None and hlc_of_rank(rank) <= bound
 
     def _has_waited(self, theirs: Rank, ours: Rank) -> bool:
         """Return whether their event was logged before ours, and so has only waited to be merged."""
@@ -183,5 +187,7 @@ class Concurrency:
         except CorruptStateError:  # assume that everything was sent; the sender reports the damage
             return self._context.next_position, frozenset()
         cursor = staged[-1].cursor_after if staged else (outbound.cursor if outbound else 0)
-        events = (*outbound_stream.OVERTAKING, outbound_stream.EVENTS_RESENT)
-        return cursor, frozenset(at for each in staged if each.items.kind in events for at in each.items.positions)
+        unordered_kinds = (*outbound_stream.OVERTAKING, outbound_stream.EVENTS_RESENT)
+        return cursor, frozenset(
+            at for each in staged if each.items.kind in unordered_kinds for at in each.items.positions
+        )

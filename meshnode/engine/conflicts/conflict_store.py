@@ -254,6 +254,7 @@ def rename_column(tx: Tx, entry: TableEntry, old: str, new: str) -> None:
 
 
 def _with_column_renamed(side: Side, old: str, new: str) -> Side:
+    """Rename a column in a side's value. Only a write that conflicts with a delete has a dict of columns."""
     if not isinstance(side.value, dict):
         return side
     return replace(side, value=dict(with_current_names(side.value, {old: new})))
@@ -316,6 +317,7 @@ def _select(tx: Queryable, where: str, *values: Any) -> list[Conflict]:
 
 
 def _conflict(row: Sequence[Any]) -> Conflict:
+    """Decode a row of the ledger. Raises CorruptStateError."""
     conflict_id, table_no, key, column, ours, our_value, position, theirs, their_value, their_no, *rest = row
     certain, status, reason, is_watched, recorded_ms, change, is_derived, cells = rest
     try:

@@ -243,7 +243,7 @@ class RowConflicts:
         It stays open if the write may come from an application, which saw only the winner, and does not restore the
         loser.
         """
-        stored = pair.stored
+        stored = pair.stored  # a DetectedConflict if this batch found it
         is_open = stored.status is Status.OPEN if isinstance(stored, Conflict) else not stored.agreed
         saw_only_winner = self._may_be_sql and is_open
         if not saw_only_winner or self._restores_loser(pair, columns or {}):

@@ -69,9 +69,9 @@ def announce(context: Context, tx: Tx) -> None:
         return  # only an active member announces
     old_sites = old_members(context, tx)
     own_period = latest.get(context.site)
-    announced = set(own_period.waits_for) if own_period else set()
-    found_old_member = not old_sites <= announced
-    all_upgraded = announced and not old_sites
+    announced_old_sites = set(own_period.waits_for) if own_period else set()
+    found_old_member = not old_sites <= announced_old_sites
+    all_upgraded = announced_old_sites and not old_sites
     if own_period is None or found_old_member or all_upgraded:
         # A first period can cover all times only if the site has no earlier event, not even a lost one.
         is_new = context.next_position == 1 and meta.read(tx, RESUMED) is None

@@ -243,7 +243,11 @@ class Context:
     # --- Tables
 
     def destination(self, tx: Tx, entry: TableEntry) -> ReplicatedTable | None:
-        """Return a registered table's definition, or None if the table is missing or cannot be replicated."""
+        """Return a registered table's definition, or None if the table is missing or cannot be replicated.
+
+        The first lookup also records or ends the table's `table-unusable` notice.
+        """
+        # `no` is None for a table that was never stored.
         if entry.no is None or not entry.registered:
             return None
         if entry.no not in self.schema.definitions:

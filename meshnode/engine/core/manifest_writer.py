@@ -39,6 +39,7 @@ class ManifestKeeper:
     def __init__(
         self, db: Database, sqlite: ModuleType, key: SiteKey, store: ManifestStore, empty: Manifest, clock_ms: int
     ) -> None:
+        """Load the saved manifest, or start from `empty` if there is no usable one."""
         self._db = db
         self._sqlite = sqlite
         self._key = key

@@ -90,7 +90,7 @@ class Coverage:
                 size += len(event.data)
             if size > offers.SCAN_BYTES:
                 return
-        if len(outline) < GATHER_ROWS:
+        if len(outline) < GATHER_ROWS:  # a short page is the last one
             self.scanned = up_to
 
     def cursor(self, backfill: Backfill) -> _Cursor:
@@ -250,6 +250,7 @@ def _pack(place: RowIndexEntry) -> bytes:
 
 
 def _unpack(packed: bytes) -> RowIndexEntry:
+    """Decode a backfill's place. It is empty until the backfill has started."""
     if not packed:
         return FIRST
     row, rank, position = packed[:16], packed[16:-8], packed[-8:]

@@ -73,7 +73,7 @@ async def _device(web: Web, query: Query) -> Context:
         "device": device,
         "retirement": None if device is None else await web.operations.preview_retirement(device.site),
         "device_standing": None if device is None else roster.member_state(device),
-        # `by_site` signed the record that set the member's role.
+        # `by_site` is the authority that added the member.
         "device_by_own": device is not None and roster.own_site(members) == device.by_site,
         "device_rank": "" if device is None else roster.rank_of(device),
         "untouchable": "" if device is None else roster.cannot_edit_reason(device, members),
