@@ -39,7 +39,7 @@ async def probe_node(context: DiagnosticContext) -> NodeFacts:
     if context.running:
         status = await context.status()
         return NodeFacts(running=True, pid=status.pid, software=status.software)
-    # `unanswered` is the error from a control socket that exists but did not answer.
+    # `unanswered` is the error if a node runs but the request to it failed.
     holder = live_holder(context.home.lock_path)
     if holder is None:
         return NodeFacts(running=False, unanswered=context.unanswered)

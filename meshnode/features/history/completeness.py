@@ -138,6 +138,7 @@ class Completeness:
         for gap in gaps:
             cause = (_PEER_CAUSES if gap.site else _CAUSES).get(gap.reason, "events are missing")
             cause = cause.format(self._name(gap.site)) if gap.site else cause
+            # If the replayed rows never become exact, the warning names the time of the last missing event instead.
             end_ms = gap.until_ms if gap.exact_from_ms == history_gaps.NEVER else gap.exact_from_ms
             ends[cause] = max(ends.get(cause, 0), end_ms)
         return [f"history before {time_text(end_ms)} may be incomplete: {cause}" for cause, end_ms in ends.items()]

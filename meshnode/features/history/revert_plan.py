@@ -117,6 +117,7 @@ class RevertPlan:
     def _is_hidden(self, key_bytes: bytes) -> bool:
         """Return whether the store has a row that its adopted file leaves out, as when two rows have one id."""
         tx, table_no = self.history.tx, self.history.table.no
+        # The base row is the store's record of the row in the file.
         base = base_rows.get(tx, (table_no, key_bytes))
         return table_no in pending_rows.adopted_tables(tx) and (base is None or bool(base.hidden))
 

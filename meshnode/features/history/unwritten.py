@@ -43,6 +43,7 @@ class UnwrittenCells:
     def successors(self, column: str) -> list[str] | None:
         """Return the names that a column was renamed to: [] if the file still has it, and None if it was dropped."""
         binding = self._binding
+        # Only an adopted table has a binding. `once_dropped` lists every column that its file has ever lost.
         if binding is None or column in binding.columns or column not in binding.once_dropped:
             return []
         names = list(self.renamed({column: None}))

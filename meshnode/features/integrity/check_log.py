@@ -163,7 +163,7 @@ class _Counts:
         self._unresolved[part] += state == event_log.UNRESOLVED
 
     def check(self, tx: Tx, findings: Findings) -> None:
-        """Compare with the stored counters."""
+        """Report if the stored counters differ from the recounted ones, and mark them for repair."""
         stored = event_counts.read_all(tx)
         recounted = {part: (events, self._unresolved[part]) for part, events in self._events.items()}
         wrong = [part for part in recounted.keys() | stored.keys() if recounted.get(part) != stored.get(part)]

@@ -116,6 +116,7 @@ def _record_faults(tx: Tx) -> Iterator[str]:
     """Yield the faults of the signed records. An unreadable record or a bad signature raises instead."""
     mesh_id = meta.read_bytes(tx, meta.MESH_ID)
     membership = load_membership(tx, meta.read_bytes(tx, meta.FOUNDER))
+    # A signature can be checked only if its signer's key is known. Until then the record is not `verified`.
     stored = tx.execute("SELECT position, record_id, record, verified FROM meshnode_records").fetchall()
     for position, record_id, data, verified in stored:
         envelope = split_record_untrusted(data)

@@ -96,6 +96,7 @@ def replace_damaged(home: Home, key: SiteKey, path: Path, fill: Fill, *, marker:
                 shutil.rmtree(saved_folder)  # the original is untouched
                 raise
             _install(old, path)
+        # The folder is empty if the database and its WAL were both missing.
         if any(saved_folder.iterdir()):
             report.summary += f"; the damaged files are kept in {saved_folder}"
         else:
@@ -107,6 +108,7 @@ def replace_damaged(home: Home, key: SiteKey, path: Path, fill: Fill, *, marker:
 
 def is_half_replaced(path: Path) -> bool:
     """Return whether a rebuild was killed between removing the old file and installing the new one."""
+    # Opening the missing database since then may have left an empty file in its place.
     return _sibling(path, ".rebuilt").exists() and not (path.exists() and path.stat().st_size)
 
 

@@ -105,6 +105,7 @@ class Pages:
     def tree_page(self, no: int) -> TreePage | None:
         """Return a b-tree page, or None if the page is not one."""
         data = self._read(no)
+        # The first page begins with the file's header.
         start = _HEADER_BYTES if no == 1 else 0
         try:
             kind, _, count, content_start, _, rightmost_child = struct.unpack_from(">BHHHBI", data, start)
@@ -152,12 +153,12 @@ class Pages:
 
     def _local_bytes(self, page: TreePage, size: int) -> int:
         """Return how much of a payload is stored in its cell (file format §1.6)."""
-        most = self._usable_size - 35 if page.has_rowids else (self._usable_size - 12) * 64 // 255 - 23
-        if size <= most:
+        max_local = self._usable_size - 35 if page.has_rowids else (self._usable_size - 12) * 64 // 255 - 23
+        if size <= max_local:
             return size
-        least = (self._usable_size - 12) * 32 // 255 - 23
-        local = least + (size - least) % (self._usable_size - 4)
-        return local if local <= most else least
+        min_local = (self._usable_size - 12) * 32 // 255 - 23
+        local = min_local + (size - min_local) % (self._usable_size - 4)
+        return local if local <= max_local else min_local
 
     def _fit_score(self) -> tuple[int, int]:
         """Count the sampled pages that confirm this page size, and those that merely parse.
@@ -192,7 +193,7 @@ class Pages:
         return file.read(self._page_size)
 
     def _read(self, no: int) -> bytes:
-        """Return the usable bytes of a page, or none if it is missing or fails authentication."""
+        """Return a page's usable bytes, decrypted if there is a `key`, or b"" if it is missing or not authentic."""
         data = self._read_raw(no)
         if not self.key:
             return data[: self._usable_size]
@@ -222,6 +223,7 @@ def _wal_index(wal: BinaryIO, size: int) -> tuple[dict[int, int], int]:
     """Return the offset of each page's last committed frame, and the page count at the last commit (§4.1)."""
     wal.seek(0)
     header = wal.read(_WAL_HEADER_BYTES)
+    # A WAL whose page size is not the database's `size` is ignored.
     if len(header) < _WAL_HEADER_BYTES or int.from_bytes(header[8:12]) != size:
         return {}, 0
     words = ">II" if header[3] & 1 else "<II"  # the magic number gives the checksum's byte order
@@ -234,6 +236,7 @@ def _wal_index(wal: BinaryIO, size: int) -> tuple[dict[int, int], int]:
             low = (low + first + high) & 0xFFFFFFFF
             high = (high + second + low) & 0xFFFFFFFF
         no, pages, salts, *checksum = struct.unpack_from(">II8sII", frame)
+        # Stop at a frame that is torn, or is left over from before the WAL was last reset.
         if salts != header[16:24] or checksum != [low, high]:
             break
         pending[no] = wal.tell() - size

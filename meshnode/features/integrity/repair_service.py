@@ -132,6 +132,7 @@ def _needs_rebuild(home: Home, key: SiteKey) -> bool:
     file, findings = database_of(home, key), Findings()
     try:
         with closing(file.reader()) as reader, reader.snapshot() as tx:
+            # The format is 0 if it is missing. A foreign file belongs to another device or an attached application.
             db_format = migrations.format_of(tx)
             if db_format > migrations.FORMAT or (db_format and _is_foreign(tx, key)):
                 return False  # opening it gives the right error

@@ -222,6 +222,7 @@ class Rebuilder:
         """Copy the known gaps in the history. If there may be others, mark all history up to now as incomplete."""
         self._copy_settings(tx, "meshnode_history_gaps")
         has_gaps = tx.execute("SELECT 1 FROM meshnode_history_gaps").fetchall()
+        # `removal_reasons` say why events left the old log. These three should each have recorded a gap.
         expects_gaps = removal_reasons & {removed_ranges.EVICTED, removed_ranges.COMPACTED, removed_ranges.LOST}
         if (expects_gaps and not has_gaps) or self._source.damaged & {"meshnode_log", "meshnode_history_gaps"}:
             history_gaps.record_loss(tx, max(context.clock.physical, self._env.wall_ms()))

@@ -70,15 +70,18 @@ def restore_file_conflicts(context: Context, tx: Tx, source: Salvage) -> None:
     """Copy the readable conflicts of adopted files, which may have the only copy of a value."""
     table_nos = {entry.no for entry in context.tables.known(tx)}
     next_change = meta.read_counter(tx, meta.NEXT_CONFLICT_CHANGE)
-    damaged = f"SELECT 1 FROM meshnode_file_conflicts WHERE id = ? AND ({mistyped(tx, 'meshnode_file_conflicts')})"  # noqa: S608
+    find_mistyped = (
+        f"SELECT 1 FROM meshnode_file_conflicts WHERE id = ? AND ({mistyped(tx, 'meshnode_file_conflicts')})"  # noqa: S608
+    )
     for row in source.rows(tx, "meshnode_file_conflicts"):
         try:
             with tx.savepoint():
                 is_stored = row["table_no"] in table_nos and insert(
                     tx, context.env.sqlite, "meshnode_file_conflicts", row
                 )
-                if not is_stored or tx.execute(damaged, (row["id"],)).fetchall():
+                if not is_stored or tx.execute(find_mistyped, (row["id"],)).fetchall():
                     raise ValueError("damaged conflict")
+                # Reading it back raises if its content is garbled, which rolls the insert back.
                 (conflict,) = file_conflicts.find_by_prefix(tx, row["id"].hex())
                 next_change = max(next_change, conflict.change + 1)
         except UNREADABLE:

@@ -115,6 +115,7 @@ class LogSalvage:
         self._tally.own_missing = 0
         for row, rank in ((each, rank) for each, _ in self._rows() for rank in each.state.ranks()):
             _, _, author = split_clock(rank)
+            # Only the author can sign an event, and one that is absent from an intact log was not lost to this damage.
             if author != self._context.site or "meshnode_log" not in self._source.damaged:
                 continue
             if self._tx.execute("SELECT 1 FROM meshnode_salvaged WHERE rank = ?", (rank,)).fetchall():

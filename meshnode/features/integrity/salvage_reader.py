@@ -94,6 +94,7 @@ class Salvage:
     def _orphans(self, *, has_rowids: bool) -> Iterator[int]:
         """Yield the b-tree pages that are neither in a tree nor free, as when their parent page is lost."""
         for no in range(1, self.pages.count + 1):
+            # `_free` is None if the freelist is unreadable, so free pages may then be yielded too.
             if no not in self._reached and no not in (self._free or ()):
                 page = self.pages.tree_page(no)
                 if page is not None and page.has_rowids == has_rowids:
@@ -108,7 +109,7 @@ class Salvage:
         return len(broken) == 1 and broken[0] is tree and self._free is not None and SCHEMA not in self.damaged
 
     def _cells(self, table: str | None, numbers: Iterable[int]) -> Iterator[Cell]:
-        """Yield the readable rows on these pages. An unreadable one marks `table` as damaged."""
+        """Yield the readable rows on these pages. An unreadable one marks `table` as damaged; orphans have no table."""
         for page in filter(None, map(self.pages.tree_page, numbers)):
             for cell in self.pages.cells(page):
                 if cell is not None:

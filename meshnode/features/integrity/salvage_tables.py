@@ -42,6 +42,7 @@ class TableCopier:
             elif table.name not in search_tables:
                 copied[table.name] = self._copy_rows(tx, table.name)
         tx.execute("PRAGMA ignore_check_constraints = OFF")
+        # Restore the AUTOINCREMENT counters, so that the ids of deleted rows are not used again.
         if table_exists(tx, "sqlite_sequence"):
             for row in self._source.rows(tx, "sqlite_sequence"):
                 tx.execute("DELETE FROM sqlite_sequence WHERE name = ?", (row["name"],))

@@ -74,6 +74,7 @@ def _carried_cells(context: Context, tx: Tx, table_no: int, key: bytes) -> Itera
     for conflict in conflicts:
         for side in (conflict.ours, conflict.theirs):
             value = lookup_side(tx, context.sites, side, conflict.column).value
+            # In a conflict without a column, the edit's value is a dict of its cells.
             yield from value.values() if isinstance(value, dict) else [value]
 
 
@@ -101,5 +102,6 @@ def _foreign_rows(context: Context, tx: Tx) -> Iterator[tuple[TableEntry, Replic
         if table is not None and table.has_origin:
             for (key_bytes,) in tx.execute("SELECT key FROM meshnode_rows WHERE table_no = ?", (table.no,)).fetchall():
                 key: Any = cbor.decode_untrusted(key_bytes)
+                # A key that does not resolve is left over from an earlier primary key.
                 if table.resolves(key) and not may_sign(context.site, key):
                     yield entry, table, key_bytes, key

@@ -106,6 +106,7 @@ def _sign(context: Context, tx: Tx, winner: Winner, hlc: Hlc) -> Event:
 def _replace_rank(tx: Tx, winner: Winner, event: Event) -> None:
     """Point the row's state at the new event. A cell whose value was lost before the merge is forgotten."""
     state = row_states.get(tx, winner.table_no, winner.key_bytes)
+    # A row has no state if its events are held for a missing table.
     if state is None:
         return
     old, new = winner.rank, event.rank

@@ -106,6 +106,10 @@ class JoinService:
         return self._progress.status
 
     async def pair_answer(self, code: str, *, yes: bool) -> JoinStatus:
+        """Pass on the user's answer to whether both devices show the digits `code`.
+
+        Raises NotFoundError if no comparison is pending, or it is of other digits.
+        """
         if self._answer is None or self._answer.done() or code != self._progress.status.code:
             raise NotFoundError("this device is not waiting for a comparison of these digits")
         self._answer.set_result(yes)
@@ -142,6 +146,7 @@ class JoinService:
 
     @contextmanager
     def _exclusively(self) -> Iterator[None]:
+        """Allow one join at a time, or raise BusyError. The phase is empty while none is running."""
         if self._progress.status.phase:
             raise BusyError("this device is already joining a mesh")
         self._progress.begin("pairing")

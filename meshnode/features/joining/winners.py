@@ -118,6 +118,7 @@ class _TableWinners:
     def __init__(self, context: Context, tx: Tx, entry: TableEntry) -> None:
         self._tx = tx
         self._no = context.tables.number(tx, entry)
+        # `_table` and `_rows` are None if the table is missing or unusable.
         self._table = context.destination(tx, entry)
         self._rows = self._table and Rematerializer(context, tx, entry, self._table)
 

@@ -156,6 +156,7 @@ def _ever_vouched(context: Context, tx: Tx) -> dict[bytes, Vouch]:
     seen: dict[bytes, Vouch] = {}
     for record in stored_records(tx):
         body = record.body
+        # A vouch is invalid if its site id is not the one derived from its public key.
         if not isinstance(body, Vouch) or site_id_of(body.public_key) != body.site:
             continue
         if body.site not in seen or record.record_id in context.membership.counted:

@@ -85,7 +85,7 @@ def _name(mesh: MeshSnapshot, site: bytes) -> str:
 
 
 def _retirements(tx: Tx, membership: Membership) -> dict[bytes, Record]:
-    """Return the record that set the cutoff of each retired site."""
+    """Return the record that set the cutoff of each retired site. Only `counted` records are in effect."""
     return {
         record.body.site: record
         for record in stored_records(tx)

@@ -46,6 +46,7 @@ def find_mismatches(mesh: MeshSnapshot) -> list[MismatchView]:
         ours, unusable = _own_tables(mesh, published.get(mesh.own, {}))
         in_files = {name for tables in (ours, *published.values()) for name, each in tables.items() if each.file}
         for member in mesh.others():
+            # Skip retired members, and those whose release publishes no definitions and would seem to have no tables.
             if member.cutoff is None and (member.site in published or _supports_definitions(mesh, member.site)):
                 theirs = published.get(member.site, {})
                 # A device that only stores the rows of an adopted table publishes no definition of it.

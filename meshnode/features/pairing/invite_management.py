@@ -148,6 +148,7 @@ def _open_view(invite: StoredInvite) -> OpenInviteView:
 
 
 def _candidate_of(invite: StoredInvite) -> CandidateView | None:
+    """Describe the device that has asked to join with this invite, or return None if none has."""
     candidate = approval.Candidate.of(invite)
     return None if candidate is None else _candidate_view(candidate)
 
