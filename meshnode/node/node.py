@@ -249,6 +249,7 @@ class Node(LocalNode):
         """Create a mesh in a new home, unless an interrupted join is pending there."""
         self.home.refuse_joining()
         await run_in_thread_shielded(lambda: use_database(self.home, self._options.database))
+        # A name passed to `open` takes precedence over the one in `config.toml`, and that over the host name.
         run_config = self._options.settings_of(self.home)
         await create_mesh(
             self.home, name=(run_config and run_config.name) or self.home.config.name or platform.node() or "meshnode"
@@ -396,6 +397,7 @@ class Node(LocalNode):
         self._mesh.attach(network)
 
     async def _disconnect(self) -> None:
+        """Stop nearby pairing and, unless the node is already offline, close its peer connections."""
         await self._services.pairing.stop_nearby("the node stopped")
         if (network := self._mesh.detach()) is not None:
             await network.stop(CloseCode.SHUTTING_DOWN, "shutting down")

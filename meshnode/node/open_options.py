@@ -95,6 +95,7 @@ def use_database(home: Home, database: Path | None) -> None:
 
 
 def _check_usable(home: Home, database: Path) -> None:
+    """Raise StoreError if the database's folder is missing, or if it looks encrypted and `encrypt` is not set."""
     if not database.parent.is_dir():
         raise StoreError(
             f"the folder {database.parent} for the database {database.name} does not exist: create it first"

@@ -133,6 +133,7 @@ class Services:
 
     @cached_property
     def config(self) -> ConfigSource:
+        """The settings in effect in a running node. Without one, a command works on the settings file."""
         from meshnode.features.settings.service import StoredConfig
 
         return self.live_config if self._runtime.running else StoredConfig(self._runtime)

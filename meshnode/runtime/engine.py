@@ -73,7 +73,10 @@ class Engine:
     def open(
         cls, database: Database, env: Environment, key: SiteKey | None, *, load: LoadMembership = load_membership
     ) -> Engine:
-        """Open a node's database, migrate its format, and check the replicated tables for schema changes."""
+        """Open a node's database, migrate its format, and check the replicated tables for schema changes.
+
+        Raises StoreError if it is not a node's database or, where `key` is given, belongs to another site.
+        """
         with database.transaction() as tx:
             migrations.migrate(tx)
             site, copy = meta.read(tx, meta.SITE), meta.read(tx, meta.PROJECTION)

@@ -70,6 +70,7 @@ def _probe_interfaces(interfaces: Sequence[Interface]) -> Paths:
     hosts: list[str] = []
     refused: list[str] = []
     names: set[str] = set()
+    # On macOS, zeroconf cannot use both IP versions at once.
     beyond_loopback, ipv4_only = False, _must_choose_ipv4(interfaces)
     for interface in interfaces[:MULTICAST_INTERFACES]:
         candidates = [host for host in _candidates(interface) if not (ipv4_only and ":" in host)]

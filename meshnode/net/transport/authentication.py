@@ -261,6 +261,7 @@ class Authenticator:
         except Exception:
             log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work=f"taking over {link!r}")
             link.close(CloseCode.INTERNAL, "internal error")
+        # The node has set its callbacks, so the bytes buffered until now can be delivered.
         link.hand_over()
         dial = self._dials.get(link.connection)
         if dial is not None and not dial.opened.done() and not link.connection.closing:
@@ -290,6 +291,7 @@ class Authenticator:
         self._notices.post(kind, where if peer is None else peer.site, f"{who}: {reason}")
 
     def _fail_dial(self, connection: Connection, code: CloseCode, reason: str, site: bytes | None = None) -> None:
+        """Make the dial that waits for this connection raise. An incoming connection has none."""
         dial = self._dials.get(connection)
         if dial is not None and not dial.opened.done():
             dial.opened.set_exception(TransportError(f"{connection.remote_address}: {reason}", code, site))

@@ -128,6 +128,7 @@ class Link:
         """The random id of the peer's current run, or None until its hello arrives. The node need not have read it."""
         if self._boot:
             return self._boot
+        # Until the node takes over the link, as on standby, the hello waits unread in this buffer.
         if self._before_handover is None:
             return None
         control, _events = self._before_handover
@@ -221,7 +222,7 @@ class Link:
     # --- Called by the transport.
 
     def stream_opened_untrusted(self, stream: SideStream) -> None:
-        """Queue a side stream for `accept_stream`."""
+        """Queue a side stream for `accept_stream`. Close the link unless the peer is a member that negotiated them."""
         if self._streams_allowed and self.admitted:
             self._streams.append(stream)
             self._streams_changed.notify()

@@ -134,6 +134,7 @@ class LinkRegistry:
                 self.enter(waiting)
 
     def _make_live(self, link: Link) -> None:
+        """Make this its site's live link and give it to the node, unless the link limit leaves no room for it."""
         if not self._make_room(link):
             return
         self._live[link.site] = link
@@ -200,7 +201,7 @@ class LinkRegistry:
         return True
 
     def _keep_one(self, kept: Link, ended: Link) -> None:
-        """Keep one of two links, unless either has since closed or been replaced."""
+        """Leave `kept` live and close `ended`. Does nothing unless one is still live and the other on standby."""
         live, waiting = self._live.get(kept.site), self._standby.get(kept.site, [])
         if live is ended and kept in waiting:
             waiting.remove(kept)

@@ -38,6 +38,7 @@ def open_socket(host: str, port: int) -> socket.socket:
 
 
 def _bind(family: socket.AddressFamily, host: str, port: int) -> socket.socket:
+    """Return a bound, non-blocking socket. Only `::` is dual-stack. Larger buffers are requested but optional."""
     sock = socket.socket(family, socket.SOCK_DGRAM)
     try:
         sock.setblocking(False)
@@ -79,6 +80,7 @@ def address_text(address: Address) -> str:
     host = address[0].removeprefix(_MAPPED)
     if ":" not in host:
         return f"{host}:{address[1]}"
+    # An IPv6 address is (host, port, flow label, scope id), and its host may already end in the scope.
     scope = f"%{address[3]}" if len(address) == 4 and address[3] and "%" not in host else ""
     return f"[{host}{scope}]:{address[1]}"
 
@@ -163,6 +165,7 @@ class DatagramSocket:
         if sys.platform == "win32" or not self._segmentation.sends or self._closed:
             return False
         address = burst[0][1]
+        # On a wildcard socket, `pin` makes the datagrams come from the local address that the peer dialed.
         ancillary = [segment_size(burst), *(self._sources.pin(address) if self._sources is not None else ())]
         try:
             self._sock.sendmsg([data for data, _ in burst], ancillary, 0, address)

@@ -53,6 +53,7 @@ class _Watcher:
                 self._handled.acquire()
 
     def _handle(self) -> None:
+        """Run the callback on the event loop, and then let the thread wait for the socket again."""
         try:
             if not self._stopped:
                 self._on_readable()

@@ -30,6 +30,7 @@ class SourceAddresses:
 
     def note(self, address: Address, ancillary: Iterable[tuple[int, int, bytes]]) -> None:
         """Record the local address on which a peer's datagram arrived."""
+        # Of the ancillary items, only the packet info (IP_PKTINFO or IPV6_PKTINFO) holds that address.
         for level, kind, info in ancillary:
             if level == self._level and kind == self._kind:
                 self._remember(address, info)
