@@ -69,7 +69,10 @@ def record_acks(
 
 
 def _state_sent_to(tx: Tx, stream: Stream) -> int:
-    """Return the log position up to which a catch-up gave the peer every event that still wins a cell, or 0."""
+    """Return the log position up to which a catch-up gave the peer every event that still wins a cell, or 0.
+
+    It is 0 if no catch-up is running, or if the peer may lack events that it refused or that await a resend.
+    """
     progress = catch_ups.sending(tx, stream.peer)
     return 0 if progress is None or progress.refused or _has_pending_resends(tx, stream) else progress.last
 

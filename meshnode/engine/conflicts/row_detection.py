@@ -263,7 +263,10 @@ class RowConflicts:
         return loser.kept and bool(columns) and all(same_value(each, columns.get(name)) for name, each in cells.items())
 
     def _replace_their_side(self, pair: _Pair, rank: Rank, columns: Columns | None, relation: Relation) -> None:
-        """Replace a conflict after the other author wrote again without having seen our event."""
+        """Replace a conflict after the other author wrote again without having seen our event.
+
+        `rank` and `columns` describe the new event; `columns` is None for a delete.
+        """
         column, ours = pair.column, pair.ours
         if column is None and columns is not None and ours.is_write:  # they had deleted the row, and now write it again
             self._write_after_delete(pair, rank, columns, relation)

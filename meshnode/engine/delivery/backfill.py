@@ -240,8 +240,9 @@ def _may_be_head(context: Context, tx: Tx, row: tuple[int, bytes], rank: Rank, s
 
 def _needs_resend(backfill: Backfill, stream: Stream, own_no: int, position: int, site_no: int) -> bool:
     """Return whether only a resend can deliver the event: the stream is past it, or the peer requested its own."""
-    if site_no == stream.no:
+    if site_no == stream.no:  # the peer wrote the event
         return backfill.wanted.own
+    # When the backfill began, the stream was at `passed` for this site's events and `passed_others` for the rest.
     return position <= (backfill.passed if site_no == own_no else backfill.passed_others)
 
 

@@ -197,6 +197,7 @@ class CatchUp:
             plan.scan.step(self._context, self._tx)
             if plan.scan.is_complete:
                 plan.left = plan.scan.positions.count
+                # Record the log position and clock as of which the scanned state is current.
                 self._update(last=self._context.next_position - 1, until=self._context.clock)
         return plan.scan.is_complete
 
@@ -278,6 +279,7 @@ class CatchUp:
 
     def skip(self) -> Callable[[int], bool] | None:
         """Return a test for log positions that went ahead or are declined history, or None if all must be sent."""
+        # Nothing may be skipped while a request by the peer awaits its answer.
         if not (self._may_skip and self.sends_history):
             return None
         scan, examined_to = self._plan.scan, self._plan.examined_to

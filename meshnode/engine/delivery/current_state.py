@@ -143,7 +143,7 @@ class Superseded:
         if event is None or event.site == self._peer:
             return False
         table_no = self._context.tables.entry(self._tx, event.schema, event.table).no
-        if table_no is None:
+        if table_no is None:  # the table was never stored, so it has no winners
             return False
         covering = CoveringSet(acceptance)
         for winner in self._winners_of(table_no, event.key_bytes):

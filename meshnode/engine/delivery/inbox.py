@@ -137,6 +137,7 @@ def _receive(
     repeats, new_frames = split
     for (kind, stage), run in groupby(new_frames, key=_kind_of):
         if kind in (BatchFrame, Live):
+            # Live events and current state arrive out of order, so they must not advance the author's watermarks.
             _commit_batches(job, list(run), stage, author_stream=kind is BatchFrame and stage is not Stage.STATE)
         else:
             for frame in run:
@@ -168,7 +169,10 @@ def _kind_of(frame: ReceivedFrame) -> tuple[type, Stage | None]:
 def _split_repeats(
     frames: Sequence[ReceivedFrame], next_no: int, stored: dict[int, StoredAck]
 ) -> tuple[list[StoredAck], list[ReceivedFrame]] | None:
-    """Split frames into the stored acks of repeats and the new frames. Return None on a gap or a mismatch."""
+    """Split frames into the stored acks of repeats and the new frames. Return None on a gap or a mismatch.
+
+    `next_no` is the frame number that the stream expects, and `stored` has the earlier acks by frame number.
+    """
     repeats: list[StoredAck] = []
     new_frames: list[ReceivedFrame] = []
     for frame in frames:
@@ -238,7 +242,7 @@ def _tally(job: _ReceiveJob, frame: ReceivedFrame, verdicts: Iterator[Validation
         elif verdict is Verdict.DROPPED:
             dropped += 1
         if verdict is Verdict.APPLIED or verdict is Verdict.HELD:
-            job.added = True
+            job.added = True  # the log has grown
     return _Outcome(frame, tuple(rejected), held, dropped)
 
 

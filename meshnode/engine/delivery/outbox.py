@@ -150,7 +150,11 @@ def _stage_frames(
 def resend(
     context: Context, peer: bytes, path: str, *, epoch: bytes, from_no: int, offered: PeerFilter
 ) -> tuple[StagedFrame, ...] | None:
-    """Return the staged frames from `from_no` on, unchanged, or None if the filter no longer allows one of them."""
+    """Return the staged frames from `from_no` on, unchanged, and count the attempt.
+
+    Return None if the epoch has ended, or if a staged frame has expired or was built under another filter. `offered` is
+    the peer's current filter.
+    """
     with context.transaction() as tx:
         stream = stream_of(context, tx, peer, path)
         outbound = outbound_stream.read_outbound(tx, stream)
@@ -217,7 +221,10 @@ def queue_answer(context: Context, peer: bytes, path: str, request: Request, *, 
 
 
 def _next_epoch(context: Context, tx: Tx, stream: Stream, before: Outbound | None, at: str) -> Outbound:
-    """Discard the frames in flight, requeue what they took from the resend queue, and return the new stream."""
+    """Discard the frames in flight, requeue what they took from the resend queue, and return the new stream.
+
+    `before` is the old stream, or None if there was none. `at` says where the new epoch starts.
+    """
     context.cache(PeerCaches).forget(stream.key)
     context.cache(CatchUpPlans).forget(stream)
     if stream.path == PATH and (before is None or at == GENESIS):  # only network streams have catch-ups

@@ -90,7 +90,7 @@ def _take_effect(
     narrower = [entry for entry, old, new in spans if new < old]
     wider = [entry for entry, old, new in spans if new > old]
     for entry in narrower:
-        if not context.policy.days(entry.table_class):
+        if not context.policy.days(entry.table_class):  # the table no longer replicates at all
             cancel_table_request(tx, entry.schema, entry.name)  # a request would reveal the table's name
     if narrower:
         _discard_staged(context, tx, linked)

@@ -111,6 +111,7 @@ def _group(context: Context, tx: Tx, claim: WatermarkEntry, scope: Scope) -> Gro
     if context.membership.key_of(claim.site) is None or not scope.contains(claim.schema, claim.table):
         return None
     entry = context.tables.entry(tx, claim.schema, claim.table)
+    # Ignore a table that was never stored, and one whose history the policy limits.
     if entry.no is None or context.policy.days(entry.table_class) != inf:
         return None  # either side may have skipped some of its events
     site_no = context.sites.number(tx, claim.site)

@@ -73,10 +73,10 @@ class LiveCursor(msgspec.Struct):
 
 def _pending_live_positions(context: Context, tx: Tx, after: int) -> list[int]:
     """Return the positions of own events beyond `after`, in log order; only the newest if there are too many."""
-    number = context.sites.find(tx, context.site)
-    if number is None:
+    site_no = context.sites.find(tx, context.site)
+    if site_no is None:
         return []
-    newest = offers.newest_of(tx, number, after, LIVE_WAITING + 1)
+    newest = offers.newest_of(tx, site_no, after, LIVE_WAITING + 1)
     return sorted(newest if len(newest) <= LIVE_WAITING else newest[:LIVE_EVENTS])
 
 
@@ -157,6 +157,7 @@ class FrameStager:
 
         `cursor` moves past filtered events even if nothing is staged.
         """
+        # There is an offer cursor only if the peer takes offers.
         if room > 0 and self.offer_cursor is not None:
             # Scan first, so that the frames store the new offer cursor.
             self._scan_offers(self._begin_offering(self.offer_cursor))
@@ -266,6 +267,7 @@ class FrameStager:
     # --- Steps
 
     def _new_records(self) -> bool:
+        """Stage a frame of the records beyond the record cursor, unless the peer's filter excludes them all."""
         batch = offers.records_after(self._tx, self.record_cursor, self._records)
         self.record_cursor = batch.scanned_to
         if batch.positions:
@@ -345,6 +347,7 @@ class FrameStager:
         self.cursor = batch.scanned_to
         if batch.positions:
             self._stage_events(outbound_stream.EVENTS, content)
+        # The scan reached its bound without finding anything to send, so it continues in the next transaction.
         self._log_scan_pending = not batch.positions and not batch.exhausted
         return not (batch.exhausted or self._log_scan_pending)
 

@@ -211,7 +211,7 @@ def _check_no_cascade(context: Context, tx: Tx, data: bytes) -> None:
 def _signers_hint(context: Context, body: RecordBody) -> str:
     """Return an error message suffix that lists the eligible signers."""
     membership = context.membership
-    able = [site_label(membership, each.site) for each in eligible_signers(membership, body)][:MAX_NAMED]
-    if cannot_issue_reason(membership, membership.founder, body) is None:
-        able.append("the recovery key (--recovery FILE)")
-    return f"; it can be done by {', '.join(able)}" if able else ""
+    signers = [site_label(membership, each.site) for each in eligible_signers(membership, body)][:MAX_NAMED]
+    if cannot_issue_reason(membership, membership.founder, body) is None:  # the founder is the recovery key
+        signers.append("the recovery key (--recovery FILE)")
+    return f"; it can be done by {', '.join(signers)}" if signers else ""

@@ -96,7 +96,7 @@ def record_cut(context: Context, tx: Tx, signer: bytes, cut: HistoryCut) -> None
 
 
 def _watermark(context: Context, tx: Tx, entry: TableEntry, site: bytes) -> Hlc:
-    """Return the clock up to which a site's events in a table have been applied here."""
+    """Return the clock up to which a site's events in a table are applied here, or ZERO if none is recorded."""
     site_no = context.sites.find(tx, site)
     group = None if site_no is None or entry.no is None else watermarks.load(tx, site_no, entry.no)
     return ZERO if group is None else group.applied

@@ -152,6 +152,7 @@ class _RecordBatch:
     def _is_own(self, record: Record, verified: bool) -> bool:
         """Return whether the record is ours. Ours skip the skew check, as the clock may step back (profile §6)."""
         key = self._context.key
+        # `_peer` is None if no peer sent the batch. A peer can also send one of our own records back.
         return self._peer is None or (verified and key is not None and record.signer == key.site)
 
     def _open_untrusted(self, data: bytes) -> tuple[Envelope, Record, bool]:
@@ -231,6 +232,7 @@ class _RecordBatch:
                     self._dropped += 1
 
     def _has_valid_signature(self, envelope: Envelope, public_key: bytes) -> bool:
+        """Check a record's signature, and record a notice if it is invalid."""
         try:
             check_signature(envelope, self._context.mesh_id, public_key)
         except EnvelopeError as error:

@@ -98,6 +98,7 @@ def reissue_voided(context: Context, tx: Tx, before: Membership) -> None:
 
 
 def _commit(context: Context, tx: Tx, batch: list[VerifiedEvent]) -> None:
+    """Commit reissued events. Raises StoreError if one is rejected, since no peer would send it again."""
     for judgement in commit_events(context, tx, batch, author_stream=True, scope=Scope()):
         if judgement.verdict is Verdict.REJECTED:
             raise StoreError(f"a future-dated write could not be reissued ({judgement.text()}); nothing was changed")

@@ -128,7 +128,7 @@ def _check_new_column(
     """Raise RegistrationError unless the table can have this column, in addition or instead of `replaces`."""
     others = [each for each in table.columns if each != replaces]
     for taken in (*table.key_names, *others):
-        if taken.lower() == name.lower():
+        if taken.lower() == name.lower():  # column names are case-insensitive in SQLite
             raise RegistrationError(f"table {table.text!r} already has a column {quoted(taken)}")
     columns = dict.fromkeys(others, "") | {name: declared}
     registry.check_spec(TableSpec(entry.schema, entry.name, dict.fromkeys(table.key_names, ""), columns))

@@ -61,20 +61,20 @@ def follow_sql_rename(context: Context, tx: Tx, entry: TableEntry) -> None:
 
 def record(context: Context, tx: Tx, entry: TableEntry, rename: Rename) -> None:
     """Move everything that is stored under a column's old name. The SQL table already has the new one."""
-    number = context.tables.number(tx, entry)
+    table_no = context.tables.number(tx, entry)
     old, new = rename
     # First in the list, so that a member's rename of another column to the same name cannot take the old name away.
-    renames.write(tx, number, [rename, *(each for each in renames.read(tx, number) if each != rename)])
-    row_states.rename_column(tx, number, old, new)
+    renames.write(tx, table_no, [rename, *(each for each in renames.read(tx, table_no) if each != rename)])
+    row_states.rename_column(tx, table_no, old, new)
     conflict_store.rename_column(tx, entry, old, new)
     # The table's last known shape, and any unfinished update of its rows for a schema change.
-    stored, progress = shapes.read(tx, number)
-    if stored is not None:
-        columns = {new if name == old else name: declared for name, declared in stored.columns.items()}
-        aliases = tuple((name, new if column == old else column) for name, column in stored.aliases if name != new)
-        shapes.write_shape(tx, number, stored._replace(columns=columns, aliases=aliases))
+    shape, progress = shapes.read(tx, table_no)
+    if shape is not None:
+        columns = {new if name == old else name: declared for name, declared in shape.columns.items()}
+        aliases = tuple((name, new if column == old else column) for name, column in shape.aliases if name != new)
+        shapes.write_shape(tx, table_no, shape._replace(columns=columns, aliases=aliases))
     if progress is not None and progress.names is not None:
         names = [new if name == old else name for name in progress.names]
-        shapes.write_progress(tx, number, progress._replace(names=names))
-    shapes.forget_ignored(tx, number, [new])  # events with this name no longer count as having an unknown column
-    context.schema.definitions.pop(number, None)
+        shapes.write_progress(tx, table_no, progress._replace(names=names))
+    shapes.forget_ignored(tx, table_no, [new])  # events with this name no longer count as having an unknown column
+    context.schema.definitions.pop(table_no, None)
