@@ -67,6 +67,7 @@ def own_schema(context: Context, tx: Tx) -> list[SchemaBody]:
         for site, body in published
         if site == context.site or (not body.removed and context.tables.entry(tx, body.schema, body.table).registered)
     }
+    # A clock's changeset mark names a commit in the old log, so it is removed here as it is from the events.
     return [*(replace(each, after=without_mark(each.after)) for each in versions), *definitions.values()]
 
 

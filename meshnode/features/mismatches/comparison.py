@@ -150,7 +150,7 @@ def _counterpart(column: ColumnDefinition, candidates: Sequence[ColumnDefinition
     for other in candidates:
         if _is_renamed(column, other) or other.name.lower() == column.name.lower():
             return other
-    # Comparing every pair of names would be too slow for wide tables.
+    # Bound the search for typos, which compares every pair of unmatched names.
     if len(candidates) > _TYPO_CANDIDATES:
         return None
     return next((other for other in candidates if _looks_like_typo(column.name, other.name)), None)

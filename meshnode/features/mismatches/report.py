@@ -164,6 +164,7 @@ def mismatches_from_events(mesh: MeshSnapshot, published: Mapping[bytes, Contain
         """Return a builder for a site's mismatches in a table, or None if they are irrelevant or reported already."""
         if not mesh.policy.takes(entry.schema, entry.name, entry.table_class):
             return None
+        # The author of an ignored column's latest value is not always known.
         if site is None:
             return MismatchBuilder(entry.text, "", "another device", entry.no in adopted)
         if site == mesh.own or mesh.membership.retired(site) is not None or entry.text in published.get(site, ()):

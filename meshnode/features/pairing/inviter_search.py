@@ -41,6 +41,7 @@ class InviterSearch:
     def __init__(self, invite: Invite, key: SiteKey, config: Config) -> None:
         self._invite = invite
         self._config = config
+        # A joiner only dials, so it refuses every incoming connection.
         self._transports = Transports(
             EndpointIdentity.create(invite.mesh_id, key, wall_ms()),
             EndpointConfig(),
@@ -114,6 +115,7 @@ class InviterSearch:
 
     def _on_this_machine(self) -> bool:
         """Return whether the invite has only loopback addresses, so that the network need not be searched."""
+        # Iroh addresses are not considered. `parse_host` returns None for a host name.
         hosts = [parse_host(address.host) for address in self._addresses if isinstance(address, Address)]
         return bool(hosts) and all(host is not None and ip_address(host).is_loopback for host in hosts)
 

@@ -43,6 +43,7 @@ class Nearby:
         self._changed = ChangeNotifier()
         self._discovery = Discovery(
             None,
+            # A guest does not know the mesh or its members' keys, so it cannot verify announcements.
             open_attestation=attestation_opener(NO_MESH, lambda _site: None),
             on_sighting=self._on_sighting,
             on_gone=self._on_gone,

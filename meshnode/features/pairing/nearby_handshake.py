@@ -91,14 +91,14 @@ async def _run_host(
 ) -> HostResult:
     """Run the host's side: exchange nonces, let both users compare the digits, and admit the guest."""
     host, compared = Host(parties, hosting.nonce, hosting.name), False
-    code, reason = CloseCode.NOT_AUTHENTICATED, CLOSED
+    close_code, close_reason = CloseCode.NOT_AUTHENTICATED, CLOSED
     try:
         async with asyncio.timeout(HANDSHAKE_S) as deadline:
             identified = host.receive_untrusted(await frames.next())
             assert isinstance(identified, GuestIdentified)
             refused = await store.nearby_rejection_reason(parties.guest.public_key)
             if refused is not None:
-                code, reason = refused, REFUSED
+                close_code, close_reason = refused, REFUSED
                 return HostResult(
                     host.guest_name, compared=False, reason=_RETIRED if refused is CloseCode.RETIRED else _UNABLE
                 )
@@ -106,36 +106,36 @@ async def _run_host(
             comparison = host.receive_untrusted(await frames.next())
             assert isinstance(comparison, CodeComparison)
             if not hosting.turn():  # only one guest gets to compare digits
-                code, reason = CloseCode.LIMIT, BUSY
+                close_code, close_reason = CloseCode.LIMIT, BUSY
                 return HostResult(host.guest_name, compared=False, reason="another device started pairing first")
             frames.send(host.revealed())
             compared = True
             deadline.reschedule(asyncio.get_running_loop().time() + NEARBY_CONFIRM_S)
             if not await _both_agree(frames, host, ask(comparison)):
-                reason = DECLINED
+                close_reason = DECLINED
                 return HostResult(host.guest_name, compared=True, reason="declined here")
             deadline.reschedule(None)  # a timeout could not undo a stored vouch
             records = await store.grant_access(parties.guest.public_key, host.guest_name)
             if isinstance(records, CloseCode):
-                code, reason = records, REFUSED
+                close_code, close_reason = records, REFUSED
                 return HostResult(host.guest_name, compared=True, reason=_UNABLE)
             frames.send(host.welcome(hosting.mesh_id, hosting.founder, records, hosting.port))
-            code, reason = CloseCode.DONE, ""
+            close_code, close_reason = CloseCode.DONE, ""
             await _until_closed(frames)
             return HostResult(host.guest_name, compared=True, joined=True)
     except ProtocolError as error:
-        code, reason = error.code, str(error)
+        close_code, close_reason = error.code, str(error)
         return HostResult(host.guest_name, compared, reason=f"the guest broke the protocol: {error}")
     except LinkClosedError as error:
         return HostResult(host.guest_name, compared, reason=_host_message(error))
     except TimeoutError:
-        reason = TOO_LATE
+        close_reason = TOO_LATE
         return HostResult(host.guest_name, compared, reason="the digits were not confirmed in time")
     except MeshError:
-        code, reason = CloseCode.INTERNAL, "internal error"
+        close_code, close_reason = CloseCode.INTERNAL, "internal error"
         raise
     finally:
-        link.close(code, reason)
+        link.close(close_code, close_reason)
 
 
 async def _both_agree(frames: FrameStream, host: Host, asking: Awaitable[bool]) -> bool:
@@ -167,7 +167,7 @@ async def run_guest(
 ) -> tuple[Welcome, str]:
     """Run the guest's side and return the welcome and the host's name. Raises PairingError."""
     frames, guest = FrameStream(link, FRAME_BYTES, _FRAMES), Guest(parties, nonce, name)
-    code, reason = CloseCode.NOT_AUTHENTICATED, "pairing cancelled"
+    close_code, close_reason = CloseCode.NOT_AUTHENTICATED, "pairing cancelled"
     try:
         async with asyncio.timeout(HANDSHAKE_S) as deadline:
             frames.send(guest.hello())
@@ -179,22 +179,22 @@ async def run_guest(
             deadline.reschedule(asyncio.get_running_loop().time() + NEARBY_CONFIRM_S)
             welcome = await _wait_for_welcome(frames, guest, ask(comparison), now_ms)
             if welcome is None:
-                reason = DECLINED
+                close_reason = DECLINED
                 raise PairingError("pairing was declined here; this device did not join")
-            code, reason = CloseCode.DONE, ""
+            close_code, close_reason = CloseCode.DONE, ""
             return welcome, guest.host_name
     except ProtocolError as error:
-        code, reason = error.code, str(error)
+        close_code, close_reason = error.code, str(error)
         raise PairingError(f"the other device broke the pairing protocol: {error}") from error
     except LinkClosedError as error:
         raise PairingError(_guest_message(error)) from error
     except TimeoutError as error:
-        reason = TOO_LATE
+        close_reason = TOO_LATE
         raise PairingError(
             "not confirmed on both devices in time: reopen pairing on the other device and try again"
         ) from error
     finally:
-        link.close(code, reason)
+        link.close(close_code, close_reason)
 
 
 async def _wait_for_welcome(

@@ -117,10 +117,11 @@ class PairingMode:
         return task
 
     def _claim_comparison(self, link: Link) -> bool:
-        """Claim the comparison for this guest, and protect its connection from eviction by other non-members."""
+        """Claim the one code comparison for this guest. Return False if another has it, or pairing has closed."""
         if self._is_claimed or self._endpoint is None:
             return False
         self._is_claimed = True
+        # Other non-members that connect must not evict this connection.
         self._endpoint.authenticator.keep(link)
         return True
 

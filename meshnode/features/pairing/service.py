@@ -76,6 +76,7 @@ class PairingService:
         return await self._runtime.write(lambda engine: invite_management.withdraw(engine, invite_id))
 
     async def decide(self, named: str, *, approve: bool) -> CandidateView:
+        """Approve or deny a waiting joiner, given by name or id. Only an approval changes the membership."""
         write = self._runtime.write_membership if approve else self._runtime.write
         return await write(lambda engine: invite_management.decide(engine, named, approve=approve))
 

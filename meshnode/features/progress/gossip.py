@@ -108,8 +108,10 @@ class Gossip:
     def finished(self, result: ReportResult, monotonic_ms: int) -> None:
         """Update the exchange with the result of a committed job."""
         self._reports, self._members = result.reports, result.members
+        # Our report is now current as of this count of database commits.
         if result.refreshed:
             self._refreshed_at, self.deferred = result.commits, False
+        # Signing is rate-limited by a token bucket. Each report postpones the time at which it is full again.
         if result.signed:
             self._bucket_full_ms = max(self._bucket_full_ms, monotonic_ms) + REPORT_INTERVAL_MS
 

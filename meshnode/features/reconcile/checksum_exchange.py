@@ -146,6 +146,7 @@ class ChecksumExchange:
                 if (entry.schema, entry.name) in tables or not row_checksums.read(tx, table.no).complete
             ]
 
+        # The scan reads a snapshot while writes go on, so its result is applied as a correction.
         async with self._scanning:
             for table_no in await self._storage.read(due):
                 correction = await self._storage.read_isolated(partial(row_checksums.measure_error, table_no=table_no))

@@ -167,6 +167,7 @@ def _cause(kind: DifferenceKind) -> str:
 
 def schema_note(own: TableDescriptor, theirs: TableDescriptor) -> str:
     """Describe how two table definitions differ, or return "" if they match."""
+    # An empty key means that the side has no such table.
     if not own.key and not theirs.key:
         return "no table on either side"
     if not own.key or not theirs.key:

@@ -51,7 +51,7 @@ class ComparisonInitiator:
         self._budget_s = COMPARE_WAIT_S  # the remaining time for all of the peer's responses
 
     def on_frame_untrusted(self, frame: CompareFrame) -> None:
-        """Accept a response from the peer. An unsolicited one raises ProtocolError."""
+        """Accept the peer's response, or fail if it ended the comparison. An unsolicited one raises ProtocolError."""
         if isinstance(frame, CompareEnd):
             todo = ": run `meshnode doctor` there" if frame.reason == CANNOT_READ else ""
             self.fail(f"the other side ended the comparison: {frame.reason}{todo}")
