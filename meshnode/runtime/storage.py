@@ -66,6 +66,7 @@ class Storage:
     """Runs reads on one thread and writes on another. `changed` is notified after every write."""
 
     def __init__(self, file: DatabaseFile, engine: Engine | None, meter: Meter | None = None) -> None:
+        """Without an `engine`, the storage is read-only and has no writer or verifiers."""
         self.file = file
         self.meter = meter or Meter(time.monotonic)
         self.changed = ChangeNotifier()

@@ -62,6 +62,7 @@ class _Slot(msgspec.Struct):
 
     @property
     def running(self) -> VerifierProcess | None:
+        """The worker, or None if none was started or it has ended, as an idle one does."""
         process = self.process
         return None if process is None or process.ended else process
 

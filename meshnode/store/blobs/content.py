@@ -115,6 +115,7 @@ def missing_chunks(tx: Tx, stored: StoredBlob) -> list[int]:
 
 def put_chunk(tx: Tx, stored: StoredBlob, number: int, data: bytes) -> bool:
     """Store a chunk, unless it is there. Return False, and store nothing, if it does not have the expected digest."""
+    # A chunk's row is created with its digest, and has no data until the chunk arrives.
     sql = "SELECT rowid, typeof(data) = 'blob' FROM meshnode_blob_chunks WHERE blob_no = ? AND no = ? AND digest = ?"
     found = tx.execute(sql, (stored.no, number, blake3_256(data))).fetchone()
     if found is None:
@@ -136,6 +137,7 @@ def read_chunk(tx: Tx, stored: StoredBlob, number: int) -> bytes | None:
 def read(tx: Tx, blob: Blob) -> bytes | None:
     """Return a blob's whole content, or None if any of it is missing or damaged."""
     stored = find(tx, blob)
+    # `digests` checks the chunks' digests against the blob's address, and `read_chunk` each chunk against its digest.
     if stored is None or stored.missing or digests(tx, stored) is None:
         return None
     data = b"".join(read_chunk(tx, stored, number) or b"" for number in range(blob.chunks))

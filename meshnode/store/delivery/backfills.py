@@ -96,6 +96,7 @@ def finish(tx: Tx, no: int) -> None:
 
 def _read(stream: Stream, row: tuple[object, ...]) -> Backfill:
     """Decode a row of `meshnode_backfills`. Raises CorruptStateError if a field has the wrong type."""
+    # The row has an id, the five fields of the selector, and then the scan's log positions and resume point.
     no, schema, name, author, covering, own, passed, passed_others, last, place = row
     if not (
         isinstance(no, int)

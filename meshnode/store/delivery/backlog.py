@@ -135,7 +135,10 @@ def find_stream(reads: Queryable, peer: bytes, path: str) -> Stream:
 
 
 def groups_ahead(reads: Queryable, reported: Mapping[GroupName, Hlc], allows: Allows) -> int:
-    """Count the groups in which this node lacks events, according to the watermarks that a peer `reported`."""
+    """Count the groups in which this node lacks events, according to the watermarks that a peer `reported`.
+
+    Only the tables that `allows` accepts count, since events of the others never arrive.
+    """
     return sum(
         1
         for (site, schema, table), hlc in reported.items()
@@ -170,6 +173,10 @@ def _with_bundle_acks(reads: Queryable, stream: Stream, at: Outbound) -> Outboun
 
 
 def _raise_cursors(at: Outbound, cursor: int, record_cursor: int) -> Outbound:
+    """Return `at` with its event cursors raised to at least `cursor`, and its record cursor to `record_cursor`.
+
+    Only a stream with `offers` has a second event cursor, for other sites' events.
+    """
     return replace(
         at,
         cursor=max(at.cursor, cursor),

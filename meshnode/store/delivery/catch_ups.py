@@ -73,6 +73,7 @@ def _save(tx: Tx, name: str, progress: Sending | Receiving | None) -> None:
 
 
 def _decode(stored: object, kind: type[T]) -> T | None:
+    """Decode stored progress, or return None if there is none or it is damaged."""
     try:
         return msgspec.msgpack.decode(stored, type=kind) if isinstance(stored, bytes) else None
     except msgspec.DecodeError:

@@ -258,6 +258,7 @@ def records_after(tx: Tx, position: int, allowed: RecordFilter = MEMBERSHIP_RECO
     """Return the next records that the filter allows (profile §9)."""
     content = FrameContent.after(position)
     with closing(tx.execute(_RECORDS.format(">"), (position, position))) as rows:
+        # Each row starts with the position, the record and its id. `add` returns False once the frame is full.
         for row in rows:
             if allowed.allows(row) and not content.add(row[0], _checked_record(*row[:3])):
                 return content
@@ -273,6 +274,7 @@ def records_at(
     content = FrameContent.after(0)
     handled = []
     for position in positions:
+        # There is at most one row, which starts with the position, the record and its id.
         rows = tx.execute(_RECORDS.format("="), (position, position)).fetchall()
         if rows and allowed.allows(rows[0]) and not content.add(position, _checked_record(*rows[0][:3])):
             break

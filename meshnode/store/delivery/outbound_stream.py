@@ -145,6 +145,7 @@ def read_outbound(tx: Queryable, stream: Stream) -> Outbound | None:
     if row is None:
         return None
     epoch, cursor, record_cursor, settled_no, settled_digest, rewound_ms, packed, offer_cursor = row
+    # Only a stream with the feature `offer` has an offer cursor, and there is no digest until a frame has settled.
     numbers = (cursor, record_cursor, settled_no, rewound_ms, 0 if offer_cursor is None else offer_cursor)
     if (
         not _is_bytes(epoch, EPOCH_BYTES)
@@ -343,7 +344,10 @@ def unpack_items(stream: Stream, packed: object) -> Items:
 
 
 def _follows(after: int | None, before: int | None) -> bool:
-    """Check that an offer cursor does not move back. It must be set in all of a stream's frames or in none."""
+    """Return whether a staged frame's offer cursor, `after`, is valid given the preceding one, `before`.
+
+    This cursor tracks other sites' events and must not move back. Without the feature `offer`, it is None throughout.
+    """
     if after is None or before is None:
         return after is before
     return type(after) is int and after >= before

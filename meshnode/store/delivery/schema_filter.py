@@ -41,7 +41,10 @@ class SchemaFilter:
         self._signers = signers
 
     def __call__(self, signer: bytes, schema: str | None, table: str | None, raw: int) -> bool:
-        """Return whether the peer may receive a record. One without a table is not limited by scope or policy."""
+        """Return whether the peer may receive a record. One without a table is not limited by scope or policy.
+
+        `raw` is nonzero if the signer classes the table as raw, so that it replicates only with an opt-in.
+        """
         if signer not in self._signers:
             return False
         if schema is None or table is None:

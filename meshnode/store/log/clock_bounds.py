@@ -47,7 +47,10 @@ def highest(tx: Tx, since: Hlc, reading: Hlc, limit: Hlc) -> Hlc:
 
 
 def wall_time(tx: Tx, reading: Hlc) -> Hlc | None:
-    """Return the wall clock at `reading`, or None if it was as far ahead as the HLC."""
+    """Return the wall clock that was recorded for `reading`, or None.
+
+    It is recorded (`from_wall`) only while the HLC is ahead of it. If both leapt together, it is no evidence.
+    """
     row = tx.execute(
         "SELECT bound, from_wall FROM meshnode_clock_bounds WHERE above < ? ORDER BY above DESC LIMIT 1",
         (_packed(reading),),

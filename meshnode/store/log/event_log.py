@@ -107,6 +107,7 @@ def of_row(tx: Tx, table_no: int, key_bytes: bytes, *, annotations: bool = False
 def later_of_row(tx: Tx, table_no: int, key_bytes: bytes, rank: Rank, before: int) -> Iterator[tuple[int, Event]]:
     """Yield the position and event of a row's events that rank above `rank` but precede a log position."""
     from_ms = to_sql(hlc_of_rank(rank).physical)
+    # Candidates are found by a hash of the key and by physical time, so both need an exact check.
     for position, data in row_hashes.candidates_within(tx, table_no, key_bytes, from_ms, before):
         event = parse(data)
         if event.key_bytes == key_bytes and event.rank > rank:

@@ -44,6 +44,7 @@ class Gap(NamedTuple):
 def record(tx: Tx, entry: TableEntry | None, gap: Gap) -> None:
     """Record a gap in a table, or in all of them, widening any earlier one with the same cause."""
     table = _ALL_TABLES if entry is None else _name(entry)
+    # Each author's count and checksum of events once the gap is closed. The new gap's figures replace earlier ones.
     expected = gap.expected
     for earlier in _read(tx, "table_name = ? AND reason = ? AND site = ?", table, gap.reason, gap.site):
         if earlier.expected is None or expected is None:  # if either part cannot be measured, neither can the whole

@@ -165,6 +165,7 @@ class _Tracked:
 
 
 def _forget_encrypted(inode: _Inode) -> None:
+    """Count one connection fewer to an encrypted file. The entry goes with the last, since it means "open here"."""
     _encrypted_here[inode] -= 1
     if not _encrypted_here[inode]:
         del _encrypted_here[inode]

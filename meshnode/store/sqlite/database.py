@@ -387,6 +387,7 @@ def _release_cursors(error: BaseException) -> None:
 
 
 def _store_error(path: Path, error: Exception) -> StoreError:
+    """Translate a failed transaction's error. The low byte of an extended error code is its primary code."""
     if getattr(error, "sqlite_errorcode", 0) & 0xFF == _SQLITE_BUSY or "locked" in str(error):
         return BusyError(f"the database {path} is locked by another program: close that program, or try again")
     return map_sqlite_error(path, f"a transaction on the database {path} failed and was rolled back", error)
