@@ -59,23 +59,24 @@ def are_ordinary(values: Collection[Any], key_bytes: int) -> bool:
 def payloads(columns: Mapping[str, Any], key_bytes: int) -> Iterator[Values]:
     """Split a write into payloads that each fit an event. A write without columns gives one empty payload.
 
-    Values that travel as blobs come first, so that the rest of the row waits for their content.
+    Values that travel as blobs come first, so that the rest of the row waits for their content. `key_bytes` is the size
+    of the row's key, which every event repeats.
     """
     if _fit_one_event(columns.values(), key_bytes):
         yield dict(columns)
         return
     part: Values = {}
-    rest = []
+    inline = []
     for name, value in columns.items():
         cost = _size(name) + _size(value)
         if _is_reference(value, cost + key_bytes):
             part[name] = value
         else:
-            rest.append((name, value, cost + 8))
+            inline.append((name, value, cost + 8))
     while len(part) > PAYLOAD_COLUMNS:
         yield {name: part.pop(name) for name in list(part)[:PAYLOAD_COLUMNS]}
     size = key_bytes + len(part) * _REFERENCE_COST
-    for name, value, cost in rest:
+    for name, value, cost in inline:
         if part and (len(part) == PAYLOAD_COLUMNS or size + cost > _ROOM):
             yield part
             part, size = {}, key_bytes

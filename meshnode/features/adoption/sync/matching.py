@@ -152,6 +152,7 @@ class Matcher:
         """Record in a written row's base which of its differing cells are edits, rather than outdated values.
 
         An edit is a value that is in none of the row's `events`, in a cell that is unchanged since `cutoff_ms`.
+        `_ambiguous` has each written row's differing columns.
         """
         tx, row = workspace.tx, (self._table.no, key)
         base = base_rows.get(tx, row)
@@ -183,7 +184,7 @@ class Matcher:
         """Record a conflict if the application may have cleared a value. Signing takes the null for an unset cell."""
         rank = stored.newest([name])
         if written_ms(rank) > self._synced_ms or name in workspace.latest_columns(self._table):
-            return
+            return  # the file may never have shown the value, or the merge rule `latest` allows no conflict
         if self._state.released_position and not self._has_shown(workspace, key, rank):
             return  # it arrived after the release
         ours = Version.local(workspace.context.site, self._ambiguous[key].at_ms, None)
@@ -394,6 +395,8 @@ class Matcher:
 
     def _may_have_synced(self, note: Note) -> bool:
         """Return whether other members may have a noted row that the store lacks."""
+        # A row without a noted insert was in the file already. Even an inserted one may have been signed if the file
+        # `was_ahead`, that is, has synced rows that this store lacks.
         return self._state.existing is Existing.COPY and (self._state.was_ahead or not note.inserted_ms)
 
     # --- Tables with tokens
@@ -465,12 +468,16 @@ class Matcher:
             candidates = [key for key in keys if self._count_shared_values(workspace, own, key) == column_count]
         elif not candidates and state.existing is Existing.COPY and not (inserted_ms or state.released_ms):
             candidates = [key for key in keys if self._resembles(workspace, own, key)]
+        # Leave out an unrelated row whose id the application has given to this one by an UPDATE.
         candidates = [key for key in candidates if not self._has_moved_onto(workspace, own, key)]
         same_insert_time = [key for key in candidates if token_keys.born_ms(key[token_column]) == inserted_ms]
         return self._most_alike(workspace, own, same_insert_time or candidates) if candidates else None
 
     def _keep_apart(self, workspace: Workspace, own: Values, key: Values, note: Note) -> bool:
-        """Return whether an inserted row only shares its id with the store's. If so, give that one a conflict."""
+        """Return whether an inserted row only shares its id with the store's row `key`.
+
+        If so, and that row is live, it gets a conflict, because the application may have deleted it.
+        """
         table = self._table
         if self._state.existing is not Existing.COPY or not reused_ids.may_be_new(workspace, table, key, note):
             return False
@@ -524,7 +531,8 @@ class Matcher:
             if not (table.app.renumbers_key and is_unseen):
                 candidates.append(known)
         if candidates and self._synced_without_token(workspace):
-            inserted_ms = workspace.now_ms  # a new row, and the younger one in the clash
+            # The file synced with another replicated table, so this is a new row, and the younger one in the clash.
+            inserted_ms = workspace.now_ms
         elif candidates:
             match = self._most_alike(workspace, own, candidates)
             if not (table.app.renumbers_key and note and self._keep_apart(workspace, own, match, note)):
@@ -554,7 +562,11 @@ class Matcher:
         return sum(_has_had(events, name, own[name]) for name in self._table.app.columns)
 
     def _resembles(self, workspace: Workspace, own: Values, key: Values) -> bool:
-        """Return whether the store's row has had most of a row's identifying values, in the columns that both fill."""
+        """Return whether the store's row has had most of a row's identifying values, in the columns that both fill.
+
+        A value is identifying if rows are unlikely to share it by chance, like a text or a time. Foreign keys do not
+        count, because all children of one parent share them.
+        """
         table = self._table
         events = whole_rows.history(workspace.tx, table.no, table.encode_key(key))
         written = {name for event in events for name in event.columns or ()}.intersection(table.app.columns)
@@ -654,7 +666,7 @@ def _is_unset(table: BoundTable, column: str, value: Any) -> bool:
 
 def _has_had(events: Sequence[Event], column: str, value: Any) -> bool:
     """Return whether a cell has ever had a value. An insert leaves its nulls out."""
-    payloads = [event.columns for event in events if event.columns is not None]
+    payloads = [event.columns for event in events if event.columns is not None]  # a delete has none
     if value is None and payloads and column not in payloads[0]:
         return True
     return any(column in payload and same_value(payload[column], value) for payload in payloads)

@@ -151,7 +151,8 @@ def list_equal_sums(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
 def delete_remainder(workspace: Workspace, row: RowId) -> dict[RowId, list[LocalChange]]:
     """Return the change that deletes a row again, if only this device's write to `MERGED` has outlived its delete.
 
-    That happens if another device deletes the row while this one marks its values as handled.
+    That happens if another device deletes the row while this one marks its values as handled. The change is
+    keyed by its row, and the result is empty in any other case.
     """
     table = workspace.tables[row[0]]
     stored = store_rows.load(workspace.tx, table, row[1]) if table.app.merges and may_write(workspace.context) else None
@@ -248,7 +249,7 @@ class RowMerge:
                     names.append(name)
             elif (
                 name in changed
-                and not self._is_obsolete(name, value)
+                and not self._is_obsolete(name, value)  # the shown row has a later value that replaces it
                 and _digest(name, value) not in self._handled_digests
             ):
                 names.append(name)
@@ -289,7 +290,10 @@ class RowMerge:
         return not (self._hidden_is_later(name) and self._hidden.has_had_version(self._shown, self._group(name)))
 
     def _ancestor(self, name: str) -> Any:
-        """Return the starting point for a three-way merge: the hidden row's last value that the shown one includes."""
+        """Return the starting point for a three-way merge: the hidden row's last value that the shown one includes.
+
+        Return None if there is no such value.
+        """
         history = self._hidden.history(name)
         if self._is_sum(name):  # rows that began with the same amount count it once
             return history[0] if same_value(history[0], self._shown.history(name)[0]) else None

@@ -143,9 +143,9 @@ class _Mover:
         workspace, table = self._workspace, self._workspace.tables[row[0]]
         base = base_rows.get(workspace.tx, row)
         present = store_rows.load(workspace.tx, table, moved[1])
-        if workspace.provenance(table).waiting_cells(stored.state) != []:
+        if workspace.provenance(table).waiting_cells(stored.state) != []:  # None means that the whole row waits
             self._refuse(row, "it has values for a newer version of the application")
-        elif base is not None and any(map(limits.value_problem, base.kept.values())):
+        elif base is not None and any(map(limits.value_problem, base.kept.values())):  # `kept`: only in the file
             self._refuse(row, "it has a value that cannot sync")
         elif present is None or not present.state.exists:
             carried = store_rows.carry_over(workspace.tx, table, stored, workspace.bindings[table.no].renamed)

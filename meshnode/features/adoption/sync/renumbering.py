@@ -119,7 +119,7 @@ class _Series:
         return not (self._rows(number, Role.HOLDER) or self._rows(number, Role.RIVAL) or self._is_reserved(number))
 
     def _visit(self, number: int) -> _Claimant | None:
-        """Queue the rows that leave a number, and return the one that takes it."""
+        """Queue the rows that leave a number, and return the queued row that takes it, or None."""
         holder = next(iter(self._rows(number, Role.HOLDER)), None)
         if holder is None:  # it goes to the first in line over all authors
             first = min(filter(None, self._queues.values()), key=lambda queue: queue[0], default=None)
@@ -127,6 +127,7 @@ class _Series:
         losers = self._rows(number, Role.RIVAL)
         queue = self._queues[holder.author]
         taker = None
+        # If an author's invoice 7 is queued, its invoice 8 may have to move up too, to keep the two in order.
         if queue and self._gives_up_number(holder, queue[0], losers):
             taker = queue.popleft()
             queue.append(holder)
@@ -147,7 +148,10 @@ class _Series:
         return can_keep and holder.key not in self._pinned and earlier.claimed_ms <= holder.claimed_ms
 
     def _rows(self, number: int, role: Role) -> list[_Claimant]:
-        """Return the rows that hold a number of the series, or that want it, depending on `role`."""
+        """Return the rows that hold a number of the series, or that want it, depending on `role`.
+
+        A hidden row is left out if a new number would not help it, as when it is the duplicate of another.
+        """
         table, rule = self._table, self._rule
         claim = rule.claim_in(table.checks.claims({**self._example, rule.counter: number}))
         found = base_rows.rows_with(self._tx, table.no, claim, role)

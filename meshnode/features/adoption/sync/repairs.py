@@ -162,7 +162,10 @@ class Repairs:
     def _renumber_by(
         self, table: BoundTable, rule: Rule, hidden: Mapping[bytes, BaseRow]
     ) -> dict[RowId, list[LocalChange]]:
-        """Return the moves for one rule. A row that cannot move is pinned, and the others are planned around it."""
+        """Return the moves for one rule, and record their notices. `hidden` has the table's hidden rows, by key.
+
+        A row that cannot move is pinned, and the others are planned around it.
+        """
         workspace, pinned = self._workspace, set[bytes]()
         while numbers := renumbering.plan(workspace, table, rule, hidden, pinned):
             bases = base_rows.load(workspace.tx, table.no, [*numbers])
@@ -326,10 +329,13 @@ class Repairs:
         Writing the row ends the conflict between that edit and the delete, unless it is `derived` from ancestry.
         """
         tx, sites = self._workspace.tx, self._workspace.context.sites
-        for each in conflict_store.watched(tx, *row):
-            if each.derived or each.column is not None or each.status is not Status.OPEN:
+        for conflict in conflict_store.watched(tx, *row):
+            # Only a conflict without a column is one between an edit and a delete.
+            if conflict.derived or conflict.column is not None or conflict.status is not Status.OPEN:
                 continue
-            write, delete = (each.ours, each.theirs) if each.ours.is_write else (each.theirs, each.ours)
+            write, delete = (
+                (conflict.ours, conflict.theirs) if conflict.ours.is_write else (conflict.theirs, conflict.ours)
+            )
             edits = load_side(tx, sites, write, None).value
             if isinstance(edits, dict):
                 for name in differing(edits, restored, [name for name in edits if name in restored]):
@@ -406,6 +412,7 @@ def last_valid_version(workspace: Workspace, row: RowId, base: BaseRow) -> Value
     checks = workspace.tables[row[0]].checks
     for end in range(len(events), 0, -1):
         earlier = whole_rows.undeleted(events[:end])
+        # A `LargeValue` is a placeholder for content that this device lacks, so it cannot be written again.
         if LargeValue not in map(type, earlier.values()) and not checks.problem({**base.mesh_row, **earlier}):
             return earlier
     return None

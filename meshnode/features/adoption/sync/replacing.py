@@ -40,6 +40,7 @@ class Replacer:
     def read(self, workspace: Workspace, rows: Iterable[FileRow]) -> None:
         """Give each row a base. Queue those that the mesh lacks first, so that their unique values block no new row."""
         tx, table = workspace.tx, self._table
+        # A row is trackable if an event can carry its key.
         for values in (row.values for row in rows if row.values and is_trackable(workspace, table, row)):
             key, is_equal = self._find(workspace, values)
             row = (table.no, table.encode_key(key))

@@ -228,7 +228,7 @@ class _RowSigner:
                 workspace.notice(limits.UNSYNCABLE, table, "a forgotten row was written again and is not replicated")
             elif unsigned.action is not Action.DELETE:
                 self._outcome.base = replace(self._base, unsigned=None)  # the next checkout removes it
-        elif self._postpone_for_content(unsigned):
+        elif self._postpone_for_content(unsigned):  # the decision needs a large value that has not arrived
             self._outcome.base = self._base
         elif unsigned.action is Action.DELETE:
             self._delete()
@@ -316,6 +316,7 @@ class _RowSigner:
             row = {**values, **payload}
             if not payload.keys().isdisjoint(reference.columns):
                 payload.update(self._parent_cells(reference, parent, row, known=stored.values))
+            # An unchanged id may now mean another row, for example if the parent was deleted and its id used again.
             elif self._may_change_parent(unsigned, stored, reference, parent, row):
                 known = base.values if unsigned.action is Action.UPDATE else stored.values
                 payload.update(self._parent_cells(reference, parent, row, known))
@@ -372,7 +373,7 @@ class _RowSigner:
         # A null needs no event, unless other files would show the column's default instead.
         cells = {name: own.get(name) for name in table.app.columns if own.get(name) is not None or name in defaults}
         is_mapped = base.mapped or any(parent and parent.mapped for parent in parents.values())
-        has_rules = table.app.undeclared or table.profile.together
+        has_rules = table.app.undeclared or table.profile.together  # a profile's unique rules and column groups
         # A plain insert's base has only the key in `values`, and only the cells to sign in `kept`.
         has_other_cells = len(base.values) > len(table.key_names) or not base.kept.keys() <= cells.keys()
         if is_mapped or has_rules or has_other_cells or outcome.lacks_content:
@@ -397,6 +398,7 @@ class _RowSigner:
             return None
         self._outcome.uncertain += self._inserted_sums(unsigned)
         # A null that is left out could show as the default, or as part of another device's version of its group.
+        # A `together` group wins or loses as one value. It is initial while it has the profile's defaults.
         groups = (each for each in self._table.profile.together if each and not is_initial(self._table, own, each[0]))
         explicit = set(self._table.checks.defaults).union(*groups)
         return {name: own.get(name) for name in syncable if own.get(name) is not None or name in explicit}
@@ -499,7 +501,11 @@ class _RowSigner:
                 yield {name: own.get(name) for name in group}
 
     def _edited_groups(self, unsigned: Unsigned, own: Values) -> Iterator[Values]:
-        """Yield each edited `together` group. Its unchanged cells are signed too, to replace a concurrent version."""
+        """Yield the cells of each edited `together` group, a set of columns that win or lose as one value.
+
+        Its unchanged cells are signed too, to replace a concurrent version. A group with an unproven or postponed cell
+        is skipped, and its cells are decided one by one.
+        """
         undecided = {*unsigned.unproven, *self._outcome.losers.postponed}
         for group in self._table.profile.together if unsigned.action is Action.UPDATE else ():
             cells = {name: own.get(name) for name in group if name in self._table.app.columns}

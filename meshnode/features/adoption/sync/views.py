@@ -99,7 +99,10 @@ class FileView:
         return View(stale={name: self._shown.get(name, defaults.get(name) or None) for name in unseen})
 
     def _share(self, column: str | None, value: Any, rank: Rank, written_by_app: set[str]) -> bool:
-        """Try to put the conflict between the file's `value` and the write `rank` into the events. Return success."""
+        """Try to put the conflict between the file's `value` and the write `rank` into the events. Return success.
+
+        `written_by_app` has the columns that the application is known to have edited.
+        """
         if not self._can_share(rank):
             return False
         if column is None and value is None:  # our delete against their edits, which it leaves out already
@@ -194,10 +197,10 @@ class FileView:
         for name, former in workspace.bindings[table.no].renamed.items():
             rank = self._stored.state.columns.get(former)
             if rank is None or former in table.app.columns:
-                continue
+                continue  # never written, or another column has taken the old name
             definition = workspace.mesh.table(table.schema, table.name).by_site.get(rank[SITE_OF_RANK])
             if definition is None or all(column.name != former for column in definition.columns):
-                continue
+                continue  # nothing shows that its author still uses the old name
             value = read_cell(workspace.tx, table, self._stored, former)
             if not same_value(value, self._shown.get(name)) and self._is_unlogged(name, value):
                 edits[former] = (rank, value)
