@@ -407,8 +407,8 @@ async def test_a_hung_app_does_not_block_the_node(tmp_path: Path, monkeypatch: p
     told: list[int] = []
     page_of = apps_service._next_page
 
-    def counted(*arguments: object) -> tuple[ProjectionPage | None, object]:
-        page, reached = page_of(*arguments)  # type: ignore[arg-type]
+    def counted(*arguments: object, **named: object) -> tuple[ProjectionPage | None, object]:
+        page, reached = page_of(*arguments, **named)  # type: ignore[arg-type]
         told.append(0 if page is None else len(page.changes))
         return page, reached
 
