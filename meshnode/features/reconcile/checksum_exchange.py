@@ -268,6 +268,7 @@ def _correct(table_no: int, error: row_checksums.Checksums, _context: Context, t
 def _describe(found: ChecksumDifference, ours: TableChecksums, theirs: TableChecksums) -> str:
     """Tell the user the likely cause of a difference that could not be repaired, and what to run."""
     table = table_text(ours.schema, ours.name)
+    # The stores may be equal while the adopted files leave out different rows.
     if not found.in_store:
         return f"its adopted file hides other rows of {table!r} than this one: see `meshnode conflicts` on both devices"
     if ours.erased or theirs.erased:

@@ -78,6 +78,7 @@ class ItemLookup:
             clock = (from_sql(physical), from_sql(logical))
             return EventName(comparison.EVENTS, location.table, site, *clock, event_id, b"", None, comparison.DAMAGED)
         state = 0 if self._delivery.has(location.position, site_no, table_no) else comparison.PENDING
+        # An event without columns is a delete.
         columns = None if event.columns is None else tuple(event.columns)
         key = event.key_bytes
         return EventName(comparison.EVENTS, location.table, event.site, *event.hlc, event.event_id, key, columns, state)
@@ -116,8 +117,10 @@ class ItemLookup:
         entry, table = self._entries[name.table], self._table(name.table)
         if table is None:
             return comparison.SCHEMA
+        # `entry.no` is None if this device has never stored anything for the table.
         if entry.no is not None and held.is_forgotten(self._tx, entry.no, name.key):
             return comparison.HORIZON
+        # The row's events are here, but wait for the content of a large value.
         if entry.no is not None and waiting_rows.ranks(self._tx, entry.no, name.key):
             return comparison.WAITED_FOR
         row = table.row(name.key)
@@ -149,6 +152,7 @@ class ItemLookup:
     def _is_waited_for(self, name: EventName, entry: TableEntry) -> bool:
         """Return whether the event is expected: it was rejected here and will be resent, or a request covers it."""
         site_no = self._sites.find(self._tx, name.site)
+        # An author or table that was never stored here has no number, and so no rejected events.
         if site_no is not None and entry.no is not None:
             group = watermarks.load(self._tx, site_no, entry.no)
             if group is not None and name.hlc in group.rejected:
@@ -169,6 +173,7 @@ class ItemLookup:
         """Return whether the event's key fits the local table. Without a table, the event would be held."""
         if name.table not in self._replicated_tables:
             entry = self._entries[name.table]
+            # A string in place of a table is the reason why it cannot be used.
             found = open_replicated_table(self._tx, entry) if entry.registered else ""
             self._replicated_tables[name.table] = None if isinstance(found, str) else found
         replicated_table = self._replicated_tables[name.table]
@@ -176,12 +181,14 @@ class ItemLookup:
             return True
         try:
             key = cbor.decode_untrusted(name.key)
+            # A key that names a device as its origin fits only in an event from that device.
             return isinstance(key, dict) and replicated_table.resolves(key) and may_sign(name.site, key)
         except (CodecError, TypeError):
             return False
 
     def _is_superseded(self, name: EventName, entry: TableEntry) -> bool:
         """Return whether later events have overwritten all of this event (`merge.covering_set`)."""
+        # A table without a number was never stored here.
         if entry.no is None:
             return False
         found = row_states.load(self._tx, entry.no, [name.key]).get(name.key)

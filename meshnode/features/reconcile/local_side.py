@@ -94,7 +94,7 @@ class LocalSide:
 
 
 def _names_that_fit(lookup: ItemLookup, locations: Sequence[ItemLocation | None]) -> tuple[Name | None, ...]:
-    """Describe as many items as fit in one response, and at least one."""
+    """Describe as many items as fit in one response, and at least one. None stands for an unknown or vanished item."""
     names: list[Name | None] = []
     size = 0
     for location in locations:

@@ -54,13 +54,13 @@ class ComparedRow(NamedTuple):
 
     @property
     def lowest(self) -> Rank:
-        """The row's lowest rank."""
+        """The row's lowest rank, or a rank of zeros if it has no clocks. `groups` is in ascending order."""
         ranks = [rank for rank in (self.groups[0][0] if self.groups else None, self.tombstone) if rank is not None]
         return min(ranks, default=bytes(RANK_BYTES))
 
     @property
     def highest(self) -> Rank:
-        """The row's highest rank."""
+        """The row's highest rank, or a rank of zeros if it has no clocks. `groups` is in ascending order."""
         ranks = [rank for rank in (self.groups[-1][0] if self.groups else None, self.tombstone) if rank is not None]
         return max(ranks, default=bytes(RANK_BYTES))
 
@@ -219,6 +219,7 @@ def _key_reader(replicated_table: ReplicatedTable) -> Callable[[bytes], Any]:
 
     if len(names) > 1 or replicated_table.key[0].affinity is not Affinity.TEXT:
         return read
+    # This is the encoded key up to its value. The next byte is the text's CBOR header, which holds a short length.
     prefix = cbor.encode({names[0]: ""})[:-1]
     start = len(prefix)
 

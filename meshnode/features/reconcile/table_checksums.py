@@ -51,6 +51,7 @@ def compared_tables(tx: Tx, offered: Scope) -> list[tuple[TableEntry, Replicated
     replicated, columns = ReplicatedTables(tx, offered), 0
     tables: list[tuple[TableEntry, ReplicatedTable]] = []
     for entry, table in queries.registered_tables(tx):
+        # A string in place of a table is the reason why it cannot be used.
         if not isinstance(table, str) and replicated.is_fully_replicated(entry):
             columns += len(table.columns)
             if columns > COMPARED_COLUMNS or len(tables) == COMPARED_TABLES:

@@ -251,6 +251,7 @@ def _table_view(
         events_there=there.sets[comparison.EVENTS].size,
         rows_here=rows_here,
         rows_there=rows_there,
+        # These count the events that were not compared: those after the agreed bound, and those below a horizon.
         above_here=here.above,
         above_there=there.above,
         below_here=here.below,

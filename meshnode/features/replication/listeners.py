@@ -41,7 +41,10 @@ async def listen(transports: Transports, settings: NetworkSettings, iroh_port: i
 
 
 def publish_address(endpoint: IrohEndpoint | None, directory: IrohDirectory) -> IrohAddress | None:
-    """Publish and return the endpoint's address. The last relay is kept while iroh has none, as when offline."""
+    """Publish and return the endpoint's address, or None if iroh is disabled and there is no `endpoint`.
+
+    The last relay is kept while iroh has none, as when offline.
+    """
     address = None if endpoint is None else endpoint.socket.address
     last = directory.last_own_address
     if endpoint is not None and address is not None and not address.relay:
@@ -58,7 +61,10 @@ async def follow_address(endpoint: IrohEndpoint, directory: IrohDirectory) -> No
 
 
 async def _listen_quic(transports: Transports, settings: NetworkSettings) -> str:
-    """Bind the configured port, or any port if it is in use. Peers learn it from announcements and dials."""
+    """Bind the configured port, or any port if it is in use. Return a notice in that case, and otherwise "".
+
+    Peers learn the port from announcements and dials.
+    """
     host = "" if settings.config.listen == "::" else settings.config.listen
     try:
         await transports.listen_quic(host, settings.config.port)

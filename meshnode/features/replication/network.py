@@ -400,6 +400,7 @@ class Network:
         # On the LAN, the address that a peer dialed us from is one at which we can dial it later.
         if not driver.link.opened_by_us and driver.link.route is Route.LAN:
             self._save_inbound_address(driver)
+        # `newest` is the clock of the peer's own latest write.
         before = self._peer_states.get(driver.peer, PeerState())
         self._peer_states[driver.peer] = updated_peer_state(
             driver, replace(before, newest=hello.max_hlc.get(driver.peer))
@@ -479,6 +480,7 @@ class Network:
         """Record a peer's unproven claim that this device is retired, and reconnect to receive the proof."""
         is_first_claim = peer not in self.turned_away_by
         self.turned_away_by.add(peer)
+        # Reconnect only once per peer, and not at all if this device already has the proof.
         if self._membership.retired(self.settings.key.site) is None and is_first_claim:
             text = f"{short_text(peer)} says that this device was retired, but has not sent proof"
             self._spawn(self._record_retirement_claim(peer, text))
