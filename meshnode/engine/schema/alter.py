@@ -138,7 +138,7 @@ def _alter(context: Context, tx: Tx, table: ReplicatedTable, clause: str) -> Non
     try:
         tx.execute(f"ALTER TABLE {table.quoted} {clause}")
     except context.env.sqlite.Error as error:
-        if not is_row_level(error):
+        if not is_row_level(error):  # a fault of the database, such as a full disk, and not of the statement
             raise
         raise RegistrationError(f"SQLite cannot alter table {table.text!r}: {error}") from error
     context.schema.definitions.pop(table.no, None)

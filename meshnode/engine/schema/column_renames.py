@@ -73,6 +73,7 @@ def record(context: Context, tx: Tx, entry: TableEntry, rename: Rename) -> None:
         columns = {new if name == old else name: declared for name, declared in shape.columns.items()}
         aliases = tuple((name, new if column == old else column) for name, column in shape.aliases if name != new)
         shapes.write_shape(tx, table_no, shape._replace(columns=columns, aliases=aliases))
+    # `names` is None if the update covers every column.
     if progress is not None and progress.names is not None:
         names = [new if name == old else name for name in progress.names]
         shapes.write_progress(tx, table_no, progress._replace(names=names))

@@ -39,6 +39,7 @@ def _adopt_batch(
         return 0, None  # this device may not write
     entry, destination = require_table(context, tx, schema, name)
     page = read_page(tx, destination, after, BATCH_EVENTS)
+    # Skip rows whose key cannot be put in an event, such as a null or a float.
     keyed = [(key, row) for row in page if (key := _key(destination, row)) is not None]
     states = row_states.load(tx, destination.no, [cbor.encode(dict(key)) for key, _ in keyed])
     # An empty view says that the values are not edits. A `sum` rule would otherwise add up two devices' equal copies.

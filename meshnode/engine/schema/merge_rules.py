@@ -136,6 +136,7 @@ def _learn(context: Context, tx: Tx, definition: TableDefinition) -> None:
     for column in definition.columns:
         name = table.current_name(column.name)
         declaration = Declaration(column.merge_revision, column.merge)
+        # Revision 0 means that no rule was ever declared.
         is_valid = declaration.revision and name in table.columns and not is_internal(name)
         if is_valid and declaration > newer.get(name, known.get(name, UNDECLARED)):
             newer[name] = declaration
@@ -165,6 +166,7 @@ def _mirrors_remote_files(context: Context, tx: Tx, entry: TableEntry, table: Re
 
 
 def _check_fit(table: ReplicatedTable, name: str, rule: str) -> None:
+    """Raise unless `name` is one of the application's non-key columns, and its type suits the rule."""
     if name in table.key_names:
         raise RegistrationError(f"column {quoted(name)} is part of the key of {table.text!r}, which cannot merge")
     if name not in table.columns or is_internal(name):

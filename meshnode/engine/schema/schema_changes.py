@@ -167,8 +167,8 @@ def _step_rows(
         after = _surviving_state(context, entry, destination, state, progress.names, lost=is_missing)
         partial = is_missing and after != state and entry.horizon > ZERO
         if partial:
-            named = key_text(cbor.decode_untrusted(key_bytes))
-            sample = f"row {named} was restored without values before the horizon {clock_text(entry.horizon)}"
+            row_key = key_text(cbor.decode_untrusted(key_bytes))
+            sample = f"row {row_key} was restored without values before the horizon {clock_text(entry.horizon)}"
             context.record_notice(tx, "partial", None, sample, table=entry.text)
         if withheld_reason is None or after != state:  # withheld rows were retried when the change was detected
             updates.append(RowUpdate(key_bytes, key, state, withheld_reason, after, partial=partial))
@@ -178,7 +178,7 @@ def _step_rows(
         return progress._replace(after=page[-1][0])
     if progress.names == [] and not progress.replay:  # no column needs the second pass
         return None
-    return progress._replace(after=None, top=context.next_position)
+    return progress._replace(after=None, top=context.next_position)  # start the second pass at the end of the log
 
 
 def _surviving_state(
@@ -219,11 +219,11 @@ def _step_log(
 ) -> RebuildProgress | None:
     """Replay the next page of the log, going backwards, into new columns. Return None at its beginning."""
     bottom = max(progress.top - POSITIONS_PER_STEP, 0)
-    found, bottom = event_log.read_table_down(tx, destination.no, bottom, progress.top, BYTES_PER_STEP)
+    page, bottom = event_log.read_table_down(tx, destination.no, bottom, progress.top, BYTES_PER_STEP)
     names = None if progress.names is None or progress.replay else frozenset(progress.names)  # None for all columns
     materializer = Materializer(context, tx, replay=True)
     resolved = []
-    for each in found:
+    for each in page:
         event = event_log.parse(each.event)
         if event.hlc < entry.horizon or not destination.takes(event):
             continue  # frozen history, or a key that does not fit the table
@@ -233,6 +233,7 @@ def _step_log(
             materializer.add(entry, destination, event)
             resolved.append(each.position)
     materializer.write(context.env.wall_ms())
+    # After a key change, events whose keys did not fit the table (unresolved ones) may fit now.
     if names is None and event_log.set_states(tx, event_log.APPLIED, resolved) > 0:
         resend_table(context, tx, entry.schema, entry.name)  # streams skipped these events while unresolved
     return progress._replace(top=bottom) if bottom else None

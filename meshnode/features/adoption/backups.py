@@ -20,7 +20,7 @@ def back_up(host: Host, path: Path, home: Path, now_ms: int) -> Path:
     stamp = datetime.fromtimestamp(now_ms / 1000, UTC).strftime("%Y%m%d-%H%M%S-%f")[:-3]
     folder = home / BACKUPS
     copy = folder / f"{path.stem}-{stamp}{path.suffix}"
-    while copy.exists():
+    while copy.exists():  # another backup has the same name and time
         copy = copy.with_stem(copy.stem + "+")
     try:
         folder.mkdir(mode=0o700, exist_ok=True)

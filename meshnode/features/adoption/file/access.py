@@ -80,8 +80,11 @@ class FileAccess:
         return None if self._is_open else max(0.0, self._since + self._timing.quiet_s - time.monotonic())
 
     def open(self, access: Access) -> AbstractContextManager[sqlite3.Connection]:
-        """Open the file for one sync round. `LIVE` access may share it with the application. Raises InUseError."""
-        # An exclusive lock makes even a `LIVE` file wait until it is closed. Check now and then whether that has ended.
+        """Open the file for one sync round. `LIVE` access may share it with the application. Raises InUseError.
+
+        Sets `is_alone` to whether this round needs the application to have closed the file.
+        """
+        # If the application locks it exclusively, even a `LIVE` file must wait. Check whether it still does.
         if access is Access.LIVE and self._is_open and time.monotonic() >= self._since + self._timing.quiet_s:
             self._check_still_exclusive()
         self.is_alone = access is Access.WHEN_CLOSED or time.monotonic() < self._exclusive_until

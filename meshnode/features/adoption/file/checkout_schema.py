@@ -44,19 +44,21 @@ def load(db: sqlite3.Connection, tables: Iterable[AppTable]) -> dict[str, str]:
     It lasts until the connection is closed or reads the schema again.
     """
     synced = {sql_text.fold_case(table.name): table for table in tables}
-    plain = {each.name: sql for each in synced.values() if (sql := sql_text.without_on_conflict(each.sql)) != each.sql}
+    table_sql = {
+        each.name: sql for each in synced.values() if (sql := sql_text.without_on_conflict(each.sql)) != each.sql
+    }
     copies, failed = _copy_triggers(db, synced)
-    _load(db, plain, copies)
+    _load(db, table_sql, copies)
     # A trigger needs a function or module of the application. Add them one by one to find out which.
     if broken := {table for table in {each.table for each in copies} if _missing_code(db, table)}:
-        kept = [each for each in copies if each.table not in broken]
+        runnable = [each for each in copies if each.table not in broken]
         for copy in (each for each in copies if each.table in broken):
-            _load(db, plain, [*kept, copy])
+            _load(db, table_sql, [*runnable, copy])
             if problem := _missing_code(db, copy.table):
                 failed[copy.name] = problem
             else:
-                kept.append(copy)
-        _load(db, plain, kept)
+                runnable.append(copy)
+        _load(db, table_sql, runnable)
     return failed
 
 

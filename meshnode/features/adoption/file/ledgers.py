@@ -129,7 +129,7 @@ def _candidates(db: sqlite3.Connection, options: FileOptions) -> list[str]:
     return [
         name
         for name in application_tables(db)
-        if isinstance(name, str)
+        if isinstance(name, str)  # skip names that are not UTF-8
         if fold_case(name) in _USUAL_NAMES
         or (options.profile.is_local(name) and _LOOKS_LIKE_LEDGER.search(fold_case(name)))
     ]
@@ -167,6 +167,7 @@ def _has_steps(db: sqlite3.Connection, table: str, steps: Collection[bytes]) -> 
 
 
 def _column_types(db: sqlite3.Connection, table: str) -> dict[str, str]:
+    """Return the case-folded declared type of each column, except those whose names are not UTF-8."""
     found = db.execute("SELECT name, type FROM pragma_table_info(?, 'main')", (table,))
     return {name: fold_case(str(declared)) for name, declared in found if isinstance(name, str)}
 

@@ -37,11 +37,11 @@ class _Link:
         self.parent_columns = [names[name] for name in key.parent_columns]
         self._table, self._columns = f"main.{quote(key.table)}", [*map(quote, key.columns)]
         # SQLite compares a foreign key with the collations of the parent's index.
-        target = next((each for each in parent.uniques if {*(each.columns or ())} == {*self.parent_columns}), None)
-        collations = dict(zip(target.columns or (), target.collations, strict=True)) if target else {}
+        index = next((each for each in parent.uniques if {*(each.columns or ())} == {*self.parent_columns}), None)
+        collations = dict(zip(index.columns or (), index.collations, strict=True)) if index else {}
         self._where = " AND ".join(
-            f"{name} = ? COLLATE {quote(collations.get(theirs, 'BINARY'))}"
-            for name, theirs in zip(self._columns, self.parent_columns, strict=True)
+            f"{name} = ? COLLATE {quote(collations.get(parent_column, 'BINARY'))}"
+            for name, parent_column in zip(self._columns, self.parent_columns, strict=True)
         )
 
     def has_children(self, parent: Values) -> bool:

@@ -93,9 +93,10 @@ def check_virtual_tables(db: sqlite3.Connection, path: Path, synced: Iterable[st
     parsed = (sql_text.split_trigger(sql) for (sql,) in triggers if isinstance(sql, str))
     for name in {written for each in parsed if each.table in tables for written, _ in each.steps if written}:
         try:
+            # Reading a virtual table's columns makes its module parse the options.
             db.execute("SELECT 1 FROM pragma_table_info(?, 'main')", (name,)).fetchall()
         except sqlite3.OperationalError as error:
-            if error.sqlite_errorcode != sqlite3.SQLITE_ERROR:
+            if error.sqlite_errorcode != sqlite3.SQLITE_ERROR:  # another problem, such as a lock or damage
                 raise
             if not str(error).startswith("no such"):  # the application's own module or tokenizer only gets a warning
                 raise NewerSqliteError(path, f"table {name!r}: {error}") from error

@@ -62,6 +62,7 @@ class Root(NamedTuple):
         # Windows also takes a backslash for a separator, and ignores trailing spaces in a name.
         if _is_windows(self.folder) and ("\\" in rest or "/../" in rest.replace(" ", "") + "/"):
             return None
+        # The root `/` is stored as an empty folder, so `<root>` alone would give an empty path.
         return self.folder + rest.replace("/", self.separator) or None
 
 

@@ -79,8 +79,8 @@ def create(
 
 def is_needed(db: sqlite3.Connection, table: str, dropped: Collection[str]) -> bool:
     """Return whether a trigger or foreign key names a table, apart from those of the tables that are `dropped`."""
-    gone = set(map(fold_case, dropped))
-    staying = (sql for kind, _, owner, sql in _schema(db) if kind != "view" and fold_case(owner) not in gone)
+    dropped_names = set(map(fold_case, dropped))
+    staying = (sql for kind, _, owner, sql in _schema(db) if kind != "view" and fold_case(owner) not in dropped_names)
     return any(fold_case(table) in sql_text.names_in(sql) for sql in staying)
 
 

@@ -49,7 +49,7 @@ def wanted(db: sqlite3.Connection, tables: Sequence[str], profile: Profile, fold
 
     The profile names the path columns. A foreign key to one of them gets the same root.
     """
-    found: dict[tuple[str, str], Root] = {}
+    by_column: dict[tuple[str, str], Root] = {}
     names = {}  # the spelling of each table and column, by their case-folded names
     keys = {}  # the key columns of each table
     for table in tables if folders else ():
@@ -58,20 +58,22 @@ def wanted(db: sqlite3.Connection, tables: Sequence[str], profile: Profile, fold
         for name in (name for name, _ in columns if isinstance(name, str)):
             names[fold_case(table), fold_case(name)] = (table, name)
             if (root := profile.table(table).paths.get(name, "")) in folders:
-                found[fold_case(table), fold_case(name)] = Root.at(root, folders[root])
+                by_column[fold_case(table), fold_case(name)] = Root.at(root, folders[root])
     links = [
         ((fold_case(table), fold_case(column)), (fold_case(key.parent), fold_case(target)))
-        for table in (tables if found else ())
+        for table in (tables if by_column else ())
         for key in foreign_keys.of_table(db, table, profile)
         for column, target in zip(key.columns, key.parent_columns or keys.get(fold_case(key.parent), ()), strict=False)
     ]
     # Also through chains of references.
-    while more := {child: found[parent] for child, parent in links if parent in found and child not in found}:
-        found.update(more)
+    while more := {
+        child: by_column[parent] for child, parent in links if parent in by_column and child not in by_column
+    }:
+        by_column.update(more)
     roots: Roots = {}
     for place, (table, name) in names.items():
-        if place in found:
-            roots.setdefault(table, {})[name] = found[place]
+        if place in by_column:
+            roots.setdefault(table, {})[name] = by_column[place]
     return roots
 
 

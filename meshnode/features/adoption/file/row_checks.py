@@ -75,7 +75,7 @@ class RowChecks:
         claims, loaded = [], False
         for unique in self._table.uniques:
             values: Any = None
-            if unique.columns is not None:
+            if unique.columns is not None:  # plain columns, which need no evaluation
                 values = [row.get(name) for name in unique.columns] if unique.covers(row) else None
             else:
                 # A row that cannot be evaluated here, as with an application's own function, claims nothing.
@@ -129,6 +129,7 @@ class RowChecks:
                 db.execute(self._table.sql)
                 return db
             except sqlite3.OperationalError as error:
+                # SQLite reports one missing function or collation at a time. The groups are its kind and its name.
                 missing = _MISSING.fullmatch(str(error))
                 if missing is None or missing[2] in self._stubbed:
                     raise

@@ -212,6 +212,7 @@ def _check_unreferenced(db: sqlite3.Connection, table: str, column: str, profile
     """Raise RegistrationError if a table refers to an id that would differ between devices."""
     children = (name for name in application_tables(db) if isinstance(name, str))
     for key in (key for child in children for key in foreign_keys.of_table(db, child, profile)):
+        # A foreign key that lists no parent columns refers to the primary key, which is `column`.
         if fold_case(key.parent) == fold_case(table) and fold_case(column) in map(
             fold_case, key.parent_columns or [column]
         ):
@@ -259,6 +260,7 @@ def _check_writable(db: sqlite3.Connection, table: AppTable) -> None:
         for name, sql in db.execute(indexes, (table.name,)).fetchall():
             if isinstance(sql, UnreadableText):
                 continue
+            # A constraint's automatic index has no SQL. EXPLAIN looks up functions and collations without running them.
             terms, condition = sql_text.index_parts(sql) if sql else ([], None)
             db.execute(f"EXPLAIN SELECT {', '.join([*terms, condition or '1'])} FROM {table.quoted}")  # noqa: S608
             for (collation,) in db.execute("SELECT coll FROM pragma_index_xinfo(?, 'main')", (name,)).fetchall():

@@ -68,9 +68,9 @@ def has_traces(catalog: Catalog) -> bool:
 def check_names_free(catalog: Catalog) -> None:
     """Raise StoreError if the application uses the name of one of the node's tables."""
     for (_, name), sql in catalog.items():
-        own = sql_text.fold_case(name) if isinstance(name, str) else ""
+        folded = sql_text.fold_case(name) if isinstance(name, str) else ""
         # Without the closing parenthesis, because the table of notes gains key columns.
-        if own in _OWN_TABLES and not (isinstance(sql, str) and sql.startswith(_create(own)[:-1])):
+        if folded in _OWN_TABLES and not (isinstance(sql, str) and sql.startswith(_create(folded)[:-1])):
             raise StoreError(f"the name {name!r} is reserved for the node: rename or drop it first")
 
 
@@ -155,9 +155,9 @@ def create_own_tables(db: sqlite3.Connection, key_columns: int) -> None:
     for name in _OWN_TABLES:
         if not has_table(db, name):
             db.execute(_create(name))
-    have = {row[1] for row in db.execute("PRAGMA main.table_info(meshnode_notes)")}
+    existing = {row[1] for row in db.execute("PRAGMA main.table_info(meshnode_notes)")}
     for column in (f"k{at}" for at in range(key_columns)):
-        if column not in have:
+        if column not in existing:
             db.execute(f"ALTER TABLE meshnode_notes ADD COLUMN {column}")
 
 
@@ -304,9 +304,9 @@ def _has_triggers(catalog: Catalog, table: AppTable) -> bool:
 
 def _running_earlier(catalog: Catalog, table: AppTable) -> list[str]:
     """Return the application's triggers that run between a write to the table and one of its capture triggers."""
-    own, name = _triggers(table), sql_text.fold_case(table.name)
+    capture_triggers, name = _triggers(table), sql_text.fold_case(table.name)
     # The catalog ends with the triggers, oldest first. Those after the first capture trigger are newer, and run first.
-    newer = dropwhile(lambda key: key[1] not in own, catalog)
+    newer = dropwhile(lambda key: key[1] not in capture_triggers, catalog)
     found = (catalog[key] for key in newer if not is_capture_trigger(key[1]))
     texts = (sql if isinstance(sql, str) else bytes(sql).decode(errors="replace") for sql in found)
     return [sql for sql in texts if (trigger := sql_text.split_trigger(sql)).is_after and trigger.table == name]
