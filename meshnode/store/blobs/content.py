@@ -115,7 +115,7 @@ def missing_chunks(tx: Tx, stored: StoredBlob) -> list[int]:
 
 def put_chunk(tx: Tx, stored: StoredBlob, number: int, data: bytes) -> bool:
     """Store a chunk, unless it is there. Return False, and store nothing, if it does not have the expected digest."""
-    # A chunk's row is created with its digest, and has no data until the chunk arrives.
+    # A chunk that is being fetched already has a row, with its digest but no data.
     sql = "SELECT rowid, typeof(data) = 'blob' FROM meshnode_blob_chunks WHERE blob_no = ? AND no = ? AND digest = ?"
     found = tx.execute(sql, (stored.no, number, blake3_256(data))).fetchone()
     if found is None:

@@ -137,7 +137,7 @@ def find_stream(reads: Queryable, peer: bytes, path: str) -> Stream:
 def groups_ahead(reads: Queryable, reported: Mapping[GroupName, Hlc], allows: Allows) -> int:
     """Count the groups in which this node lacks events, according to the watermarks that a peer `reported`.
 
-    Only the tables that `allows` accepts count, since events of the others never arrive.
+    Only the tables that `allows` accepts count, since this node does not expect the full history of the others.
     """
     return sum(
         1

@@ -59,6 +59,7 @@ def unpack(stored: T) -> T | bytes:
     """Return the bytes that were packed. Never raises: a damaged value yields something that `verified` rejects."""
     if not isinstance(stored, bytes) or not stored.startswith(_TAGS):
         return stored
+    # An escaped original, or a damaged value that is too short to hold the four lengths.
     if stored[0] == 0 or len(stored) < _PREAMBLE_BYTES:
         return stored[1:]
     key_at = _PREAMBLE_BYTES + stored[1]

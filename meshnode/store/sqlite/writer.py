@@ -49,7 +49,7 @@ class Turns(Generic[J]):
             self._peers.setdefault(lane, deque()).append(job)
 
     def withdraw(self, lane: bytes | None) -> None:
-        """Remove the job most recently added to a lane."""
+        """Remove the newest job of a lane: OWN for local jobs, or a peer's site. An emptied peer lane is dropped."""
         if lane is OWN:
             self._own.pop()
         elif len(self._peers[lane]) > 1:
@@ -139,6 +139,7 @@ class Writer:
         self._executor.shutdown()
 
     def _run_next(self) -> None:
+        """Run the next job. If it is `joinable`, the joinable jobs right behind it may share its commit."""
         job = self._take(joining=False)
         if job is None:
             return  # the job was cancelled or ran in an earlier group commit

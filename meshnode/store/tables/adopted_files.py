@@ -120,6 +120,7 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @property
     def id_block(self) -> int:
+        """How many integer keys this device reserves at a time: the profile's number, or else the default."""
         return self.profile.id_block or ID_BLOCK
 
     @property
@@ -139,6 +140,7 @@ class _ReleasedFlags(msgspec.Struct):
 
     def as_profile(self) -> Profile:
         """Convert the flags that an earlier release stored to the profile that means the same."""
+        # The default block size is left unset. `own_numbers` tables have ids that the application keeps unique.
         profile = Profile(
             id_block=None if self.id_block == ID_BLOCK else self.id_block,
             tables={ANY: TableProfile(ids=Ids.OWN)} if self.own_numbers_in_all else {},
@@ -222,7 +224,8 @@ class FileState(msgspec.Struct, kw_only=True):
     same_tables: list[str] = []  # the user's answer to `Question.TABLE`
 
     def __post_init__(self) -> None:
-        if self.wait is None:  # stored by an earlier release, which had only the sentence
+        """Fill in `wait`, the reason why the file is waiting, from the message in `problem` if it is missing."""
+        if self.wait is None:  # stored by an earlier release, which had only the message
             self.wait = next((wait for text, wait in _RELEASED_WAITS.items() if self.problem.endswith(text)), Wait.NONE)
 
     @property

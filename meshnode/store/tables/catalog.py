@@ -69,6 +69,7 @@ def write_seen(tx: Tx, catalog: Catalog) -> None:
 
 def same_tables(before: Catalog | None, now: Catalog) -> frozenset[str]:
     """Return the names of the tables that were certainly neither recreated nor altered."""
+    # Without an earlier snapshot, or if the version went back, the statements in between cannot be counted.
     if before is None or now.version < before.version:
         return frozenset()
     if now.version - before.version - _statements(before.objects, now.objects) >= _MIN_HIDDEN_STATEMENTS:
@@ -100,7 +101,10 @@ def _statements(before: Objects, now: Objects) -> int:
 
 
 def _is_renumbered(before: Objects, now: Objects) -> bool:
-    """Return whether VACUUM explains the tables' rowids: none is missing or higher, and their order is the same."""
+    """Return whether VACUUM explains the tables' rowids: none is missing or higher, and their order is the same.
+
+    Both arguments map each schema object to its rowid in `sqlite_master` and a digest of its definition.
+    """
     old = _tables(before)
     if not old.keys() <= now.keys() or any(now[name][0] > row for name, (row, _) in old.items()):
         return False

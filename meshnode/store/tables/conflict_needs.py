@@ -104,6 +104,7 @@ class ConflictNeeds:
 
     def blobs(self, row: RowId) -> set[Blob]:
         """Return the blobs that resolving an open conflict may write to a row."""
+        # A conflict's `sides` are the ranks of its writes. One without a column is about the whole row.
         conflicts = self._open_conflicts(row)
         values = [
             value
@@ -115,6 +116,7 @@ class ConflictNeeds:
         on_row = [each for each in conflicts if each.column is None]
         # Bringing the row back may write any value of either side, or one that the delete took.
         only_acknowledged = not conflicts and row in self._conflicts
+        # `restores` also covers a deleted parent or child of a row in conflict.
         if on_row or (not only_acknowledged and self.restores(row)):
             events = self._logged_events(row)
             sides = {rank for each in on_row for rank in each.sides}

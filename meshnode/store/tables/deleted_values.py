@@ -170,4 +170,5 @@ def _arrived_in_order(tx: Tx, table_no: int, delete: Rank) -> bool:
     site = delete[SITE_OF_RANK]
     site_no = SiteNumbers().find(tx, site)
     group = None if site_no is None else watermarks.load(tx, site_no, table_no)
+    # This device's own events are logged in order. For another's, its progress in this table must reach the delete.
     return site == meta.read_bytes(tx, meta.SITE) or (group is not None and group.reached >= hlc_of_rank(delete))

@@ -166,6 +166,7 @@ def _raise_missing(tx: Tx, entry: TableEntry) -> NoReturn:
 
 
 def _name_faults(entry: TableEntry, names: Iterable[str], key_columns: int) -> Iterator[str]:
+    """Yield a reason if the table has no key or too many key columns, and one for each invalid column name."""
     if key_columns == 0:
         yield f"table {entry.text!r} has no primary key, so its rows cannot be identified across devices"
     if key_columns > KEY_COLUMNS:

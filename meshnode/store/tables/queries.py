@@ -161,6 +161,7 @@ class Table:
 
     def _live_keys(self) -> Iterator[list[tuple[dict[str, Any], RowState]]]:
         """Yield the keys and states of live rows in pages, without those left over from an earlier primary key."""
+        # A row with a `reason` is withheld: its SQL table refuses it.
         sql = "SELECT key, state FROM meshnode_rows WHERE table_no = ? AND reason IS NULL ORDER BY key"
         page, size = [], 0
         for key_bytes, packed in self._tx.execute(sql, (self.destination.no,)):

@@ -136,6 +136,7 @@ class RowFamily:
     def _index_deletes(self, site: bytes, at_ms: int) -> bool:
         """Index by parent the rows that a site deleted around a time. Return False if there are too many."""
         site_no = SiteNumbers().find(self._tx, site)
+        # SQLite takes -1 for no limit. One event beyond the limit shows that there are too many.
         limit = -1 if self._thorough else _QUICK_EVENTS + 1
         span = (max(at_ms - _TOGETHER_MS, 0), at_ms + _TOGETHER_MS)
         found = [] if site_no is None else event_log.written_between(self._tx, site_no, *span, limit)
@@ -143,6 +144,7 @@ class RowFamily:
             self.skipped += 1
             return False
         for position, table_no in found:
+            # Searched periods may overlap. A table without foreign keys has no parents.
             if position in self._indexed_positions or not self._references.get(table_no):
                 continue
             self._indexed_positions.add(position)
@@ -174,6 +176,8 @@ class RowFamily:
     @cached_property
     def _references(self) -> dict[int, list[tuple[ForeignKey, int]]]:
         """Each table's foreign keys, with the numbers of the tables that they refer to."""
+        # Only adopted tables have a `file`, with the file's name and the table's name in it. A reference to a table
+        # that is not replicated is left out.
         files = {no: each.file for no, each in self._definitions.items() if each.file}
         named = {(file.file, file.name): no for no, file in files.items()}
         return {

@@ -115,6 +115,7 @@ class HeadReader:
     def of_events(self, state: RowState, events: Iterable[Event]) -> RowHeads:
         """Return the heads among these events, with stand-ins for the winners that are not among them."""
         writes = {write.rank: write for write in map(self.write_of, events)}
+        # The merge state still names a winner whose event was evicted, but not its values or ancestry.
         for rank in state.ranks() - writes.keys():
             cells = {name: None for name, won in without_internal(state.columns).items() if won == rank}
             kind = Kind.DELETE if rank == state.tombstone else Kind.UPSERT
@@ -131,6 +132,7 @@ class HeadReader:
             lost = without_internal(with_lost_values(event.columns))
             return Write(rank, Kind.ANNOTATION, with_current_names(lost, table.aliases), claims)
         cells = with_current_names(written_cells(event.columns), table.aliases)
+        # A column that this device lacks cannot refuse a value, so its cell stays.
         if table.strict:
             cells = {
                 name: each for name, each in cells.items() if name not in table.columns or table.accepts(name, each)

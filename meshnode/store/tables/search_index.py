@@ -63,7 +63,7 @@ def _has_triggers(tx: Tx, table: ReplicatedTable) -> bool:
 
 
 def _columns(tx: Tx, table: ReplicatedTable) -> list[str]:
-    """Return the indexed columns under the names that they were declared with."""
+    """Return the indexed columns under the names that they were declared with, or none if there is no index."""
     if not table_exists(tx, _KEYS + table.text):
         return []
     found = tx.execute("SELECT name FROM pragma_table_info(?, 'main')", (_index_name(table.text),)).fetchall()

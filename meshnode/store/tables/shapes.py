@@ -68,7 +68,10 @@ def renamed_column(old: Shape, new: Shape) -> tuple[str, str] | None:
 
 
 def read(tx: Tx, table_no: int) -> tuple[Shape | None, RebuildProgress | None]:
-    """Return a table's stored shape and rebuild progress."""
+    """Return a table's stored shape and rebuild progress.
+
+    The shape is None until one has been stored, and the progress is None unless a rebuild is under way.
+    """
     shape, progress = tx.execute("SELECT shape, progress FROM meshnode_tables WHERE no = ?", (table_no,)).fetchone()
     try:
         return (None if shape is None else _shape(shape)), (None if progress is None else _progress(progress))
