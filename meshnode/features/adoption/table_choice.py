@@ -158,7 +158,7 @@ def _unsynced_data(db: sqlite3.Connection, path: Path, tables: Sequence[AppTable
         f"{column} names files beside the database, such as {quoted(example)}; meshnode does not sync them, so copy "
         "them with a file-sync tool that leaves the database alone"
         for column, example in nearby_files.named_files(db, path, tables).items()
-        if not profile.folders
+        if not profile.folders  # otherwise `adopt` already lists the folders to copy
     ]
     if synced_folder := nearby_files.file_sync_tool(path):
         tool, folder = synced_folder

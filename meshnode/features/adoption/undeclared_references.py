@@ -48,7 +48,10 @@ def check_checkout(session: Session, db: sqlite3.Connection, edits: Iterable[Edi
 
 
 def hidden_keys(workspace: Workspace, plan: Plan) -> dict[str, set[Any]]:
-    """Return the keys of the rows that a plan hides or moves, and of hidden rows that its new values may refer to."""
+    """Return the keys of the rows that a plan hides or moves, and of hidden rows that its new values may refer to.
+
+    The result is by table name. Composite keys are left out, because a single column cannot refer to one.
+    """
     rows = set(plan.hidden)
     if plan.edits and (conflict_rows := file_conflicts.active_rows(workspace.tx)):
         written = {value for values in _incoming(plan.edits).values() for value in values}
@@ -92,7 +95,7 @@ def _incoming(edits: Iterable[Edit]) -> dict[str, set[Any]]:
     """Return the values that edits write to the file outside foreign keys, by `table.column`."""
     values = defaultdict(set)
     for edit in map(Edit.in_file, edits):
-        table, after = edit.table, edit.after or {}
+        table, after = edit.table, edit.after or {}  # a delete has no `after`, and an insert no `before`
         for name in differing(after, edit.before or {}, table.names) if after else ():
             if not any(name in each.columns for each in table.references):
                 values[f"{table.name}.{name}"].add(after.get(name))

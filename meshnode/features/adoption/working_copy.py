@@ -324,7 +324,7 @@ class WorkingCopy:
         return self._may_have_unsigned
 
     def _sign_page(self, workspace: Workspace) -> Signed:
-        """Sign a page of rows, and remember when, in case they turn out to be part of a migration."""
+        """Sign a page of rows. After the last page, record its clock and time: it may turn out to be a migration's."""
         clock, signed = workspace.context.clock, signing.sign(workspace)
         if signed.events and not signed.more:
             self.session.signed.append((clock, workspace.context.env.wall_ms()))

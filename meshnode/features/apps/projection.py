@@ -123,7 +123,7 @@ class Projection:
         needs_snapshot = position.site not in ("", page.site) or (
             self._pruner is None and page.rows in ("more", "last")
         )
-        if page.tables is not None:
+        if page.tables is not None:  # it carries the node's table definitions
             needs_snapshot = projection_tables.sync_tables(tx, known, page.tables) or needs_snapshot
             known.update({each.name: each for each in page.tables})
         position = msgspec.structs.replace(position, mesh=page.mesh, site=page.site, shapes=list(known.values()))

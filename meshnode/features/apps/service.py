@@ -179,6 +179,7 @@ def _projected(schema: _Schema, change: ChangeView, row: RowView | None) -> Proj
 
 def _shapes(tx: Tx, schema: _Schema) -> list[TableShape]:
     """Return the definitions of the schema's usable tables."""
+    # For an unusable table, `table` is the reason as a string.
     return [
         _shape(entry.name, table)
         for entry, table in queries.registered_tables(tx)
@@ -198,4 +199,5 @@ def _shape(name: str, table: ReplicatedTable) -> TableShape:
 
 
 def _column(column: Column) -> ColumnShape:
+    """Describe a column by its declared type in a STRICT table, or otherwise by its affinity."""
     return ColumnShape(name=column.name, type=column.strict or column.affinity.value)

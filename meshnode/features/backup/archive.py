@@ -135,6 +135,7 @@ class ArchiveReader:
         return manifest
 
     def _read(self, count: int) -> bytes:
+        """Read exactly `count` bytes into memory. The count comes from the untrusted archive, so it is limited."""
         if count > SMALL_PART_BYTES:
             raise CodecError(f"a part has {count} bytes, and the limit is {SMALL_PART_BYTES}")
         return b"".join(self._stream(count))

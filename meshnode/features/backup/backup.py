@@ -118,7 +118,10 @@ def _small_files(home: Home) -> dict[str, bytes]:
 
 
 def _snapshot_folder(home: Home) -> Path:
-    """Choose where the snapshots go: never on the backup's medium, which must not see unencrypted data."""
+    """Return the folder for the snapshots: the home if it is writable and has room, or else the temporary folder.
+
+    The backup's own medium is not used, because it must not see unencrypted data.
+    """
     needed = 0
     for path in chain.from_iterable(map(database_files, [home.database_path, *adopted_paths(home)])):
         with suppress(OSError):

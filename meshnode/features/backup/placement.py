@@ -59,6 +59,7 @@ def place(staged: Home, store: DatabaseFile, home: Home, setting: str, chosen: s
             placement.moves[copy] = target
         elif target.exists():
             placement.unchanged.append(str(target))
+        # A file that is kept is "captured" if the restored store has already read all its writes.
         must_reconcile = not is_restored and not status.is_captured(target, file)
         with closing(store.writer()) as database, database.transaction() as tx:
             adopted_files.set_path(tx, file.no, path)

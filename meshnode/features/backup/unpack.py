@@ -84,6 +84,7 @@ def unpacked_path(home: Home, file: AdoptedFile) -> Path:
 
 
 def _write_databases(home: Home, archive: ArchiveReader, progress: Progress) -> None:
+    """Write the archive's store into the home. Adopted files get temporary names there, until they are placed."""
     total = archive.database_bytes
     chunks = archive.databases(lambda done: progress("reading", done, total))
     for name, part in groupby(chunks, key=lambda chunk: chunk[0]):

@@ -53,6 +53,7 @@ def holdings(tx: Tx, blobs: Sequence[Blob], allowed: TableFilter) -> bytes:
 
 def _rows_lacking_content(tx: Tx) -> set[RowId]:
     """Return the replicated rows that wait for content, or have an open conflict that does."""
+    # A table has no number until it is first stored, and so no rows.
     tables = {each.no for each in replicated_tables(tx) if each.registered and each.no is not None}
     rows = {(table_no, key) for table_no in tables for key in waiting_rows.keys(tx, table_no)}
     conflicts = {row: blobs for row, blobs in RowNeeds(tx).of_conflicts.items() if row[0] in tables}
@@ -89,6 +90,6 @@ def count_unconfirmed(tx: Tx, site: bytes, offered: PeerFilter, now_ms: int) -> 
     if not references.exist(tx):
         return 0
     site_no = SiteNumbers().find(tx, site)
-    if site_no is not None and holders.supported_since(tx, site_no) == 0:
+    if site_no is not None and holders.supported_since(tx, site_no) == 0:  # it runs such a release
         return 0
     return len(unconfirmed(tx, site_no, offered, now_ms))

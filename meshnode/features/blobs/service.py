@@ -75,6 +75,7 @@ class AttachmentService:
         number, skip = divmod(offset, BLOB_CHUNK_BYTES)
         async with aclosing(self._download(blob, timeout_s)) as states:
             async for _ in states:
+                # A chunk is verified against the blob's list of digests, which arrives first.
                 has_digests = await self._runtime.storage.read(partial(_has_digests, blob=blob))
                 while has_digests and number < blob.chunks:
                     data = await self._runtime.storage.read(partial(_read_chunk, blob=blob, number=number))

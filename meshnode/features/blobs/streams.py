@@ -45,6 +45,7 @@ async def receive_untrusted(
 async def _read_exactly(
     stream: SideStream, count: int, deadline: asyncio.Timeout | None, pacer: Pacer | None = None
 ) -> bytes:
+    """Read `count` bytes, or raise TransportError. A `pacer` slows the reading so that row sync goes first."""
     pieces: list[bytes] = []
     loop = asyncio.get_running_loop()
     while count:

@@ -138,6 +138,7 @@ class BundleWriter:
     """An `OutputFile` that starts with the bundle magic and keeps a digest for the seal."""
 
     def __init__(self, path: Path, *, force: bool, file: OutputFile | None = None) -> None:
+        """Start a bundle in `file` if one is given, or else in a new file at `path`. `force` allows overwriting."""
         self.path = path
         self._digest = Digest()
         self._file = file or OutputFile(path, force=force)

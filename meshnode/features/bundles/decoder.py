@@ -85,6 +85,7 @@ _READS: Final[Mapping[str, FieldReader]] = {
 
 
 def _decode_map(data: bytes, expected: str) -> dict[str, Any]:
+    """Return a frame's fields without its type tag `t`, which must equal `expected`."""
     try:
         cbor.check_items_untrusted(data, CONTROL_FRAME_ITEMS)
         value = cbor.decode_untrusted(data)

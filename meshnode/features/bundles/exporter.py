@@ -94,7 +94,10 @@ class ExportPlan:
 
 
 def begin(context: Context, to: bytes | None, *, name: str, software: str) -> ExportPlan:
-    """Plan a bundle for one member, or for any. Raises MembershipError unless both devices are active members."""
+    """Plan a bundle for the member `to`, or with None for any member.
+
+    `name` and `software` describe this device. Raises MembershipError unless both devices are active members.
+    """
     with context.transaction() as tx:
         membership, own_site = context.membership, context.site
         public_key = membership.key_of(own_site)
@@ -223,6 +226,7 @@ class BundleFrames:
         return b"".join(map(encode_bundle_frame, self._watermarks()))
 
     def _record_frame(self, tx: Tx) -> bytes:
+        """Return the next frame of membership records and advance their cursor. Empty if this page has none to send."""
         offer = offers.records_after(tx, self.record_cursor, offers.RecordFilter(self.plan.unsendable))
         self.record_cursor, self._records_done = offer.scanned_to, offer.exhausted
         self.records += len(offer.data)

@@ -64,6 +64,7 @@ class BundleImporter:
         introduction: tuple[bytes, ...] = ()
         asks: list[BundleRequests] = []
         size = 0
+        # `FRONTIER_SITES`, the most devices that a mesh can have, bounds the number of request frames.
         for data in self._parts:
             part = self._decoded(data)
             # So that older readers skip them, blobs travel as `introduce` frames, and table definitions as requests to
@@ -86,6 +87,7 @@ class BundleImporter:
         raise self.fault("its frames are out of order")
 
     def _note_content(self, frame: Introduce) -> None:
+        """Note that the bundle has blob frames, and collect the blobs that its writer asks for in this one."""
         self.has_content = True
         try:
             self.wants += content.wants_untrusted(frame)
@@ -187,7 +189,7 @@ class ContentImport:
         try:
             await self._store(part)
         except (NoRoomError, MalformedError) as error:
-            self._missing.clear()
+            self._missing.clear()  # skip the rest of this blob
             await self._storage.transact(partial(parts.record_failure, self._peer, part.blob, error), self._peer)
         return True
 

@@ -207,7 +207,7 @@ def _commit(
         outcome.records_rejected = len(records.rejected)
         outcome.membership_changed = generation != context.generation
         outcome.settled = not records.rejected
-    elif isinstance(content, Answered):
+    elif isinstance(content, Answered):  # the peer has sent all the events for one of this device's requests
         for request in inbound.remove_request(tx, stream, content.id):
             outcome.own_events_returned = asks_for_own_events(context, request)
             note_answered(context, stream, request)

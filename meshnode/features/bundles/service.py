@@ -245,6 +245,7 @@ class _Throttle(msgspec.Struct):
 def _export_view(
     writer: BundleWriter, to: Member | None, frames: exporter.BundleFrames, *, done: bool = False
 ) -> ExportView:
+    """Describe an export's progress. `to` is None in a bundle for any member."""
     plan = frames.plan
     return ExportView(
         file=str(writer.path),

@@ -53,7 +53,7 @@ class FutureData:
 
     @cached_property
     def records(self) -> list[Record]:
-        """The future vouches, roles and retirements, in clock order."""
+        """The future vouches, roles and retirements that have not been voided, in clock order."""
         found = (
             record
             for record in stored_records(self._tx)

@@ -220,6 +220,7 @@ def _index_by_claim(world: World, rows: Iterable[_Row]) -> dict[_Claim, list[_Ro
     for row in rows:
         # A write through the API may refer to a parent's mapped key. Within the group, no mapping is final yet.
         versions = (row.mesh_row, row.file_row) if row.mapped and row.id[0] not in world.group else (row.mesh_row,)
+        # An `UNFIT` row is deleted or invalid in itself, so it can never be a parent.
         for target in targets[row.id[0]] if row.hidden not in UNFIT else ():
             row.referred.update(target.columns or ())
             for claim in {target.claim([each.get(name) for name in target.columns or ()]) for each in versions}:
@@ -237,7 +238,10 @@ class _Followed(NamedTuple):
 
 
 def _follow(row: _Row) -> _Followed:
-    """Lead each reference to its parent, else to its stand-in, else to null. Otherwise the row is an orphan."""
+    """Lead each reference to its parent, else to its stand-in, else to null. Otherwise the row is an orphan.
+
+    A link's `named` rows are its possible parents. It is optional if the application itself left it dangling.
+    """
     mapped: Values = {}
     parent_claims = dict[Reference, bytes | None]()
     unmet = []
@@ -380,7 +384,7 @@ class _Attempt:
             candidates = winners if row.table.app.rules else winners[:1]
             stand_in = next((each for each in candidates if _is_duplicate(each, row)), None)
             winner = stand_in or winners[0]
-            # The stages are duplicates, other clashes, and then the same two for deferred winners.
+            # The stages are duplicates, other clashes, and then the same two for winners that an earlier attempt hid.
             stage_no = (2 if winner.failed_wins == _DEFERRED else 0) + (1 if stand_in is None else 0)
             self._stages[stage_no][row] = winner
 

@@ -108,6 +108,7 @@ class Workspace:
         return self.missed_renames(table) | binding.unchecked_renames | binding.renamed
 
     def merge_rules(self, table: BoundTable) -> Mapping[str, MergeRule]:
+        """Return a table's merge rules by column, or none while the store's table is not usable."""
         replicated = self.context.destination(self.tx, self.context.tables.entry(self.tx, table.schema, table.name))
         return replicated.merge_rules if replicated else {}
 
