@@ -142,6 +142,7 @@ def _of_apply(found: Apply | None) -> Iterator[Line]:
 
 
 def _of_catch_up(found: CatchUpResult | None, group: str) -> Iterator[Line]:
+    """Yield the lines of a catch-up under the heading `group`, unless the scenario was skipped."""
     if found is None:
         return
     note = f"{found.events:,} events of {found.event_bytes:.0f} bytes in {number(found.seconds)} s"
@@ -188,6 +189,7 @@ def _of_idle(found: Idle | None) -> Iterator[Line]:
 
 
 def _rounded(value: Any) -> Any:
+    """Round every float in a nested value to six significant digits."""
     if isinstance(value, float):
         return float(f"{value:.6g}")
     if isinstance(value, dict):

@@ -191,6 +191,7 @@ def repeated_by(tx: Tx, conflict: FileConflict) -> frozenset[bytes]:
     }
     for each in conflict_store.derived(tx, *conflict.row):
         write, delete = (each.ours, each.theirs) if each.ours.is_write else (each.theirs, each.ours)
+        # A conflict with a delete concerns the whole row, so it has no column.
         if each.column is None and each.status is Status.OPEN and write.rank > delete.rank:
             cells = lookup_side(tx, SiteNumbers(), write, None).value
             if isinstance(cells, dict) and all(

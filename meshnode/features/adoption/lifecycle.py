@@ -221,7 +221,10 @@ def _with_renames(
     tables: Sequence[AppTable],
     stated: Mapping[str, str] | None,
 ) -> FileOptions:
-    """Return the options with the members' renames of the `added` tables, and the renames that the user has stated."""
+    """Return the options with the members' renames of the `added` tables, and the renames that the user has stated.
+
+    `file` is None if the file is not adopted yet.
+    """
     mesh = mesh_schema(context, tx)
     for name in added:
         options = bindings.with_new_table(options, name, mesh.renamed(options.schema))
@@ -303,7 +306,7 @@ def release(host: Host, path: Path, file: AdoptedFile | None) -> list[str]:
         return sorted(names), state.released_mark
 
     options = FileOptions() if file is None else file.options
-    if file is not None and not path.exists():
+    if file is not None and not path.exists():  # the file was deleted or moved, so only the store changes
         return host.transact(job)[0]
     with app_file.open_file(path, _BUSY_S) as db:
         with app_file.transaction(db, write=True):
@@ -372,6 +375,7 @@ def _options(before: FileOptions, request: Request, *, is_new: bool) -> FileOpti
         tables=[name for name in before.tables if name not in request.local],
         flags=overlay(before.flags, Profile(id_block=request.id_block)).with_references(request.references or {}),
         roots={**before.roots, **(request.roots or {})},
+        # A new file records its migration ledgers. The default, None, is for files of earlier releases.
         ledgers=[] if is_new else before.ledgers,
         check_versions=before.check_versions if request.check_versions is None else request.check_versions,
     )
@@ -397,8 +401,9 @@ def _with_tables(options: FileOptions, request: Request, names: Sequence[str], l
         return options
     return replace(
         options,
-        whole=True,
-        nullable_keys=True,
+        whole=True,  # tables that the application adds sync too
+        nullable_keys=True,  # a UNIQUE index that allows nulls can be a key
+        # A file without tables gets those of the other members' files.
         was_empty=options.was_empty or not (names or local),
         table_class=request.table_class or options.table_class,
     )
@@ -408,8 +413,9 @@ def _matched_tables(tx: Tx, file: AdoptedFile | None) -> set[str]:
     """Return the tables of a file whose existing rows have been matched with the store's."""
     if file is None:
         return set()
-    found = bindings.read_bindings(tx, file.no).values()
-    return {each.name for each in found if each.scan is not Scan.MATCH}.intersection(file.options.tables)
+    bound = bindings.read_bindings(tx, file.no).values()
+    # A binding's scan is MATCH while its matching is still pending.
+    return {each.name for each in bound if each.scan is not Scan.MATCH}.intersection(file.options.tables)
 
 
 def _check_change(tx: Tx, file: AdoptedFile, after: FileOptions, local: Mapping[str, str]) -> None:
@@ -525,22 +531,22 @@ def _describe_changes(
     `numbered` has the tables whose new ids will come from this device's blocks.
     """
     catalog, profile = file.catalog, options.profile
-    unwatched = [table for table in tables if not setup.is_watched(catalog, table)]
+    without_triggers = [table for table in tables if not setup.is_watched(catalog, table)]
     no_autoincrement = [table.name for table in numbered if setup.lacks_autoincrement(table)]
-    renumbered = [table for table in numbered if table in unwatched]
-    unindexed = [table.name for table in unwatched if table.has_loose_key]
+    renumbered = [table for table in numbered if table in without_triggers]
+    unindexed = [table.name for table in without_triggers if table.has_loose_key]
     recorded = {root for table in tables for root in table.paths.roots.values()}
     named = {root for table in tables for root in profile.table(table.name).paths.values()}
     new_folders = [
         each for name, each in options.roots.items() if name in named and Root.at(name, each) not in recorded
     ]
-    possible = {
+    applies_by_text = {
         "switch to WAL mode": file.journal != "wal" and profile.access is Access.LIVE,
         f"add the tables {app_file.NOTES} and {app_file.POSITION}": ("table", app_file.NOTES) not in catalog,
-        f"add capture triggers to {pluralize(len(unwatched), 'table')}": unwatched,
+        f"add capture triggers to {pluralize(len(without_triggers), 'table')}": without_triggers,
         f"add AUTOINCREMENT to {', '.join(no_autoincrement)}": no_autoincrement,
         f"take new ids from this device's blocks in {pluralize(len(renumbered), 'table')}": renumbered,
         f"add an index on the key of {', '.join(unindexed)}": unindexed,
         f"keep paths under {', '.join(new_folders)}, and record that in the view {roots.VIEW}": new_folders,
     }
-    return [text for text, applies in possible.items() if applies]
+    return [text for text, applies in applies_by_text.items() if applies]

@@ -82,7 +82,7 @@ def _print(found: DoctorView) -> None:
     width = max((len(finding.check) for finding in found.findings), default=0)
     for finding in found.findings:
         print_labelled(f"{finding.verdict:4}  {finding.check:{width}}  ", finding.found)
-        if finding.todo:
+        if finding.todo:  # the suggested fix, aligned under the finding
             print_labelled(" " * (width + 8), finding.todo)
     print(_summary(found.findings))
 

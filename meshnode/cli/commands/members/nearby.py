@@ -82,7 +82,7 @@ async def _open(options: argparse.Namespace) -> int:
 async def _print_instructions(operations: Operations, opened: NearbyView, minutes: float) -> None:
     status = await operations.status()
     print(f"{printable(repr(status.name))} (site {status.short}) is open to one nearby device for {minutes:g} minutes.")
-    if opened.announced != "on":
+    if opened.announced != "on":  # the state of mDNS discovery
         print(f"Other devices may not find it by name (discovery: {printable(opened.announced)}).")
     address = opened.addresses[0] if opened.addresses else ""
     print(f"On that device: `meshnode pair {status.short}`, or `meshnode pair {address}`", flush=True)

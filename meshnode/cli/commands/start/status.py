@@ -61,10 +61,10 @@ def _discovery(status: Status) -> str:
 def _print_table_problems(status: Status) -> None:
     for table, why in status.unusable.items():
         print(f"table {cell(table)} cannot sync: {cell(why)}")
-    for table, waiting in status.waiting.items():
+    for table, held_count in status.waiting.items():
         added = f"is added with `meshnode table add {cell(table)} …` or `meshnode adopt FILE`"
         until = "is fixed" if table in status.unusable else added
-        print(f"events held until table {cell(table)} {until}: {waiting}")
+        print(f"events held until table {cell(table)} {until}: {held_count}")
     for line in mismatch_report.lines(status.mismatches, status.mismatches_more):
         print(line)
 

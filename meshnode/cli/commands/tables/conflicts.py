@@ -165,8 +165,12 @@ def _print_list(options: argparse.Namespace) -> None:
     for first, *rest in _by_cause(conflicts):
         when = time_text(max(first.ours.hlc, first.theirs.hlc)[0])
         print(printable(f"{first.id[:_SHORT]}  {first.table} {first.row_name or key_text(first.key)}  {when}"))
-        for each in (first, *rest):
-            print(printable(f"  {each.summary or each.detail or each.column or each.kind}{_state(each)}"))
+        for conflict in (first, *rest):
+            print(
+                printable(
+                    f"  {conflict.summary or conflict.detail or conflict.column or conflict.kind}{_state(conflict)}"
+                )
+            )
     if conflicts:
         print(with_app("\nTo compare the versions and see the choices: `meshnode conflicts show ID`", options.app))
     elif options.limit:  # with --limit 0, an empty list proves nothing

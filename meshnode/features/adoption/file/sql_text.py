@@ -132,6 +132,7 @@ def only_assigning(statement: str, columns: Collection[str]) -> str | None:
     end = next((at for at in clauses if tokens[at - 1].word != "DISTINCT"), len(tokens))
     kept = []
     for assignment in _split(tokens[start:end], ",", 0):
+        # An assignment can set several columns, as in `(a, b) = (1, 2)`. It is kept only if all are in `columns`.
         targets = takewhile(lambda token: token.word != "=", assignment)
         if all(each.name in columns for each in targets if each.word not in ("(", ",", ")")):
             kept.append(_text(statement, assignment))
@@ -239,6 +240,7 @@ def _raises(sql: str) -> list[tuple[str, int, int]]:
 
 
 def _unquoted(text: str) -> str:
+    """Remove any of SQLite's four kinds of quotes. Only square brackets have no escape by doubling."""
     if text[0] in "'\"`":
         return text[1:-1].replace(text[0] * 2, text[0])
     return text[1:-1] if text[0] == "[" else text

@@ -241,6 +241,7 @@ class AppTable:
 
     @cached_property
     def rules(self) -> list[Rule]:
+        """The unique constraints for which the application's profile says how a clash is handled."""
         return [each for each in self.uniques if isinstance(each, Rule)]
 
     @cached_property
@@ -326,7 +327,7 @@ def differing(one: Mapping[str, Any], other: Mapping[str, Any], names: Iterable[
 def _comparable(value: Any, collation: str) -> Any:
     """Return one form for all values that an index with this collation takes for equal, such as 1 and 1.0."""
     if type(value) is str:
-        if isinstance(collation, Collation):
+        if isinstance(collation, Collation):  # a stand-in for one of the application's own collations
             return collation.sort_key(value)
         return fold_case(value) if collation == "NOCASE" else value.rstrip(" ") if collation == "RTRIM" else value
     return int(value) if type(value) is float and value.is_integer() and abs(value) < 2**63 else value

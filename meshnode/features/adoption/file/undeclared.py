@@ -137,6 +137,7 @@ class Suspects:
 
     @cached_property
     def _tables(self) -> dict[str, _Table]:
+        """The application's tables by name, except those whose names are not UTF-8."""
         return {name: _read_table(self._db, name) for name in application_tables(self._db) if isinstance(name, str)}
 
     @cached_property
@@ -176,6 +177,7 @@ class Suspects:
         # The tables with whose key a trigger or view compares this column.
         compared = self._comparisons.get((table.name, fold_case(column.name)), {})
         for name, parent in self._tables.items():
+            # `album_id` is a WHOLE match for the table `albums`, and a weaker MODEL match for `shop_album`.
             match = naming.match(parent.naming, is_own=parent is table)
             if is_primary and match is not Match.WHOLE:  # a key refers to another only in a one-to-one relation
                 continue
@@ -232,8 +234,9 @@ class Suspects:
         keys = self._keys_among(parent, values)
         evidence = [_matches_text(keys, values, parent)]
         if any(map(_is_rare, keys)) and 2 * len(keys) >= len(values):
-            is_likely = len(keys) > 1 or int not in map(type, keys)  # one time may equal an id that is a time
+            is_likely = len(keys) > 1 or int not in map(type, keys)  # two timestamps can be equal by chance
             return _Clue((is_likely, len(keys)), evidence, is_likely)
+        # Small integers count only if all are keys, and there are many of them or the column is indexed.
         in_bulk = len(keys) == len(values) >= (1 if column.name in table.indexed else _BULK)
         # A table that declares some foreign keys has probably declared them all.
         if in_bulk and parent is not table and not table.declared:
@@ -249,8 +252,10 @@ class Suspects:
         found: dict[tuple[str, str], dict[str, str]] = defaultdict(dict)
         sql = "SELECT type, name, tbl_name, sql FROM main.sqlite_master WHERE type IN ('trigger', 'view') ORDER BY 1, 2"
         for kind, name, own_table, text in self._db.execute(sql).fetchall():
+            # Text that is not UTF-8 is not a `str`.
             is_readable = all(isinstance(each, str) for each in (name, own_table, text))
             for pair in sql_text.equated_columns(text, fold_case(own_table), columns) if is_readable else ():
+                # Either side of `=` can be the key. If both are keys, neither is known to be the parent.
                 for child, parent in (pair, pair[::-1]):
                     if parent in keys and child not in keys:
                         found[tables[child[0]].name, child[1]].setdefault(tables[parent[0]].name, f"{kind} {name}")
@@ -287,6 +292,7 @@ def _best(column: _Column, clues: Mapping[str, _Clue]) -> tuple[Suspect, bool]:
 
 
 def _matches_text(keys: Collection[Any], values: Collection[Any], parent: _Table) -> str:
+    """Say how many of a column's `values` are `keys` of a table. Empty if there was nothing to compare."""
     return f"{len(keys)} of {len(values)} values are keys of {parent.name}" if values and parent.key else ""
 
 

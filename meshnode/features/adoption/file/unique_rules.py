@@ -64,6 +64,7 @@ def _with_stated(table: AppTable, stated: TableProfile, targets: Iterable[Unique
             unique = Unique(terms, ("BINARY",) * len(terms), rule.columns, repr(where) if where else None)
             uniques.append(_as_rule(unique, **action, where=where, is_declared=False))
             claimed.update(rule.columns, rule.where)
+    # The first entry is the table's key. `counter` is the column that a clash renumbers.
     has_moving_key = isinstance(uniques[0], Rule) and bool(uniques[0].counter)
     return replace(table, uniques=tuple(uniques), claimed=frozenset(claimed), has_moving_key=has_moving_key)
 

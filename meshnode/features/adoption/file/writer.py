@@ -172,8 +172,8 @@ def _put_first(db: sqlite3.Connection, edit: Edit, rowid: int) -> None:
 def _restore_local(db: sqlite3.Connection, edit: Edit) -> None:
     """Undo what triggers have done to the local values of a row that they took for a new one."""
     table, local = edit.table, edit.local or {}
-    found = read_local(db, edit._replace(before=edit.after), table.local)
-    if names := differing(found, local, found.keys() & local.keys()):
+    current = read_local(db, edit._replace(before=edit.after), table.local)
+    if names := differing(current, local, current.keys() & local.keys()):
         _assign(db, table, edit.after or {}, {name: local[name] for name in names})
 
 

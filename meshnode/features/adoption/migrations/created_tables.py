@@ -55,6 +55,7 @@ class TableWaits:
 
     @property
     def any_missing(self) -> bool:
+        """Whether the file lacks a table that a member created during use, or has in its copy of this file."""
         return bool(self._created or self._defined)
 
     def delays_changeset(self, rows: Iterable[RowId]) -> bool:
@@ -75,7 +76,10 @@ class TableWaits:
         return False
 
     def delays(self, row: RowId) -> bool:
-        """Return whether a row was written together with a table that the file lacks, or names one."""
+        """Return whether a row was written together with a table that the file lacks, or names one.
+
+        If so, add that table to `awaited`.
+        """
         return self.any_missing and (self.delays_changeset([row]) or self._names_table(row))
 
     def _names_table(self, row: RowId) -> bool:
@@ -96,7 +100,7 @@ class TableWaits:
         return bool(found)
 
     def _load_if_changed(self, row: RowId) -> tuple[BoundTable, StoreRow] | None:
-        """Return a row's table and the store's version, unless the file has that already."""
+        """Return a row's table and the store's version, or None if the file has that version or the row is unknown."""
         tx, table = self._workspace.tx, self._workspace.tables.get(row[0])
         stored = None if table is None else store_rows.load(tx, table, row[1])
         if table is None or stored is None:

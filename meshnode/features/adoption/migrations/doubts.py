@@ -119,7 +119,10 @@ class _History:
         return is_copy and (same_value(doubt.ours.value, old[-1]) or not _is_among(doubt.ours.value, old))
 
     def replaces_rewrite(self, doubt: Doubt) -> bool:
-        """Return whether another migration turned the same value into something else, so this one seems typed."""
+        """Return whether another migration turned the same value into something else, so this one seems typed.
+
+        `doubt.before` is the value that this device's file had before its migration.
+        """
         column, rank = doubt.column or "", doubt.theirs.rank
         inputs = [value for earlier, value in self._writes(column) if earlier < rank]
         same_input = bool(inputs) and same_value(inputs[-1], doubt.before)
@@ -135,6 +138,7 @@ class _History:
         return self._writes(self._binding.renamed.get(column or ""))
 
     def _writes(self, column: str | None) -> list[_Write]:
+        """Return the logged writes that set a column. Deletes have no columns, and are skipped."""
         return [
             _Write(each.rank, each.columns[column]) for each in self._events if each.columns and column in each.columns
         ]

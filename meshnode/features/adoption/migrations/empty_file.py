@@ -33,8 +33,9 @@ def missing_tables(workspace: Workspace, schema: str, taken: Collection[str]) ->
         entry = context.tables.entry(workspace.tx, its_schema, name)
         if its_schema != schema or not entry.registered or entry.no in context.adopted:
             continue  # another schema, not replicated here, or already in an adopted file
+        # The (site, definition, file) of each other member whose adopted file has the table.
         sources = [each for each in table.in_files() if each[0] != context.site]
-        # The application would run its migrations on tables that exist already.
+        # A version shows that the application has migrations, which it would then run on tables that exist already.
         if any((version := table.version_at(site)) and (version.number or version.steps) for site, _, _ in sources):
             return None
         if sources:
@@ -73,6 +74,7 @@ def _column(column: ColumnDefinition) -> str:
 
 
 def _literal(value: Any) -> str:
+    """Return a value as an SQL constant. SQL text cannot contain NUL, so such a string is written in hex."""
     if isinstance(value, bytes):
         return f"x'{value.hex()}'"
     if isinstance(value, str):
