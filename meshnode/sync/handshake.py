@@ -72,12 +72,13 @@ def check_hello_untrusted(hello: Hello, peer: bytes) -> Scope:
 
 def without_skew(hello: Hello, now_ms: int) -> tuple[Hello, int]:
     """Return the hello without the HLCs that are too far in the future, and their number (profile §4.5)."""
+    # `max_hlc` has the newest clock that the peer knows of each author, and `hlc` is the peer's own clock.
     kept = {site: hlc for site, hlc in hello.max_hlc.items() if not beyond_skew(hlc.physical, now_ms)}
     skewed = len(hello.max_hlc) - len(kept)
-    own = hello.hlc
-    if beyond_skew(own.physical, now_ms):
-        own, skewed = ZERO, skewed + 1
-    return (msgspec.structs.replace(hello, hlc=own, max_hlc=kept), skewed) if skewed else (hello, 0)
+    peer_hlc = hello.hlc
+    if beyond_skew(peer_hlc.physical, now_ms):
+        peer_hlc, skewed = ZERO, skewed + 1
+    return (msgspec.structs.replace(hello, hlc=peer_hlc, max_hlc=kept), skewed) if skewed else (hello, 0)
 
 
 def hello_effects(hello: Hello, skewed: int, known: Hlc, site: bytes, now_ms: int) -> list[Effect]:

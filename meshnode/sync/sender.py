@@ -72,6 +72,7 @@ def _is_due(at_ms: int, now_ms: int, span_ms: int) -> bool:
 
 def _check_indexes_untrusted(ack: Ack, staged: Staged) -> None:
     """Check that `rejected` indexes only events that the frame carries, and `wanted` only those that it offers."""
+    # A frame either carries events or, if it `offers`, only names them. `items` is their number.
     if (ack.wanted is not None) is not staged.offers:
         raise ProtocolError("wanted must be present in the ack of an offer, and only there")
     if any(index >= staged.items for index in ack.rejected) or (ack.rejected and staged.offers):
@@ -167,6 +168,7 @@ class Sender:
         if self._opening is not None:
             return self._open_at
         due = [self._cycle_at]
+        # Events that came from this peer are not urgent to it, so they only schedule a later scan.
         if self._rescan_at is not None:
             due.append(self._rescan_at)
         if self._can_report_watermarks:
@@ -261,7 +263,10 @@ class Sender:
         return True
 
     def log_grew(self, now_ms: int) -> None:
-        """Schedule staging because the log grew, including rejected events whose backoff has ended."""
+        """Schedule staging because the log grew, including rejected events whose backoff has ended.
+
+        This supersedes the delayed scan (`_rescan_at`) that follows events from the peer itself.
+        """
         if self._has_rejections and self.idle and _is_due(self._retry_at, now_ms, CYCLE_MS):
             self._retry_rejected = True
         self._stage_wanted = True
@@ -317,6 +322,7 @@ class Sender:
             return []
         if _is_due(self._cycle_at, now_ms, CYCLE_MS):
             self._start_cycle(now_ms)
+        # The delayed scan that follows events from the peer itself.
         if self._rescan_at is not None and _is_due(self._rescan_at, now_ms, RESCAN_MS):
             self.log_grew(now_ms)
         if self._offer_delay is not None and self._offer_delay.is_due(now_ms):
@@ -397,6 +403,7 @@ class Sender:
         if self._stopped or self._paused:
             return []
         # Once this connection has sent an `open`, as before a pause, the position in the hello is outdated.
+        # An epoch that has just started at genesis can be used even though the peer has not seen it.
         can_resume = self._epoch is not None and (self._sent_open or self._same_stream() or self._just_rewound(now_ms))
         if not can_resume:
             self._schedule_epoch("genesis", now_ms)
@@ -475,7 +482,11 @@ class Sender:
         return min(LIVE_FRAMES - live, WINDOW_FRAMES - len(self._unsettled))
 
     def _advance_job(self, now_ms: int, room: int, live_room: int = 0) -> Effect | None:
-        """Return the job that settles acks and stages up to `room` frames, and clear the work that it takes over."""
+        """Return the job that settles acks and stages up to `room` frames, and clear the work that it takes over.
+
+        `live_room` is the number of live frames that it may stage. Retries of rejected events and watermark reports
+        stay pending while there is no `room`. Returns None if no epoch is open.
+        """
         if self._epoch is None:
             return None
         job = Advance(
@@ -546,6 +557,7 @@ class Sender:
         self._replaces = outbound.replaces
 
     def _last_no(self) -> int:
+        """Return the number of the newest frame of this epoch, whether settled or not."""
         return self._unsettled[-1].no if self._unsettled else self._settled_no
 
     def _track_staged(self, frames: Iterable[StagedFrame]) -> list[StagedFrame]:

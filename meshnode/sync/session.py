@@ -298,7 +298,7 @@ class SyncSession:
         return [] if self.hello is None or self._closed else self._send_requests(fresh)
 
     def send_comparison(self, message: CompareFrame) -> list[Effect]:
-        """Send a comparison frame, if the peer agreed to the feature."""
+        """Send a frame that compares data or fetches deleted rows, if the peer supports that frame's feature."""
         if isinstance(message, DeletedFrame):
             return self._send_if_supported(FEATURE_DELETED, message)
         if isinstance(message, ChecksumsRequest | ChecksumsResponse):
@@ -434,6 +434,7 @@ class SyncSession:
         return []
 
     def _introduce_untrusted(self, message: Introduce) -> list[Effect]:
+        """Pass on the membership records with which the peer proves that it has joined."""
         if self._introduced or self.hello is not None:
             raise ProtocolError("an introduce frame must come first and only once")
         self._introduced = True
@@ -470,12 +471,14 @@ class SyncSession:
         return effects + self._event_frames_untrusted(self._early.take_events())
 
     def _ack_untrusted(self, ack: Ack, now_ms: int) -> list[Effect]:
+        """Pass an ack to the sender. If the peer's clock is too far ahead, the ack counts but causes a notice."""
         self._started_sender().ack_untrusted(ack, now_ms)
         if beyond_skew(ack.hlc.physical, now_ms):
             return [Notice("skew", "a timestamp in the peer's ack is too far in the future")]
         return []
 
     def _watermarks_untrusted(self, message: Watermarks, now_ms: int) -> list[Effect]:
+        """Record how far the peer has applied each author's events, with a notice if some are deferred as too new."""
         skewed = self._received_watermarks.take_untrusted(message, now_ms)
         effects: list[Effect] = [PeerWatermarks(len(message.entries))]
         if skewed:
@@ -495,6 +498,7 @@ class SyncSession:
         return effects
 
     def _event_frame_untrusted(self, cbor: bytes) -> list[Effect]:
+        """Pass a frame of the event stream to the receiver. An `open` names the epoch of the frames that follow."""
         message = decode_events_untrusted(cbor, self._features)
         self.counts.received(cbor)
         if isinstance(message, Open):
@@ -585,6 +589,7 @@ class SyncSession:
         accepted = self._received_watermarks.time_passed(now_ms)
         if accepted:
             yield PeerWatermarks(accepted)
+        # Likewise for a claim that the peer has newer events of ours than we know, as after a restore.
         yield from self._restore_detector.time_passed(now_ms, self._requested)
 
     def _fail(self, error: ProtocolError) -> list[Effect]:

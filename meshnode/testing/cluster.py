@@ -160,6 +160,7 @@ class Cluster(Generic[N]):
             device.port = (await self._status(device)).port or device.port  # another program may have taken the port
 
     async def _addresses_in_mesh_of(self, device: _Device[N]) -> list[str]:
+        """Return the addresses of the nodes in this device's mesh. A node that was added unpaired has its own mesh."""
         mesh_tag = (await self._status(device)).mesh_tag
         return [_address(each) for each in self._devices if (await self._status(each)).mesh_tag == mesh_tag]
 

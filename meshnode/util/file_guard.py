@@ -70,7 +70,7 @@ class FileGuard:
         return self._locks is None or self._closed or self._locks.lock_writer()
 
     def unlock_writer(self) -> None:
-        """Undo `lock_writer`."""
+        """Undo `lock_writer`. Does nothing after `close`, or if the platform or file system has no such locks."""
         if self._locks is not None and not self._closed:
             self._locks.unlock_writer()
 

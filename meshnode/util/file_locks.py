@@ -124,7 +124,10 @@ def _close_idle() -> None:
 
 
 def _open(path: Path) -> int:
-    """Open a file, reusing an idle descriptor so that they do not pile up."""
+    """Open a file, reusing an idle descriptor so that they do not pile up.
+
+    An *idle* descriptor is unused, but was left open because closing it could drop SQLite's locks.
+    """
     status, idle = path.stat(), _take_idle()
     found = next((each for each in idle if os.path.samestat(os.fstat(each), status)), None)
     _idle.extend(each for each in idle if each != found)

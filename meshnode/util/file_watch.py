@@ -39,8 +39,10 @@ class DatabaseWatch:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
+        """Stop watching, and cancel the delayed report of a recent write (`_resume`)."""
         if self._resume is not None:
             self._resume.cancel()
+        # The descriptor is -1 where inotify is unavailable.
         if self._descriptor >= 0:
             asyncio.get_running_loop().remove_reader(self._descriptor)
             os.close(self._descriptor)

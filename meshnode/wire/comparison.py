@@ -138,6 +138,7 @@ Name: TypeAlias = EventName | RowName
 
 def name_bytes(name: Name) -> int:
     """Estimate the encoded size of the entry that identifies an event or row in a frame."""
+    # Only an upsert lists its columns, each with up to 3 bytes of CBOR header.
     columns = name.columns or () if isinstance(name, EventName) else ()
     return _NAME_BYTES + len(name.key) + sum(3 + len(each.encode()) for each in columns)
 

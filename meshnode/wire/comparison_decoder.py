@@ -160,6 +160,7 @@ _RESPONSES: Final[Mapping[str, FieldReader]] = {
 
 
 def _compare(value: dict[str, Any]) -> frames.Compare:
+    """Read the frame that opens or accepts a comparison, and check the rules that span its tables."""
     compare: frames.Compare = _COMPARE(value)
     names = {(each.schema, each.name) for each in compare.tables}
     if len(names) != len(compare.tables) or sum(len(each.columns) for each in compare.tables) > COMPARED_COLUMNS:

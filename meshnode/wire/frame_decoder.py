@@ -190,6 +190,7 @@ def _batch(value: dict[str, Any]) -> frames.BatchFrame:
 
 
 def _report_version(value: Any) -> ReportVersion:
+    """Read the version of a member's progress report. The digest is empty if there is no report."""
     if type(value) is not list or len(value) != 2:
         raise ProtocolError("not a pair of sequence number and digest")
     return ReportVersion(field_decoder.u64(value[0]), field_decoder.byte_string(0, ID_BYTES)(value[1]))
@@ -354,6 +355,7 @@ def decode_control_untrusted(data: bytes, features: frozenset[str] = NO_FEATURES
 def boot_in_untrusted(control: bytes) -> bytes | None:
     """Return the boot id from the hello at the start of a control stream, or None if there is no valid hello."""
     try:
+        # An `introduce` frame may precede the hello.
         for data in FrameReader(INTRODUCE_BYTES).feed(control):
             frame = decode_control_untrusted(data)
             if isinstance(frame, frames.Hello):

@@ -109,6 +109,7 @@ class TableWriter:
                 if names:
                     updates.setdefault(names, []).append((write, values + write.key))
         self._delete(deletes)
+        # `_update` returns the rows that it found missing from the table.
         for names, group in updates.items():
             inserts.extend(self._update(names, group))
         self._insert(inserts)

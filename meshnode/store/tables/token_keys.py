@@ -79,4 +79,5 @@ def complete_key(
 
 
 def _is_id(value: object) -> bool:
+    """Return whether a value is an integer that fits SQLite's 64 bits."""
     return type(value) is int and -_INT_MAX - 1 <= value <= _INT_MAX

@@ -52,10 +52,12 @@ def load_side(tx: Tx, sites: SiteNumbers, side: Side, column: str | None) -> Sid
     found = lookup_side(tx, sites, side, column)
     if not found.has_large_value:
         return found
+    # In a conflict about a whole row (`column` is None), the value is a map of columns.
     if isinstance(found.value, dict):
         found = Side(side.rank, {name: large_values.load(tx, cell) for name, cell in found.value.items()})
     else:
         found = Side(side.rank, large_values.load(tx, found.value))
+    # A reference remains only where its content is missing.
     return Side(side.rank, None, kept=False) if found.has_large_value else found
 
 
@@ -81,6 +83,7 @@ def lookup_event(tx: Tx, sites: SiteNumbers, rank: Rank) -> Event | None:
     site_no = sites.find(tx, rank[SITE_OF_RANK])
     if site_no is None:
         return None
+    # The log indexes only a prefix of each id.
     for _, data in event_log.find(tx, site_no, hlc_of_rank(rank), rank[EVENT_ID_OF_RANK]):
         event = event_log.parse(data)
         if event.event_id == rank[EVENT_ID_OF_RANK]:

@@ -81,10 +81,12 @@ class WholeRows:
             return False
         if state.upsert == COPIED_INCOMPLETE:  # an attached app's copy has no log, only the node's verdict
             return True
+        # The writes that show may be edits of a new row, so also look for its insert in the log.
         return not self._is_insert(key, state) and self.first_insert(key, state) is None
 
     def first_insert(self, key: bytes, state: RowState) -> Rank | None:
         """Return the rank of the write that inserted a deleted row again, which later edits may have overwritten."""
+        # The row was never deleted, or is still deleted.
         if state.tombstone is None or state.upsert is None:
             return None
         # An insert writes every column, so it cannot be newer than the oldest write that still shows.
@@ -153,6 +155,7 @@ def history(tx: Tx, table_no: int, key: bytes) -> list[Event]:
 
 
 def _loaded(tx: Tx, event: Event) -> Event:
+    """Return an upsert with its references to large values replaced by their content, where that is here."""
     return replace(event, columns={name: large_values.load(tx, cell) for name, cell in (event.columns or {}).items()})
 
 
