@@ -82,6 +82,7 @@ class _Sums:
         return Total(self.sizes[table], self.tables[table].to_bytes(ITEM_BYTES, "big"))
 
     def tree(self) -> RangeTree:
+        """Build the tree of totals. An empty set takes a shortcut that computes no sums."""
         return RangeTree(self.leaves, self.counts) if any(self.sizes) else RangeTree.empty()
 
 

@@ -94,6 +94,7 @@ def comparable(own: TableChecksums, other: TableChecksums) -> Comparable:
     """Return one device's checksums of the parts that the other device defines alike."""
     shapes = {shape for shape, _ in other.columns}
     columns = tuple(value for shape, value in sorted(dict(own.columns).items()) if shape in shapes)
+    # `hidden` is the checksum of the rows that a device's adopted file hides, so it counts only if both have one.
     if own.hidden is not None and other.hidden is not None and own.hidden.shape == other.hidden.shape:
         return Comparable(own.rows.value, columns, own.hidden.value)
     return Comparable(own.rows.value, columns, 0)

@@ -433,6 +433,7 @@ class Network:
         """Act on a peer's committed frames: follow membership changes, and offer the new events to the other peers."""
         if result.own_events_returned:  # events that this node had lost, as after a restore
             self.own_events_returned()
+        # The generation also reveals a membership change from another source that has not been acted on yet.
         if result.membership_changed or self._storage.engine.context.generation != self._generation:
             self._spawn(self.membership_changed())
         if result.added:

@@ -64,6 +64,7 @@ class ReplicationService:
         )
 
     async def frontier(self, peer: str | None = None) -> list[FrontierView]:
+        """Return this node's vector clock (profile §8.10), or only the entry of the member `peer`."""
 
         def read(tx: Tx) -> list[FrontierView]:
             own = meta.read_bytes(tx, meta.SITE)
@@ -90,6 +91,10 @@ class ReplicationService:
         raise NotFoundError(self._runtime.not_running_reason())  # a running `Node` overrides this
 
     async def wait(self, *, timeout_s: float, live_only: bool = False) -> WaitResult:
+        """Wait for every member to be in sync, or only the connected ones if `live_only`.
+
+        A stopped node answers at once from its database. The result also lists the differences in table definitions.
+        """
         if self._runtime.running:
             return await self._with_schema_report(await self._until_complete(timeout_s, live_only=live_only))
         return await self._with_schema_report(await self._stored_result(live_only=live_only))
@@ -166,6 +171,7 @@ class ReplicationService:
         return "the values of deleted rows in conflicts have not been fetched: connect a member" if can_ask else ""
 
     async def wait_synced(self, peer: str | None = None, *, timeout_s: float = 60.0) -> WaitResult:
+        """Wait until `peer`, or every member if it is None, is in sync. Raises BehindError otherwise."""
         only = (
             None if peer is None else await self._runtime.storage.read(lambda tx: self._mesh.others(tx, peer)[0].site)
         )

@@ -84,6 +84,7 @@ class SessionEnd(msgspec.Struct, frozen=True):
         """An explanation for the user, or an empty string after a normal close."""
         if self.code in (None, CloseCode.DONE, CloseCode.SHUTTING_DOWN, CloseCode.DUPLICATE):
             return ""
+        # `local` is true if this side closed the link.
         if self.code is CloseCode.RETIRED and not self.local:
             return "the peer says that this device was retired"
         if self.code is CloseCode.LIMIT and self.reason == TOO_MANY_PEERS and not self.local:
@@ -479,6 +480,7 @@ class SessionDriver:
 
     async def _guarded(self, work: Coroutine[None, None, None]) -> None:
         """Run a job. An exception closes only this link."""
+        # While a task has not started, later jobs must not go straight to the writer and overtake it.
         self._unstarted_tasks -= 1
         try:
             await work
@@ -486,6 +488,7 @@ class SessionDriver:
             self.link.close(error.code, str(error))
         except MeshError as error:
             log_event(logger, logging.ERROR, LogEvent.LINK_FAULT, peer=short_text(self.peer), reason=str(error))
+            # The first cause is kept for the local user. The peer is not told it.
             self._local_error = self._local_error or str(error)
             self.link.close(CloseCode.INTERNAL, "internal error")
         except Exception:

@@ -97,6 +97,7 @@ def request_from_members(
     asked = []
     with context.transaction() as tx:
         entry = None if table is None else context.tables.named(tx, *table)
+        # A table without a number was never stored here.
         if entry is not None and entry.no is None:
             raise NotFoundError(f"unknown table {entry.text!r}; add it first")
         if entry is not None and not context.policy.takes(entry.schema, entry.name, entry.table_class):

@@ -53,6 +53,7 @@ class VerifyAhead:
         }
 
     def _take_or_start(self, frame: ReceivedFrame, pending: dict[bytes, PendingResults]) -> PendingResults:
+        """Take a frame's verification out of `pending`, or start it now if it was not started ahead."""
         return pending.pop(frame.digest) if frame.digest in pending else self._verify(frame)
 
 

@@ -68,6 +68,7 @@ class DeletedRowExchange:
         rows = await self._wanted()
         if not rows:
             return False
+        # `asked` lists the sites that a forwarded question has already reached. This one starts here.
         answered_all = await self._ask(driver, rows, asked=())
         return not answered_all or await self._wanted() != rows
 

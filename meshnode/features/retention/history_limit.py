@@ -81,6 +81,7 @@ async def compact_if_due(storage: Storage, mesh: Mesh, now_ms: int) -> bool:
 def _is_due(tx: Tx, days: int, now_ms: int) -> bool:
     """Return whether the log has old events, and the setting changed, enough time passed or the log doubled."""
     last = _last_pass(tx)
+    # A pass dated in the future, after the clock was set back, must not postpone the next one.
     is_recent = 0 <= now_ms - last.at_ms < days * DAY_MS // PASSES_PER_PERIOD
     added = meta.read_counter(tx, meta.NEXT_POSITION) - last.next_position
     if last.days == days and is_recent and added < max(last.events, MIN_GROWTH):

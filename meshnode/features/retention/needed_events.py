@@ -120,6 +120,7 @@ class RowFilter:
         """Return whether the next lower event is needed, its unneeded blobs, and the state that it was judged by."""
         is_waiting = event.rank in self._waiting_ranks
         event_filter, state = self._waiting if is_waiting else self._merged
+        # Heads are found only as events are merged, so any waiting event that may conflict is treated as one.
         is_head = event.rank in heads or (self._may_conflict and is_waiting)
         if event.is_annotation:  # it writes no values, so it supersedes nothing
             return is_head or event.rank == state.upsert, set(), state  # the latest upsert makes the row exist

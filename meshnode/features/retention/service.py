@@ -37,11 +37,13 @@ class RetentionService:
         return await maintenance.compact(self._runtime.storage, lambda tx: self._mesh.snapshot(tx, states), table)
 
     async def forget(self, table: str, key: Values, *, undo: bool = False) -> ForgetReport:
+        """Erase a row from this device or, with `undo`, accept it again and request it from the peers."""
         schema, name = parse_table(table)
         checked, text = validate_values(key), table_text(schema, name)
         if not undo:
             events = await self._runtime.write(lambda engine: forget(engine.context, schema, name, checked))
             await self._erase_from_files()
+            # The backups made at adoption are not erased, so report those that may still hold the row.
             files = await self._runtime.storage.read(lambda tx: adopted_files.read_all(tx, released=True))
             copies = await asyncio.to_thread(copies_with_row, self._runtime.home.path, files, name, checked)
             return ForgetReport(table=text, events=events, copies=copies)

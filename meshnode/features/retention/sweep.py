@@ -226,6 +226,7 @@ class Sweep:
             return set()
         merged = table.merged_columns
         has_conflict = any(each.column in merged for each in conflict_store.derived(tx, table.no, key))
+        # `_unconfirmed` is the clock of the first event that some member may lack, or None if all are confirmed.
         since = ZERO if has_conflict or waiting_rows.ranks(tx, table.no, key) else self._unconfirmed
         if since is None:
             return set()

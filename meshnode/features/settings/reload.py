@@ -127,6 +127,7 @@ class LiveConfig:
         except ConfigError:
             return True  # the notice says why
         except MeshError as error:
+            # Log each error once, not on every retry.
             if self._last_error != str(error):
                 log_event(LOG, logging.ERROR, LogEvent.CONFIG_REFUSED, reason=f"not applied yet: {error}")
             self._last_error = str(error)

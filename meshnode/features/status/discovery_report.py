@@ -160,6 +160,7 @@ def _why_unused(interface: Interface, scan: DiscoverySnapshot) -> str:
 
 
 def _announcement_view(seen: SeenAnnouncement) -> AnnouncementView:
+    """Describe an mDNS announcement. Its site and mesh tag are blank if they could not be read from it."""
     return AnnouncementView(
         instance=seen.instance.removesuffix(SERVICE),
         standing=seen.standing.value,
@@ -174,6 +175,7 @@ def _announcement_view(seen: SeenAnnouncement) -> AnnouncementView:
 def _member_view(
     mesh: MeshSnapshot, member: Member, seen: list[AnnouncementView], scan: DiscoverySnapshot, disabled_reason: str
 ) -> FoundMemberView:
+    """Describe a member, its announcements (`seen`) and its dial state. A `disabled_reason` stops all dialing."""
     peer = mesh.peer_states.get(member.site, PeerState())
     retired = member.cutoff is not None
     reason = scan.dialing.get(member.site, DialReason(DialState.NO_TARGET))
@@ -190,6 +192,7 @@ def _member_view(
 
 
 def _static_peer_view(address: DialAddress, scan: DiscoverySnapshot, disabled_reason: str) -> PeerAddressView:
+    """Describe an address from the `peers` setting, with the site that answered there, if any."""
     site = scan.owners.get(address)
     return PeerAddressView(
         address=address.text(),

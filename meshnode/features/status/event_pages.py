@@ -116,12 +116,14 @@ class _Page:
         )
 
     def _site(self, number: int) -> bytes | None:
+        """Return the site id for a number, or None if a damaged log entry names an unknown one."""
         if number not in self._sites:
             row = self._tx.execute("SELECT site FROM meshnode_sites WHERE no = ?", (number,)).fetchone()
             self._sites[number] = None if row is None else bytes(row[0])
         return self._sites[number]
 
     def _table(self, number: int) -> tuple[str, str] | None:
+        """Return the schema and name for a table number, or None if a damaged log entry names an unknown one."""
         if number not in self._tables:
             row = self._tx.execute("SELECT schema, name FROM meshnode_tables WHERE no = ?", (number,)).fetchone()
             self._tables[number] = None if row is None else (row[0], row[1])

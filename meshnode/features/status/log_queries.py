@@ -31,6 +31,7 @@ class LogService:
     async def events(
         self, query: EventQuery = ALL_EVENTS, *, after: int = 0, before: int | None = None, limit: int = EVENTS_PER_PAGE
     ) -> EventPage:
+        """Return a page of the events after the log position `after` or, to page backward, before `before`."""
         if before is not None:
             if after:
                 raise UsageError("pass either `after` or `before`, not both")
@@ -74,6 +75,7 @@ class LogService:
 
 
 def _acknowledge(engine: Engine, ids: Sequence[int] | None) -> int:
+    """Acknowledge the notices with these ids, or all notices if `ids` is None. Return how many."""
     with engine.context.transaction() as tx:
         if ids is None:
             return notices.acknowledge_all(tx)

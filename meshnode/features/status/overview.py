@@ -40,7 +40,7 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
     tx, site, member = mesh.tx, mesh.own, mesh.membership.by_site.get(mesh.own)
     lagging, move_marker = lagging_groups(mesh), read_move_marker(home)
     tables, mismatches = row_queries.table_views(tx), find_mismatches(mesh)
-    events, waiting = queries.event_counts(tx)
+    events, held_events = queries.event_counts(tx)
     clock = clock_warning(tx, mesh.membership, mesh.now_ms) or ""
     return Status(
         running=False,
@@ -62,8 +62,8 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
         hidden_rows=sum(view.hidden_rows for view in tables),
         rows_more=any(view.rows_more for view in tables),
         events=events,
-        held=waiting,
-        waiting=queries.held_tables(tx) if waiting else {},
+        held=held_events,
+        waiting=queries.held_tables(tx) if held_events else {},
         unusable={view.table: view.unusable for view in tables if view.unusable},
         mismatches=mismatches[:MISMATCHES_SHOWN],
         mismatches_more=max(len(mismatches) - MISMATCHES_SHOWN, 0),

@@ -31,6 +31,7 @@ class StatusService:
         return with_states(await self._read_status())
 
     async def _read_status(self) -> Status:
+        """Read the status from the store, and add the live fields if the node runs. `network` is None while offline."""
         runtime = self._runtime
         encrypted = runtime.storage.file.key is not None
         stored = await self._mesh.read(

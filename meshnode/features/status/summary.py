@@ -26,6 +26,7 @@ class Problem(NamedTuple):
 def with_states(status: Status) -> Status:
     """Fill in the state of each peer and of the node."""
     peers = with_peer_states(status.peers, status.unusable, status.waiting, status.mismatches, retired=status.retired)
+    # `available` lists other members' databases that could be adopted here, which a retired device cannot sync.
     status = replace(status, peers=peers, available=[] if status.retired else status.available)
     if problem := next(problems(status), None):
         return replace(status, state=states.NEEDS_ATTENTION, summary=problem.text)
@@ -99,6 +100,7 @@ def _node_problems(status: Status) -> Iterator[Problem]:
 
 
 def _data_problems(status: Status) -> Iterator[Problem]:
+    """Yield the problems with adopted files, tables and downloads, except mismatches that another device must fix."""
     for file in status.files:
         name = PurePath(file.database).name
         if file.state == states.PAUSED:

@@ -109,6 +109,7 @@ class Converter:
         is_whole = isinstance(value, float) and value.is_integer() and abs(value) <= EXACT_FLOAT
         if kind == "text" and isinstance(value, int | float) and not typed:  # as the worksheet shows it
             return str(value).upper() if isinstance(value, bool) else str(int(value) if is_whole else value)
+        # A key must have its column's type, so even a JSON integer becomes text here.
         if kind == "text" and is_key and type(value) is int:
             return str(value)
         if kind == "integer" and is_whole:

@@ -66,6 +66,7 @@ class ColumnMatcher:
             raise UsageError(f"column {position} has values but no name: name it, or pass --ignore-unknown")
 
     def _rename(self, name: str) -> str:
+        """Return the column name that `--rename` gives to a name in the file, or else that name."""
         return self._renamed.get(folded(name), name) if self._renamed else name
 
     def _unknown(self, name: str) -> ColumnView | None:

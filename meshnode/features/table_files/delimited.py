@@ -79,8 +79,9 @@ def _recording(lines: Lines, taken: list[str], delimiter: str) -> Iterator[str]:
 
 
 def _count_delimiters(line: str, delimiter: str) -> int:
-    """Count the delimiters outside quoted cells without splitting the line. The count is exact up to the limit."""
+    """Count the delimiters outside quoted cells without splitting the line. Exact up to `ROW_CELLS` cells."""
     if '"' in line and delimiter in line:
+        # A quote opens a cell only at the start of the line, or after a delimiter or a space.
         quoted_cell = f'"(?<![^ {re.escape(delimiter)}]")[^"]*+(?:""[^"]*+)*+"?'
         line = re.sub(quoted_cell, "", line, count=ROW_CELLS)
     return line.count(delimiter)
@@ -101,6 +102,7 @@ def _quoted(source: str, cells: list[str], *, padded: bool) -> list[bool] | None
 
 
 def _problem(text: str) -> str:
+    """Reword an error message of the `csv` module for the user."""
     if text == "unexpected end of data":
         return "a quoted field begins here and never ends"
     return f"invalid quoting: {text}"

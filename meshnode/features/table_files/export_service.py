@@ -122,6 +122,7 @@ def _read_chunks(
             from meshnode.features.table_files.adopted_rows import with_file_values
 
             history = TableHistory(tx, name, runtime.membership(tx))
+            # CSV and TSV have a cell for every column, so columns that were never written need their values too.
             rows = with_file_values(history, rows, every_column=format in DELIMITERS)
         if format in DELIMITERS:
             names = [column.name for column in (*view.key, *view.columns)]

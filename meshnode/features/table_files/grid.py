@@ -136,6 +136,7 @@ class Grid:
         return filled[0] in keys or all(map(is_blank, keys))
 
     def _footer_to_import(self, footer: list[FileRecord]) -> list[FileRecord]:
+        """Return those of the trailing notes or totals to import. Raises UnreadableError if `--footer` must decide."""
         if not footer or self._options.footer == "keep":
             return footer
         if self._options.footer == "skip":

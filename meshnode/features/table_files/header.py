@@ -40,6 +40,7 @@ class Header(msgspec.Struct, frozen=True):
         if self.missing_key is None:
             return
         shown = ", ".join(repr(name[:40]) for name in self.names[:8])
+        # A single name that matches no column suggests that the line was not split at the right delimiter.
         hint = " or --delimiter CHARACTER" if len(self.names) == 1 and not self.known else ""
         raise UnreadableError(
             self.record.line,
