@@ -68,7 +68,8 @@ def _back_up(home: Home, output: OutputFile, folder: Path, secret: bytes | None,
     protected = is_protected(home.site_key_path)
     files = _small_files(home)
     created_ms = wall_ms()
-    # Protected keys are copied unopened, so that a scheduled backup needs no passphrase.
+    # Protected keys are copied unopened, so that a scheduled backup needs no passphrase. After an interrupted
+    # key renewal, the key must be opened, to check that it still belongs to the database.
     key = None if protected and not home.renewed_key_path.exists() else home.site_key()
     source = database_of(home, key)
     snapshots = take_snapshots(home.path, source, folder, progress)

@@ -64,6 +64,7 @@ class BundleService:
     async def import_events(self, file: str | Path, *, spool_key: bytes | None = None) -> AsyncIterator[IntakeView]:
         opened = await asyncio.to_thread(open_input, Path(file))
         try:
+            # With a `spool_key`, the file is the encrypted temporary copy of a pipe.
             reader = BundleReader(Path(file), opened if spool_key is None else read_spool(opened, spool_key))
             async with aclosing(self.read(reader)) as views:
                 async for view in views:

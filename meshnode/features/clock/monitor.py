@@ -55,9 +55,10 @@ class ClockMonitor:
             await asyncio.sleep(POLL_S)
             clock_was_set = abs(self._wall_offset_ms() - offset_ms) >= CLOCK_OFFSET_NOTICE_MS
             # A repair signs a void record, so new voids may have cancelled another device's future-dated changes.
+            # `_retry_at` is set after a failed recovery.
             retry = self._context.membership.voids != voids or time.monotonic() >= self._retry_at
             offset_ms, voids = self._wall_offset_ms(), self._context.membership.voids
-            may_agree_now = clock_was_set and self._disagreed
+            may_agree_now = clock_was_set and self._disagreed  # a peer's clock differed from ours before
             if may_agree_now or ((clock_was_set or retry) and is_ahead(self._context)):
                 self._disagreed, self._retry_at = False, math.inf
                 await self._reconnect(None)  # peers report their time only when they connect

@@ -63,6 +63,7 @@ def clock_warning(tx: Tx, membership: Membership, now_ms: int) -> str:
             "or retire that device"
         )
     active = [peer for peer in peers.read_all(tx).values() if membership.retired(peer.site) is None]
+    # The offset is the peer's clock minus ours.
     if active and all(peer.clock_offset_ms < -SKEW_MS for peer in active):
         return (
             "this device's clock was ahead of every peer's at last contact; they reject its changes until clocks agree"

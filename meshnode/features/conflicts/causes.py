@@ -93,6 +93,7 @@ class Entry(msgspec.Struct, frozen=True):
 
     @property
     def delete(self) -> Side:
+        """The side that deletes the row, in a conflict between a write and a delete."""
         return self.sides[1] if self.sides[0].is_write else self.sides[0]
 
     @property
@@ -100,6 +101,7 @@ class Entry(msgspec.Struct, frozen=True):
         """Whether a file merely lacked the row, with no record of a delete or of a concurrent edit."""
         if self.kind is not Kind.DELETE or isinstance(self.record, Conflict):
             return False
+        # `missed_deletes` stores the supposed delete first, and adds a text that explains the doubt.
         return self.detail.first.value is None and bool(self.detail.text)
 
     @property
@@ -274,6 +276,7 @@ class Causes:
             return {}
 
     def value_text(self, row: RowId, column: str, value: Any) -> str:
+        """Format a cell for a sentence, showing a foreign key as its parent's name. Empty if it does not fit."""
         return self.parent_names(row, {column: value}).get(column) or brief(value)
 
     def destination(self, entry: Entry, side: Side) -> str:

@@ -127,6 +127,7 @@ class ConflictQueries:
                 return _views(tx, self._runtime.membership(tx), sorted(both, key=attrgetter("change"))[:_PAGE])
 
             page = await self._runtime.storage.read(read)
+            # A conflict that the page's size budget has truncated is read again, at the start of the next page.
             for each in _complete_prefix(page):
                 after = each.change
                 yield each
@@ -241,6 +242,7 @@ class _SizeBudget:
 
 
 def _size(value: Any) -> int:
+    """Estimate the size of a value or a whole row. Numbers and nulls are too small to count."""
     if isinstance(value, dict):
         return sum(len(name) + _size(item) for name, item in value.items())
     return len(value) if isinstance(value, str | bytes) else 0

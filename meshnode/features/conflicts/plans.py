@@ -74,6 +74,7 @@ def needs_file(context: Context, tx: Tx, entry: Entry, *, own_value: bool) -> bo
 
 def dismiss(tx: Tx, entry: Entry) -> None:
     """Stop listing a conflict on this device, if it is still open."""
+    # The engine and adopted files store their conflicts separately, and the ID may be in either place.
     if (of_engine := conflict_store.get(tx, entry.record.id)) and of_engine.status is Status.OPEN:
         conflict_store.acknowledge(tx, of_engine.id)
     if (of_file := file_conflicts.get(tx, entry.record.id)) and of_file.status is Status.OPEN:
@@ -321,6 +322,7 @@ def _depends_on(workspace: Workspace, row: RowId, table_no: int, claim: bytes) -
     base, table = base_rows.get(workspace.tx, row), workspace.tables.get(row[0])
     if base is None or base.hidden or table is None:
         return False
+    # With SET NULL or SET DEFAULT the child outlives its parent. An undeclared reference has no action at all.
     return any(
         workspace.parent_table(each).no == table_no and each.target.claim(each.parent_values(base.file_row)) == claim
         for each in table.app.references

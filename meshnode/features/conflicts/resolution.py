@@ -65,6 +65,7 @@ def chosen_cells(context: Context, tx: Tx, conflict: Conflict, choice: Choice) -
 
 
 def _with_value(context: Context, tx: Tx, conflict: Conflict, side: Side) -> Side:
+    """Return a side with its value loaded from the log. Raises UsageError if the value is not available."""
     preferred = load_side(tx, context.sites, side, conflict.column)
     if not preferred.kept:
         raise UsageError("that value is no longer in the log, or its content has not arrived: write the row directly")
@@ -97,12 +98,12 @@ def acknowledge(context: Context, conflict_id: bytes) -> None:
 
 def _require_undecided(tx: Tx, conflict_id: bytes) -> Conflict:
     """Return a conflict that can still be decided. Raises NotFoundError or UsageError."""
-    found = conflict_store.get(tx, conflict_id)
-    if found is None:
+    conflict = conflict_store.get(tx, conflict_id)
+    if conflict is None:
         raise NotFoundError(f"no conflict has the id {conflict_id.hex()}: `meshnode conflicts --all` lists them")
-    if not found.watched:
-        raise UsageError(f"conflict {conflict_id.hex()} is already closed ({found.status.value}): {found.reason}")
-    return found
+    if not conflict.watched:  # it is watched until it is closed, even if acknowledged
+        raise UsageError(f"conflict {conflict_id.hex()} is already closed ({conflict.status.value}): {conflict.reason}")
+    return conflict
 
 
 def changes_for(context: Context, tx: Tx, conflict: Conflict, wanted: dict[str, Cell] | None) -> list[LocalChange]:

@@ -98,6 +98,7 @@ class ConflictService:
     async def settle_conflicts(
         self, conflict_ids: Sequence[str], *, choice: str | None = None, prefer: str | None = None, value: Value = UNSET
     ) -> list[SettleReceipt]:
+        """Settle the conflicts' cards by the name of a `choice`, or with the side of the device `prefer`."""
         if (choice is None) is (prefer is None):
             raise UsageError("to settle conflicts, give either `choice` or `prefer`")
         if (choice == VALUE) is (value is UNSET):

@@ -194,7 +194,7 @@ def _with_fields(
 
 
 def _cells(version: Candidate) -> Values:
-    """Return a version's values by column. If the conflict has no column, its value is a whole row already."""
+    """Return a version's values by column. Without a column, a conflict's value is a whole row, or None if deleted."""
     value: Any = version.loaded.value
     return (value or {}) if version.entry.column is None else {version.entry.column: value}
 

@@ -27,6 +27,7 @@ _TYPES: Final = {bool: "boolean", int: "integer", float: "real number", str: "te
 
 def brief(value: Any) -> str:
     """Format a value for a sentence. Return an empty string if it does not fit one."""
+    # An attachment is stored as text, but shown by its name.
     if isinstance(value, str) and value and Attachment.parse(value) is None:
         return f"“{value}”" if len(value) <= _BRIEF and value.isprintable() else ""
     text, note = _text_and_note(value)

@@ -158,13 +158,14 @@ def count_open(tx: Tx) -> int:
             if decided and content_id_of(keys[0]) in decided:
                 count += len(RowVersions(tx, table, keys).open_conflicts())
             else:
-                count += distinct - 1
+                count += distinct - 1  # one version conflicts with each of the other distinct ones
     return count
 
 
 def _tables(tx: Tx, table_no: int | None) -> Iterator[queries.Table]:
-    for entry, found in queries.registered_tables(tx):
-        if isinstance(found, ReplicatedTable) and found.has_origin and table_no in (None, found.no):
+    """Yield the usable tables with an origin key: all of them, or only `table_no` if it is given."""
+    for entry, definition in queries.registered_tables(tx):
+        if isinstance(definition, ReplicatedTable) and definition.has_origin and table_no in (None, definition.no):
             yield queries.Table(tx, entry.schema, entry.name)
 
 

@@ -78,6 +78,7 @@ class DefinitionService:
                 await self._runtime.storage.changed.until(partial(self._is_outdated, seen))
 
     def _is_outdated(self, seen: tuple[object, ...]) -> bool:
+        """Return whether an exchange is due: the last one failed or never ran, or the inputs differ from `seen`."""
         return self._handled_inputs is None or self._known_inputs() != seen
 
     def _known_inputs(self) -> tuple[object, ...]:

@@ -321,6 +321,7 @@ class DialPlan:
 
     def _likely_online(self, name: bytes | DialAddress, target: DialTarget) -> bool:
         """Return whether the target is announced, static or recently connected, rather than only remembered."""
+        # `_unresponsive` has the sites that still have a connection, but have stopped answering on it.
         return bool(target.seen or target.fixed) or name in self._unresponsive
 
     def _occupancy(self) -> _Occupancy:
@@ -368,11 +369,14 @@ class DialPlan:
         site = self._site_at(name)
         if target.is_own_address or target.dialing or (site in self._linked and site not in self._unresponsive):
             return False
+        # A member and a static peer may share an address, and only one of them is dialed at a time.
         if not target.addresses() or occupancy.would_dial_twice(target):
             return False
+        # Links are scarce if there are more members than `max_links`.
         return not occupancy.links_are_scarce or self._has_slot(site, occupancy)
 
     def _site_at(self, name: bytes | DialAddress) -> bytes | None:
+        """Return a target's site id, or None for a static address whose site is not known yet."""
         return name if isinstance(name, bytes) else self._site_of.get(name)
 
     def _has_slot(self, site: bytes | None, occupancy: _Occupancy) -> bool:

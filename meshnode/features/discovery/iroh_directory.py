@@ -179,7 +179,7 @@ class IrohDirectory:
         if known is None or record.issued > known.issued:
             self._records[record.site] = record
             self._unsaved.add(record.site)
-            if record.site != self._key.site:
+            if record.site != self._key.site:  # this node never dials itself
                 self._on_address(record.site, record.address)
 
     def _send(self, session: DirectorySession) -> None:

@@ -144,7 +144,7 @@ class PeerDiscovery:
         self._transports.authenticator.links.allow(config.max_links)
         discovery = self._discovery
         if discovery is None:
-            self._discover()
+            self._discover()  # starts mDNS only if it is now enabled
         elif config.mdns_enabled:
             discovery.rescan()
         else:

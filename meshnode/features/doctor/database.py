@@ -69,6 +69,7 @@ def scan_database(context: DiagnosticContext, seconds: float = QUICK_CHECK_S) ->
     try:
         encrypted = is_encrypted(path)
         file = context.database()
+        # A stopped node's database may be on a read-only medium, where SQLite can open it only as immutable.
         with closing(file.reader(immutable=not context.running and file.is_immutable)) as reader:
             with reader.snapshot() as tx:
                 db_format = migrations.format_of(tx)

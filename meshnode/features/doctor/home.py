@@ -96,6 +96,7 @@ def _unfinished_setup(home: Home) -> str:
 
 
 def _file_facts(path: Path, *, key: bool = False) -> FileFacts | None:
+    """Return a file's mode and owner, or None if it is missing or inaccessible. `key` marks a private key file."""
     try:
         found = path.stat()
     except OSError:

@@ -84,6 +84,7 @@ def decide(world: World) -> dict[RowId, Verdict]:
         for row in failed_winners:
             row.failed_wins += 1
     verdicts = {row.id: row.verdict() for row in rows if not row.is_fixed}
+    # Fixed rows, and those that are deleted or invalid in themselves, keep their base.
     return {row: verdicts.get(row) or Verdict(base, []) for row, base in world.rows.items()}
 
 
