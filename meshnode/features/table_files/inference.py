@@ -44,6 +44,7 @@ class TypeInference:
         return TableView(table=columns.table.table, key=key, columns=others)
 
     def _type(self, name: str) -> str:
+        """Return the SQL type for the kinds of values seen in a column. A column without values is TEXT."""
         kinds = self._kinds[name]
         types = {_TYPES.get(kind, "TEXT") for kind in kinds} or {"TEXT"}
         if len(types) == 1:

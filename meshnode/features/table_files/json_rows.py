@@ -41,6 +41,10 @@ def read_json(file: BinaryIO, encoding: str, columns: ColumnMatcher, warn: Warn)
 
 
 def _lines(text: TextIO) -> Iterator[tuple[int, str] | BadRow]:
+    """Yield the number and text of each non-blank line, without a byte order mark or trailing comma.
+
+    A line that is too long gives a BadRow.
+    """
     lines = Lines(text)
     while True:
         try:
@@ -128,6 +132,7 @@ class _Document:
                 raise UnreadableError(self._line, "invalid JSON: nested too deeply") from error
             except json.JSONDecodeError as error:
                 line = self._line + self._buffer.count("\n", self._at, error.pos)
+                # An open string, or an error near the buffer's end, may only mean that the rest is not read yet.
                 may_continue = error.msg.startswith("Unterminated") or len(self._buffer) - error.pos < _TOKEN_CHARACTERS
                 if not (may_continue and self._read_more()):
                     raise UnreadableError(line, f"invalid JSON: {error.msg}") from error

@@ -39,6 +39,7 @@ def check_options(options: ImportOptions) -> None:
     if options.create != bool(options.key):
         raise UsageError("--create and --key COLUMN must be given together")
     try:
+        # This raises unless the name is that of a text encoding.
         io.TextIOWrapper(io.BytesIO(), encoding=options.encoding or "utf-8")
     except (LookupError, ValueError) as error:
         raise UsageError(f"unknown encoding {options.encoding!r}") from error
@@ -61,6 +62,7 @@ class Source:
 
     @cached_property
     def _format(self) -> str:
+        """The format from `--format`, a ZIP signature, the file's name or its first characters, in that order."""
         self._file.seek(0)
         first = self._file.read(CHUNK)
         for magic, problem in _UNSUPPORTED.items():

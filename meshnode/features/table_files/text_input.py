@@ -70,7 +70,7 @@ def _check_utf8(file: BinaryIO) -> None:
 
 
 def check_decoded(text: str, column: str | None = None) -> None:
-    """Raise UsageError if the text contains undecodable bytes."""
+    """Raise UsageError if the text has undecodable bytes, which `surrogateescape` keeps as U+DC00 plus the byte."""
     if not text.isascii() and (found := _UNDECODED.search(text)):
         where = "" if column is None else f" in column {column!r}"
         raise UsageError(f"cannot decode byte 0x{ord(found[0]) - 0xDC00:02x}{where}: save as UTF-8, or pass --encoding")

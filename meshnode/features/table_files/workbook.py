@@ -37,15 +37,16 @@ class Workbook:
             apply_stylesheet(self._archive, reader.wb)
             strings = reader.package.find(SHARED_STRINGS)
             self._cells = CellReader(reader.wb, self._archive.items(strings.PartName[1:]) if strings else ())
-            found = [
+            # Skip sheets whose part is missing from the archive, and chart sheets, which have no cells.
+            worksheets = [
                 (sheet, link.target)
                 for sheet, link in reader.parser.find_sheets()
                 if link.target in reader.valid_files and "chartsheet" not in link.Type
             ]
-        self._parts = {sheet.name: part for sheet, part in found}
+        self._parts = {sheet.name: part for sheet, part in worksheets}
         self._wants_calculation = any(scan.wants_calculation for scan in self._archive.scans.values())
         self.sheets: list[str] = list(self._parts)
-        self.visible: list[str] = [sheet.name for sheet, _ in found if sheet.state == "visible"]
+        self.visible: list[str] = [sheet.name for sheet, _ in worksheets if sheet.state == "visible"]
 
     def records(self, sheet: str) -> Generator[FileRecord, None, None]:
         """Yield the rows of a worksheet."""

@@ -109,6 +109,7 @@ class PartScan:
             raise self._exceeded(f"{LAYOUT_BYTES // MIB} MiB of styles or layout")
 
     def _start(self, tag: str, attributes: dict[str, str]) -> None:
+        """Handle an XML start tag, which the parser gives as its namespace, a space and its name."""
         name = tag.rpartition(" ")[2]
         self._depth += 1
         if self._item_depth:  # 0 outside an item
@@ -121,6 +122,7 @@ class PartScan:
             self.root = name
 
     def _start_item(self) -> None:
+        """Begin a row or shared string. Raises UnreadableError if the part has too many."""
         self._item_depth, self._item_start = self._depth, self._parser.CurrentByteIndex
         self._cells = self._item_elements = 0
         self._items += 1
@@ -143,6 +145,7 @@ class PartScan:
         self._previous = name
 
     def _start_layout(self, name: str, attributes: dict[str, str]) -> None:
+        """Count a layout element, and note merged cells and a request to recalculate formulas on opening."""
         self._layout_elements += 1
         if self._layout_elements > LAYOUT_ELEMENTS:
             raise self._exceeded(f"{LAYOUT_ELEMENTS} XML elements of styles or layout")
@@ -159,11 +162,13 @@ class PartScan:
         self._depth -= 1
 
     def _note_result(self, text: str) -> None:
+        """Note whether a formula has a real result. Programs that cannot calculate store 0 as a placeholder."""
         self.has_results = self.has_results or bool(text.strip("0."))
 
     def _refuse_doctype(self, *_declaration: object) -> None:
         raise ValueError("it declares an XML document type")  # whose entities could expand to any size
 
     def _exceeded(self, limit: str) -> UnreadableError:
+        """Build the error for a limit. Its line is the count of rows so far if it arose within a row, and else 1."""
         line = self._items if self.root == "worksheet" and self._item_depth else 1
         return UnreadableError(line, f"the workbook exceeds the limit of {limit}")

@@ -46,6 +46,7 @@ def render_delimited(table: TableView, rows: Iterable[Sequence[Any]], format: st
 
 
 def _cell(value: Any, column: ColumnView, is_key: bool) -> str:
+    """Format one CSV or TSV cell. Text that a spreadsheet could misread gets a leading apostrophe (`MARK`)."""
     if type(value) is float:
         value = presentable(value)  # an infinity becomes text
     if isinstance(value, str):

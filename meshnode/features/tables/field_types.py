@@ -271,6 +271,7 @@ def _write_path(value: Any) -> str:
 
 
 def _write_attachment(value: Any) -> str:
+    # An Attachment that was built directly may have fields that would not survive being stored as text.
     if not isinstance(value, Attachment) or Attachment.parse(str(value)) != value:
         raise _type_error("an Attachment from add_attachment()", value)
     return str(value)

@@ -59,7 +59,7 @@ def _encode(value: Any) -> str:
 
 
 def _has_attachment(value: Any, depth: int) -> bool:
-    """Return whether an untyped collection or a nested object holds an attachment."""
+    """Return whether an untyped collection or a nested object holds an attachment within `depth` levels."""
     if isinstance(value, Attachment | str | bytes | int | float | Enum) or not depth:
         return isinstance(value, Attachment)
     if isinstance(value, Mapping):
@@ -98,6 +98,7 @@ def _is_convertible(info: Any, seen: set[int]) -> bool:
 
 
 def _encode_custom(value: Any) -> Any:
+    """Convert a value that msgspec cannot encode itself: a path or a Pydantic type."""
     if isinstance(value, PurePath):
         return value.as_posix()
     if pydantic_models.is_pydantic_type(type(value)):
@@ -106,4 +107,5 @@ def _encode_custom(value: Any) -> Any:
 
 
 def _decode_custom(python: type, value: Any) -> Any:
+    """Convert decoded JSON to the type `python`, which msgspec does not know: a path or a Pydantic type."""
     return python(value) if issubclass(python, PurePath) else pydantic_models.from_json_value(python, value)

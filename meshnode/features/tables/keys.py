@@ -29,6 +29,7 @@ def named_key(destination: ReplicatedTable, key: Key) -> dict[str, Any]:
     """Return the key as a mapping. Raises UsageError if a composite key is given as a single value."""
     if isinstance(key, Mapping):
         return dict(key)
+    # Callers do not give the internal key columns, which the protocol adds.
     names = [column.name for column in destination.key if not is_internal(column.name)]
     if len(names) > 1:
         raise UsageError(

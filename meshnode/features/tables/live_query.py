@@ -324,6 +324,7 @@ class LiveQuery:
         return names, rows
 
     def _view(self, names: Sequence[str], values: Sequence[Any]) -> RowView:
+        """Wrap one result row. Its key has only those key columns that the query selects."""
         columns = dict(zip(names, values, strict=True))
         return RowView(key={name: columns[name] for name in self._key_names if name in columns}, columns=columns)
 
@@ -369,6 +370,7 @@ def _convert_params(sql: str, params: Params) -> Any:
 
 
 def _version(tx: Tx) -> _Version:
+    """Read the counters that show whether the database has changed. An adopted file has no change feed, hence 0."""
     commits = tx.execute("PRAGMA data_version").fetchone()[0]
     schema = tx.execute("PRAGMA schema_version").fetchone()[0]
     return _Version(commits, schema, queries.last_change(tx) if migrations.is_present(tx) else 0)
