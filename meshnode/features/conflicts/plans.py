@@ -322,7 +322,7 @@ def _depends_on(workspace: Workspace, row: RowId, table_no: int, claim: bytes) -
     base, table = base_rows.get(workspace.tx, row), workspace.tables.get(row[0])
     if base is None or base.hidden or table is None:
         return False
-    # With SET NULL or SET DEFAULT the child outlives its parent. An undeclared reference has no action at all.
+    # Only these actions forbid a child to outlive its parent. An undeclared reference has no action.
     return any(
         workspace.parent_table(each).no == table_no and each.target.claim(each.parent_values(base.file_row)) == claim
         for each in table.app.references

@@ -123,5 +123,5 @@ def _most_informative(errors: list[TransportError]) -> TransportError:
     """Return the most informative error, preferring a refusal to an unanswered dial."""
     if not errors:
         return TransportError("there is no address to dial")
-    # A refusal has a close code. DONE is an ordinary close, and gives no reason.
+    # A refusal has a close code. DONE is an ordinary close, not a refusal.
     return next((error for error in errors if error.code not in (None, CloseCode.DONE)), errors[0])

@@ -44,7 +44,7 @@ def _read_facts(context: DiagnosticContext) -> AdoptedFacts:
 
 
 def evaluate_adopted(facts: AdoptedFacts) -> list[FindingView]:
-    """Report the files that are not current, or that sync only half of their schema."""
+    """Report the files that are not current, and the `gaps`: tables that should sync and do not, with advice."""
     todo = "see `meshnode status` if it persists" if facts.running else "run `meshnode up`"
     findings = [warned("adopted", f"{path} is not current: {why}", todo) for path, why in facts.problems.items()]
     findings += [warned("adopted", *gap) for gap in facts.gaps]

@@ -41,7 +41,7 @@ def refusal(before: FileOptions, after: FileOptions, bindings: Iterable[Binding]
                 return f"the paths in {binding.name}.{column} already sync relative to the root {root!r}"
         if in_key := set(new.local_columns).intersection(binding.key):
             return f"the column {binding.name}.{min(in_key)} cannot be local, because it identifies the rows"
-        # Only a profile is refused this change. The user's own `flags`, such as `--own-numbers`, are not.
+        # `flags` are the user's options, such as `--own-numbers`. If they are unchanged, the profile is the cause.
         if (new.ids is Ids.OWN) != (old.ids is Ids.OWN) and before.flags == after.flags:
             return f'table {binding.name!r} already syncs, so its ids cannot change to or from "own"'
     return ""

@@ -169,7 +169,7 @@ class Capture:
         row = (table.no, table.encode_key(key))
         self._record_write_span(row, note)
         before = base_rows.get(self._tx, row)
-        # If the key's previous row has a delete that is not signed yet, both the delete and the insert must be.
+        # DELETED means that the application has deleted this key, and that delete is not signed yet.
         action = Action.RECREATE if before is not None and before.hidden is Hidden.DELETED else Action.INSERT
         names = list(table.app.columns)
         unsigned = Unsigned(action, names) if self._migration is None else Unsigned(action, unproven=names)

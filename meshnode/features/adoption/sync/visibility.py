@@ -241,7 +241,8 @@ class _Followed(NamedTuple):
 def _follow(row: _Row) -> _Followed:
     """Lead each reference to its parent, else to its stand-in, else to null. Otherwise the row is an orphan.
 
-    A link's `named` rows are its possible parents. It is optional if the application itself left it dangling.
+    A link's `named` rows are its possible parents. It is optional if the application itself left it dangling,
+    or if it is undeclared and its parent never existed.
     """
     mapped: Values = {}
     parent_claims = dict[Reference, bytes | None]()
