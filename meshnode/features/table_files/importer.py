@@ -60,7 +60,7 @@ async def import_file(
         raise FileFormatError(f"{name}:{error.line}: {error}{written}") from error
     except MembershipError as error:
         raise MembershipError(f"import stopped after {pluralize(report.rows, 'row')}: {error}") from error
-    # One refused row rolls back an atomic import, including the rows counted so far.
+    # One refused row rolls back an atomic import. Any rows counted since were only tried, to find the bad ones.
     if options.atomic and report.refused:
         report.rows = 0
     yield report.view(done=True)

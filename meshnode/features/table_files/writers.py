@@ -46,7 +46,7 @@ def render_delimited(table: TableView, rows: Iterable[Sequence[Any]], format: st
 
 
 def _cell(value: Any, column: ColumnView, is_key: bool) -> str:
-    """Format one CSV or TSV cell. Text that a spreadsheet could misread gets a leading apostrophe (`MARK`)."""
+    """Format a CSV or TSV cell. Text that a spreadsheet would run or `import` would misread gets an apostrophe."""
     if type(value) is float:
         value = presentable(value)  # an infinity becomes text
     if isinstance(value, str):
