@@ -298,6 +298,11 @@ class LiveQuery:
             if cursor.description is None:
                 raise UsageError(f"{short_sql(self._sql)} is not a SELECT statement")
             names = [column[0] for column in cursor.description]
+            if duplicates := {name for name in names if names.count(name) > 1}:
+                cursor.close()
+                raise UsageError(
+                    f"{short_sql(self._sql)} has several columns named {min(duplicates)!r}; rename them with AS"
+                )
             rows: list[tuple[Any, ...]] = []
             size = 0
             # Under a size limit, fetch rows singly, because each may be as large as the limit.
@@ -316,11 +321,6 @@ class LiveQuery:
                 raise
             what = "only a SELECT can be run here" if "not authorized" in str(error) else str(error)
             raise UsageError(f"{short_sql(self._sql)}: {what}") from error
-        duplicates = {name for name in names if names.count(name) > 1}
-        if duplicates:
-            raise UsageError(
-                f"{short_sql(self._sql)} has several columns named {min(duplicates)!r}; rename them with AS"
-            )
         return names, rows
 
     def _view(self, names: Sequence[str], values: Sequence[Any]) -> RowView:

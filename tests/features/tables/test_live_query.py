@@ -39,6 +39,12 @@ async def following(results: AsyncIterator[list[Any]]) -> list[Any]:
         return await anext(results)
 
 
+async def test_columns_with_one_name_are_refused_before_the_rows_are_read(node: LocalNode) -> None:
+    endless = "WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c) SELECT n AS a, 1 AS a FROM c"
+    with pytest.raises(UsageError, match="several columns named 'a'"):
+        await following(node.live(endless))
+
+
 async def test_yields_the_initial_result_and_each_change(node: LocalNode) -> None:
     table = node.table("t")
     results = node.live("SELECT count(*) AS n FROM t WHERE n > ?", (1,))
