@@ -26,6 +26,7 @@ def refusal(before: FileOptions, after: FileOptions, bindings: Iterable[Binding]
     """Return why the tables that sync already cannot follow a change of options, or an empty string."""
     # A stand-in is the node's replacement for one of the application's own collations.
     stand_ins = {name.upper(): each for name, each in after.profile.collations.items()}
+    with_new_flags = replace(before, flags=after.flags).profile
     # A table with `Scan.MATCH` has not synced yet, so it can take any options.
     for binding in (each for each in bindings if each.scan is not Scan.MATCH and each.name in after.tables):
         for name, stand_in in binding.key_stand_ins:
@@ -41,8 +42,9 @@ def refusal(before: FileOptions, after: FileOptions, bindings: Iterable[Binding]
                 return f"the paths in {binding.name}.{column} already sync relative to the root {root!r}"
         if in_key := set(new.local_columns).intersection(binding.key):
             return f"the column {binding.name}.{min(in_key)} cannot be local, because it identifies the rows"
-        # `flags` are the user's options, such as `--own-numbers`. If they are unchanged, the profile is the cause.
-        if (new.ids is Ids.OWN) != (old.ids is Ids.OWN) and before.flags == after.flags:
+        # The user may make this change with `--own-numbers`, but a profile may not.
+        by_flags = with_new_flags.table(binding.name)
+        if (new.ids is Ids.OWN) not in (old.ids is Ids.OWN, by_flags.ids is Ids.OWN):
             return f'table {binding.name!r} already syncs, so its ids cannot change to or from "own"'
     return ""
 

@@ -165,6 +165,12 @@ def test_a_change_that_synced_rows_cannot_follow_is_refused(line, tmp_path):
         a.adopt(profile=profile + line if "ids" in line else line)
 
 
+def test_an_unrelated_flag_does_not_let_a_profile_change_the_ids(tmp_path):
+    (a,) = adopted(tmp_path, SCHEMA, NOTE, count=1)
+    with pytest.raises(UsageError, match="its ids cannot change"):
+        a.adopt(profile='tables.notes.ids = "own"', local=["settings"])
+
+
 def test_a_profile_from_a_later_release_pauses_the_file(tmp_path, monkeypatch):
     a, b = adopted(tmp_path, SCHEMA, NOTE)
     with monkeypatch.context() as patch:
