@@ -179,6 +179,11 @@ class TableHistory:
         first_undone_ms = undone[0].hlc.physical if undone else 0
 
         def is_last_before_cutoff(rank: Rank | None) -> bool:
+            """Return whether no missing event can lie between this write and the time that the row is replayed to.
+
+            None means that the past row has no such write. The check then starts at its last delete, if any, which
+            cleared all earlier writes.
+            """
             return self.completeness.is_last_write(time_of(rank or past.state.tombstone), cutoff.at_ms, first_undone_ms)
 
         if cutoff.excludes(state.tombstone):  # it cleared every column that was not written again

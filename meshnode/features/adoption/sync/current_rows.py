@@ -60,10 +60,12 @@ def is_plain_edit(workspace: Workspace, table: BoundTable, base: BaseRow, stored
 
 
 def any_contested(tx: Tx, table_no: int, claims: Sequence[bytes]) -> bool:
-    """Return whether a hidden or redirected row wants one of these encoded unique values.
+    """Return whether another row competes for one of `claims`, which are a row's encoded unique values.
 
-    An unsigned row always keeps its values. Once signed, it may lose them to that row, so it needs a checkout.
+    A RIVAL is hidden, and needs the value to be shown. An ALIAS had it until a checkout changed one of its foreign
+    keys. An unsigned row always keeps its values. Once signed, it may lose them to either, so it needs a checkout.
     """
+    # The query takes a range of roles. One range for both would include HOLDER, and so find the row itself.
     return any(list(base_rows.linked_to_any(tx, table_no, claims, role, role)) for role in (Role.RIVAL, Role.ALIAS))
 
 
