@@ -168,7 +168,7 @@ def test_a_change_that_synced_rows_cannot_follow_is_refused(line, tmp_path):
 def test_an_unrelated_flag_does_not_let_a_profile_change_the_ids(tmp_path):
     (a,) = adopted(tmp_path, SCHEMA, NOTE, count=1)
     with pytest.raises(UsageError, match="its ids cannot change"):
-        a.adopt(profile='tables.notes.ids = "own"', local=["settings"])
+        a.adopt(profile='tables.notes.ids = "own"', id_block=1024)
 
 
 def test_a_profile_from_a_later_release_pauses_the_file(tmp_path, monkeypatch):
