@@ -1,10 +1,12 @@
 """A value that is typed near a migration is shown or kept in a conflict, with and without ancestry."""
 
 import pytest
-from support.working_copies import agreed, devices, migrate, sync
+from support.working_copies import agreed, devices, migrate, open_conflicts, sync
 
 from meshnode.codec import cbor
 from meshnode.engine.core import ancestry_periods
+from meshnode.engine.members.history_cuts import announce_cut
+from meshnode.store.log import history_gaps
 
 CENTS = "UPDATE t SET price = price * 100"
 PRICES = "SELECT price FROM t ORDER BY id"
@@ -102,6 +104,42 @@ def test_an_edit_replaces_a_result_that_both_migrations_had(pair, online):
     b.do("INSERT INTO t VALUES (4, 4)")  # this dates its migration after the edit
     migrate(b, f"{CENTS} WHERE id < 3")
     assert (agreed(pair, PRICES)[0], contested(pair)) == ((900,), set())
+
+
+def delete_against_migration_with_cut(a, b):
+    """Let `a` delete a row that `b` has converted, and `b` announce a cut, as if to send only current rows."""
+    migrate(b, CENTS)
+    a.do("DELETE FROM t WHERE id = 1")
+    migrate(a, CENTS)
+    b.transact(lambda context, tx: announce_cut(context, tx, context.tables.numbered(tx, b.copy.session.tables[0].no)))
+
+
+@pytest.mark.parametrize("pair", ["ancestry"], indirect=True)
+def test_a_cut_whose_events_have_all_arrived_keeps_no_conflict_open(pair):
+    delete_against_migration_with_cut(*pair)
+    assert (agreed(pair, PRICES), open_conflicts(*pair)) == ([(200,), (300,)], [])
+
+
+@pytest.mark.parametrize("pair", ["ancestry"], indirect=True)
+@pytest.mark.parametrize(("edited_row", "conflicts"), [(1, 1), (2, 0)], ids=["the deleted row", "another row"])
+def test_a_conflict_with_a_migration_is_judged_again_once_the_history_has_arrived(pair, edited_row, conflicts):
+    a, b = pair
+    b.do(f"UPDATE t SET price = 7 WHERE id = {edited_row}")
+    delete_against_migration_with_cut(a, b)
+    edit, *converted = (event for _, event in b.own_log())
+
+    def conflicts_with_the_delete():
+        a.settle()
+        return sum(cbor.encode(None) in sides for sides in open_conflicts(a))
+
+    a.receive_records(b)
+    a.transact(lambda _, tx: history_gaps.record(tx, None, history_gaps.Gap(history_gaps.ARRIVING, a.time.now_ms)))
+    a.bench.deliver(converted, author_stream=False)
+    assert conflicts_with_the_delete() == 1
+
+    a.bench.deliver([edit], author_stream=False)
+    a.transact(lambda _, tx: history_gaps.end_arriving(tx))
+    assert conflicts_with_the_delete() == conflicts
 
 
 @pytest.mark.parametrize("pause_ms", [0, 4000])

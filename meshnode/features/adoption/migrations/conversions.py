@@ -18,7 +18,6 @@ from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.merge.heads import Kind, Write
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.hlc import Rank, hlc_of_rank
-from meshnode.store.log import schema_records
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.row_heads import HeadReader
 
@@ -100,10 +99,9 @@ class Conversions:
         return all(each == insert or each[SITE_OF_RANK] == site for each in dropped)
 
     def _may_lack_events(self, after: Rank, before: Rank) -> bool:
-        """Return whether some device may have compacted away a write between these two."""
-        tx, table, members = self._workspace.tx, self._table, self._workspace.context.membership.by_site
-        # A device publishes a cut when it compacts. It matters if it came after both, and covers the earlier one.
-        cuts = filter(None, (schema_records.cut_by(tx, site, table.schema, table.name) for site in members))
+        """Return whether the log may lack a write between these two, because some device has left it out."""
+        # A cut matters if it came after both, and covers the earlier one.
+        cuts = self._workspace.cuts_with_missing_events(self._table)
         return any(cut.issued >= hlc_of_rank(before) and cut.until_ms >= written_ms(after) for cut in cuts)
 
     def _upserts(self, column: str) -> list[Write]:

@@ -25,7 +25,7 @@ from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import Side, Status
 from meshnode.model.hlc import Rank
 from meshnode.model.schema_records import MergeRule
-from meshnode.store.log import event_log
+from meshnode.store.log import event_log, history_gaps
 from meshnode.store.tables import pending_rows, whole_rows
 from meshnode.store.tables.adopted_files import FileState, Queue
 
@@ -69,6 +69,10 @@ def restore_edits(workspace: Workspace, state: FileState) -> None:
     tx = workspace.tx
     if not any(table.fillers or table.rewritten_by or table.sweeps for table in workspace.mesh.tables.values()):
         return  # no member's migration has generated a value
+    is_history_arriving = history_gaps.is_arriving(tx)
+    if state.was_history_arriving and not is_history_arriving:
+        state.seen_conflict = 0  # examine all conflicts again: the history may prove that no edit is lost
+    state.was_history_arriving = is_history_arriving
     while may_write(workspace.context) and (page := conflict_store.changed_after(tx, state.seen_conflict, _PAGE)):
         state.seen_conflict = page[-1].change
         changes = []

@@ -18,8 +18,8 @@ from meshnode.features.adoption.migrations.versions import AppVersion
 from meshnode.features.adoption.sync import base_rows, limits
 from meshnode.features.adoption.sync.base_rows import BaseRow
 from meshnode.features.adoption.sync.bindings import Binding, BoundTable
-from meshnode.model.schema_records import MergeRule
-from meshnode.store.log import schema_records
+from meshnode.model.schema_records import HistoryCut, MergeRule
+from meshnode.store.log import history_gaps, schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.adopted_files import Queue
 from meshnode.store.tables.pending_rows import RowId
@@ -59,6 +59,7 @@ class Workspace:
         self._by_name = {table.app.name: table for table in tables}
         self._provenances: dict[int, Provenance] = {}
         self._defaults: dict[int, Values] = {}
+        self._cuts: dict[int, list[HistoryCut]] = {}
 
     @property
     def mesh(self) -> MeshSchema:
@@ -72,6 +73,17 @@ class Workspace:
             previous = mesh.versions.previous(self.context.site, self.file_no)
             self._provenances[table.no] = Provenance(mesh.versions, defined, self.version, previous)
         return self._provenances[table.no]
+
+    def cuts_with_missing_events(self, table: BoundTable) -> list[HistoryCut]:
+        """Return the members' cuts of a table, except those whose events are all in the log. This may scan the log.
+
+        A member publishes a cut when it compacts, but also when it sends any one peer only the current rows.
+        """
+        if table.no not in self._cuts:
+            members = self.context.membership.by_site
+            cuts = filter(None, (schema_records.cut_by(self.tx, site, table.schema, table.name) for site in members))
+            self._cuts[table.no] = [cut for cut in cuts if not history_gaps.holds(self.tx, table.no, cut.authors)]
+        return self._cuts[table.no]
 
     def implied_defaults(self, table: BoundTable) -> Values:
         """Return the defaults that every file shows in cells without an event.
