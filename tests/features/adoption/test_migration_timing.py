@@ -106,17 +106,21 @@ def test_an_edit_replaces_a_result_that_both_migrations_had(pair, online):
     assert (agreed(pair, PRICES)[0], contested(pair)) == ((900,), set())
 
 
-def delete_against_migration_with_cut(a, b):
-    """Let `a` delete a row that `b` has converted, and `b` announce a cut, as if to send only current rows."""
+def delete_a_converted_row(a, b):
     migrate(b, CENTS)
     a.do("DELETE FROM t WHERE id = 1")
     migrate(a, CENTS)
-    b.transact(lambda context, tx: announce_cut(context, tx, context.tables.numbered(tx, b.copy.session.tables[0].no)))
+
+
+def publish_cut(device):
+    (table,) = device.copy.session.tables
+    device.transact(lambda context, tx: announce_cut(context, tx, context.tables.numbered(tx, table.no)))
 
 
 @pytest.mark.parametrize("pair", ["ancestry"], indirect=True)
 def test_a_cut_whose_events_have_all_arrived_keeps_no_conflict_open(pair):
-    delete_against_migration_with_cut(*pair)
+    delete_a_converted_row(*pair)
+    publish_cut(pair[1])
     assert (agreed(pair, PRICES), open_conflicts(*pair)) == ([(200,), (300,)], [])
 
 
@@ -125,7 +129,7 @@ def test_a_cut_whose_events_have_all_arrived_keeps_no_conflict_open(pair):
 def test_a_conflict_with_a_migration_is_judged_again_once_the_history_has_arrived(pair, edited_row, conflicts):
     a, b = pair
     b.do(f"UPDATE t SET price = 7 WHERE id = {edited_row}")
-    delete_against_migration_with_cut(a, b)
+    delete_a_converted_row(a, b)
     edit, *converted = (event for _, event in b.own_log())
 
     def conflicts_with_the_delete():
@@ -140,6 +144,18 @@ def test_a_conflict_with_a_migration_is_judged_again_once_the_history_has_arrive
     a.bench.deliver([edit], author_stream=False)
     a.transact(lambda _, tx: history_gaps.end_arriving(tx))
     assert conflicts_with_the_delete() == conflicts
+
+
+@pytest.mark.parametrize("pair", ["ancestry"], indirect=True)
+def test_a_cut_that_leaves_out_an_edit_keeps_the_conflict_open(pair):
+    a, b = pair
+    b.do("UPDATE t SET price = 7 WHERE id = 1")
+    delete_a_converted_row(a, b)
+    publish_cut(b)
+    a.receive_records(b)
+    a.bench.deliver([event for _, event in b.own_log()[1:]], author_stream=False)
+    a.settle()
+    assert open_conflicts(a) == [(cbor.encode(None), cbor.encode({"price": 700}))]
 
 
 @pytest.mark.parametrize("pause_ms", [0, 4000])

@@ -18,6 +18,7 @@ from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.merge.heads import Kind, Write
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.store.log import history_gaps
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.row_heads import HeadReader
 
@@ -100,6 +101,8 @@ class Conversions:
 
     def _may_lack_events(self, after: Rank, before: Rank) -> bool:
         """Return whether the log may lack a write between these two, because some device has left it out."""
+        if history_gaps.is_arriving(self._workspace.tx):
+            return True  # a catch-up sends superseded writes last
         # A cut matters if it came after both, and covers the earlier one.
         cuts = self._workspace.cuts_with_missing_events(self._table)
         return any(cut.issued >= hlc_of_rank(before) and cut.until_ms >= written_ms(after) for cut in cuts)
