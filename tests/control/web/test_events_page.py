@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import time
 import tracemalloc
 from collections.abc import Iterator
 from pathlib import Path
@@ -118,16 +119,12 @@ def test_open_page_stays_bounded_under_thousands_of_writes(browser: Browser, ser
     node = served.node
     with visiting(browser, served) as (page, _):
         session = page.context.new_cdp_session(page)
-        received: list[float] = []
         messages: list[int] = []
         session.on(
             "Network.eventSourceMessageReceived",
-            lambda e: (
-                (received.append(e["timestamp"]), messages.append(len(e["data"])))
-                if e["eventName"] == "events"
-                else None
-            ),
+            lambda e: messages.append(len(e["data"])) if e["eventName"] == "events" else None,
         )
+        opened_s = time.monotonic()
         session.send("Network.enable")
         go(page, served, "/events")
         expect(page.locator("#events tbody tr")).to_have_count(EVENTS)
@@ -145,8 +142,7 @@ def test_open_page_stays_bounded_under_thousands_of_writes(browser: Browser, ser
         assert before < EVENTS * NODES_PER_EVENT
         expect(page.locator("#events tbody tr")).to_have_count(EVENTS)
         assert max(messages) < 150_000
-        for early, late in zip(received, received[2:], strict=False):
-            assert late - early > 2 * live.MIN_INTERVAL_S * 0.8  # at most two updates per second
+        assert len(messages) <= 1 + (time.monotonic() - opened_s) / live.MIN_INTERVAL_S
         assert held[-1] - held[2] < 4_000_000
 
 
