@@ -179,15 +179,15 @@ class Heard:
         self._own = self.driver._hooks
         hooks = self.driver._hooks
         self.driver._hooks = type(hooks)(
-            **{name: getattr(hooks, name) for name in hooks.__slots__ if name not in ("compared", "ended")},
-            compared=lambda _driver, frame: self.frames.put_nowait(frame),
-            ended=self._closed,
+            **{name: getattr(hooks, name) for name in hooks.__slots__ if name not in ("on_comparison", "on_end")},
+            on_comparison=lambda _driver, frame: self.frames.put_nowait(frame),
+            on_end=self._closed,
         )
 
     def _closed(self, driver: SessionDriver, ending: object) -> None:
         self.code = getattr(ending, "code", None)
         self.ended.set()
-        self._own.ended(driver, ending)  # type: ignore[arg-type]
+        self._own.on_end(driver, ending)  # type: ignore[arg-type]
 
     def say(self, *frames: CompareFrame) -> None:
         for each in frames:
