@@ -6,21 +6,20 @@ import asyncio
 import gc
 import os
 import platform
-from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from msgspec.structs import replace
 
-from meshnode.api.interface import Operations
 from meshnode.api.operation import Operation
 from meshnode.api.views.backup import BackupView, Progress
 from meshnode.api.views.common import IDENTITY_CHOICE_HINT, CheckReport
 from meshnode.engine.core import ancestry_periods
 from meshnode.engine.core.publish_guard import may_publish
-from meshnode.errors import CloseCode, ClosedError, ConfigError, UsageError
+from meshnode.errors import CloseCode, ClosedError, UsageError
 from meshnode.features.backup.backup import backup
 from meshnode.features.identity.renewal import finish_renewal
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
@@ -40,6 +39,7 @@ from meshnode.home.lock import EMBEDDED, LOCK_WAIT_S, HomeLock, acquire_lock, ho
 from meshnode.home.move_marker import check_not_moved
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.model.site import SiteKey
+from meshnode.node.control_socket import serve_control
 from meshnode.node.local import LocalNode, open_storage
 from meshnode.node.open_options import OpenOptions, Settings, use_database
 from meshnode.runtime.bootstrap import create_mesh
@@ -418,23 +418,3 @@ def create_network(settings: NetworkSettings, runtime: Runtime) -> Network:
     return Network(
         settings, storage, pairing=InviteListener(settings, storage), comparisons=ComparisonCoordinator(runtime)
     )
-
-
-@asynccontextmanager
-async def serve_control(node: Operations, home: Home, config: Config) -> AsyncIterator[None]:
-    """Serve commands and the dashboard inside the block, as `meshnode up` does."""
-    serve_node = await asyncio.to_thread(_import_server)  # keeps the application's event loop responsive
-    async with serve_node(node, home, config):
-        yield
-
-
-def _import_server() -> Callable[[Operations, Home, Config], AbstractAsyncContextManager[None]]:
-    """Import the control server, which is slow to load and which a frozen application may lack."""
-    try:
-        from meshnode.control.server import serve_node
-    except ModuleNotFoundError as error:
-        raise ConfigError(
-            f"`control=True` needs the module {error.name}: "
-            "with PyInstaller, add `--hidden-import meshnode.control.server`"
-        ) from error
-    return serve_node
