@@ -171,11 +171,9 @@ class DeletedRows:
         if not (entry.registered and policies.read(self._tx).takes(entry.schema, entry.name, entry.table_class)):
             return None
         table = open_replicated_table(self._tx, entry)
-        return (
-            None
-            if isinstance(table, str)
-            else _Table(table.no, entry, without_internal(table.columns), DeletedValues(self._tx, entry))
-        )
+        if isinstance(table, str):
+            return None
+        return _Table(table.no, entry, without_internal(table.columns), DeletedValues(self._tx, entry))
 
     def _last_events(self, table: _Table, row: DeletedRow) -> list[Event]:
         """Return the events below the delete that restoring the row reads, newest first."""

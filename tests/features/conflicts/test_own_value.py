@@ -7,7 +7,7 @@ from support.command import meshnode
 
 from meshnode.errors import UsageError
 from meshnode.features.conflicts import conflict_queries
-from meshnode.node.node import serve_control
+from meshnode.node.control_socket import serve_control
 from meshnode.testing import LocalMesh
 
 pytestmark = pytest.mark.slow

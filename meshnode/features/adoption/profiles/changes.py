@@ -43,8 +43,10 @@ def refusal(before: FileOptions, after: FileOptions, bindings: Iterable[Binding]
         if in_key := set(new.local_columns).intersection(binding.key):
             return f"the column {binding.name}.{min(in_key)} cannot be local, because it identifies the rows"
         # The user may make this change with `--own-numbers`, but a profile may not.
-        by_flags = with_new_flags.table(binding.name)
-        if (new.ids is Ids.OWN) not in (old.ids is Ids.OWN, by_flags.ids is Ids.OWN):
+        has_own_ids = new.ids is Ids.OWN
+        is_changed = has_own_ids != (old.ids is Ids.OWN)
+        follows_flags = has_own_ids == (with_new_flags.table(binding.name).ids is Ids.OWN)
+        if is_changed and not follows_flags:
             return f'table {binding.name!r} already syncs, so its ids cannot change to or from "own"'
     return ""
 
