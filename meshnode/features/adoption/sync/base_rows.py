@@ -86,6 +86,7 @@ class BaseRow(msgspec.Struct, array_like=True, omit_defaults=True):
     disturbed: bool = False  # while it was decided, a clash hid it for a time at least, or its key was mapped
     merged: bool = False  # it is a duplicate by a `merge` rule, so it need not equal its rival
     local: Values = {}  # what the file had in its local columns when the row was hidden
+    seen_dropped: dict[str, bytes] = {}  # the clock of the write that the file had in each column that it has lost
 
     @property
     def mesh_row(self) -> Values:

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from msgspec.structs import replace
 
 from meshnode.features.adoption.file.tables import Values, differing
-from meshnode.features.adoption.sync import base_rows, store_rows
+from meshnode.features.adoption.sync import base_rows, dropped_cells, store_rows
 from meshnode.features.adoption.sync.affected_rows import Change
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.sync.bindings import BoundTable
@@ -71,6 +71,7 @@ class Incoming:
             return BaseRow(remains, hidden=Hidden.INCOMPLETE, kept=_still_kept(old, remains))
         is_shown = base is not None and not base.hidden
         new = self._adapt_to_file(table, old, stored, is_shown=is_shown)
+        new.seen_dropped = dropped_cells.seen_clocks(self._workspace, table, stored, base, new.values)
         # A version that the file already has is valid, whatever the checks here say.
         is_in_file = is_shown and not differing(new.mesh_row, old.mesh_row, table.app.columns)
         problem = self._rejected.get(row) or ("" if is_in_file else table.checks.problem(new.mesh_row))

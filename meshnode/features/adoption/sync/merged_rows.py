@@ -224,7 +224,9 @@ class RowMerge:
         """Return the changes that delete the hidden row. Values that the shown one lacked become a conflict."""
         workspace, hidden = self._workspace, self._hidden
         seen = {name: value for name, value in hidden.base.values.items() if name not in self.waiting}
-        view = FileView(workspace, hidden.row, hidden.stored, seen, [self._table.change(seen, None)])
+        view = FileView(
+            workspace, hidden.row, hidden.stored, seen, [self._table.change(seen, None)], hidden.base.seen_dropped
+        )
         if self.waiting:
             theirs = Version(hidden.stored.newest(self.waiting), without_internal(hidden.stored.values))
             view.add_conflict(None, Version.local(workspace.context.site, workspace.now_ms, None), theirs)

@@ -168,7 +168,7 @@ def _sign_row(
     new_doubts += outcome.losers.doubts
     changes = outcome.changes
     if stored is not None:  # say what the file had seen, so that other devices find the same conflicts
-        view = FileView(workspace, target, stored, base.values, changes)
+        view = FileView(workspace, target, stored, base.values, changes, base.seen_dropped)
         for column, ours, theirs in outcome.losers.conflicts:
             view.add_conflict(column, Version.local(workspace.context.site, at_ms, ours), theirs, unsigned.written)
         changes = view.changes(unsigned.written if unsigned.action is Action.UPDATE else (), outcome.uncertain)

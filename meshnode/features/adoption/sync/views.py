@@ -11,7 +11,7 @@ cell.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
@@ -25,8 +25,8 @@ from meshnode.features.adoption.file.tables import Values, differing, same_value
 from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.migrations.conversions import Conversions
 from meshnode.features.adoption.migrations.versions import Order
-from meshnode.features.adoption.sync import limits
-from meshnode.features.adoption.sync.store_rows import StoreRow, read_cell
+from meshnode.features.adoption.sync import dropped_cells, limits
+from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import PAYLOAD_COLUMNS
 from meshnode.model.blobs import fits_reference
@@ -47,13 +47,20 @@ class FileView:
     """
 
     def __init__(
-        self, workspace: Workspace, row: RowId, stored: StoreRow, shown: Values, changes: Sequence[LocalChange]
+        self,
+        workspace: Workspace,
+        row: RowId,
+        stored: StoreRow,
+        shown: Values,
+        changes: Sequence[LocalChange],
+        seen_dropped: Mapping[str, bytes] | None = None,
     ) -> None:
         self._workspace = workspace
         self._table = workspace.tables[row[0]]
         self._row = row
         self._stored = stored
         self._shown = shown
+        self._seen_dropped = seen_dropped or {}  # as in `BaseRow`
         self._changes = changes
         self._deletes = any(each.columns is None for each in changes)
         self._unseen = dict(self._unseen_by_delete() if self._deletes else self._cleared_unseen())  # ranks by column
@@ -184,50 +191,57 @@ class FileView:
         conversions = Conversions(self._workspace, self._row, stored)
         for name, (rank, value) in {
             **cells,
-            **self._edits_in_newer_columns(),
-            **self._edits_under_former_names(),
+            **self._edits_in_unknown_columns(),
+            **self._edits_in_dropped_columns(),
         }.items():
             # A migration's conversion of a value that the file showed is no edit.
             if not conversions.yields_to_file(name, rank, value, self._shown):
                 yield name, rank
 
-    def _edits_under_former_names(self) -> dict[str, tuple[Rank, Any]]:
-        """Return the rank and value of each edit that reaches a renamed column only once its author has migrated."""
-        workspace, table, edits = self._workspace, self._table, {}
-        for name, former in workspace.bindings[table.no].renamed.items():
-            rank = self._stored.state.columns.get(former)
-            if rank is None or former in table.app.columns:
-                continue  # never written, or another column has taken the old name
-            definition = workspace.mesh.table(table.schema, table.name).by_site.get(rank[SITE_OF_RANK])
-            if definition is None or all(column.name != former for column in definition.columns):
-                continue  # nothing shows that its author still uses the old name
-            value = read_cell(workspace.tx, table, self._stored, former)
-            if not same_value(value, self._shown.get(name)) and self._is_unlogged(name, value):
-                edits[former] = (rank, value)
-        return edits
+    def _edits_in_dropped_columns(self) -> dict[str, tuple[Rank, Any]]:
+        """Return the rank and value of each unseen edit in a column that the file has dropped or renamed."""
+        cells = dropped_cells.unseen(self._workspace, self._table, self._stored, self._shown, self._seen_dropped)
+        return {
+            cell.column: (cell.rank, cell.value)
+            for cell in cells
+            if self._awaits_migration(cell.column, cell.rank, cell.value)
+        }
 
-    def _edits_in_newer_columns(self) -> dict[str, tuple[Rank, Any]]:
-        """Return the rank and value of each edit in a column that the file will only get with a later migration."""
+    def _awaits_migration(self, name: str, rank: Rank, value: Any) -> bool:
+        """Return whether a write's author still has the column, and no rename has copied its value."""
+        new_names = (new for new, old in self._workspace.former_names(self._table).items() if old == name)
+        if value is not None and not all(self._is_unlogged(new, value) for new in new_names):
+            return False
+        definition = self._workspace.mesh.table(self._table.schema, self._table.name).by_site.get(rank[SITE_OF_RANK])
+        return definition is not None and any(column.name == name for column in definition.columns)
+
+    def _edits_in_unknown_columns(self) -> dict[str, tuple[Rank, Any]]:
+        """Return the rank and value of each edit in a column that the file has never had."""
         workspace, table = self._workspace, self._table
-        known = {*table.app.columns, *workspace.bindings[table.no].once_dropped}
+        binding = workspace.bindings[table.no]
+        known = {*table.app.columns, *binding.once_dropped, *binding.renamed.values()}
         defaults = {
             column.name: column.default
             for definition in workspace.mesh.table(table.schema, table.name).by_site.values()
             for column in definition.columns
             if column.name not in known and not is_internal(column.name)
         }
+        tombstone = self._stored.state.tombstone or b""
+        events = [each for each in self._history if each.rank > tombstone] if defaults else []
         last_writes = {
             name: (event.rank, value)
-            for event in (self._history if defaults else ())
+            for event in events
             for name, value in (event.columns or {}).items()
-            if name in defaults and event.rank > (self._stored.state.tombstone or b"")
+            if name in defaults
         }
         provenance, edits = workspace.provenance(table), {}
         for name, (rank, value) in last_writes.items():
             if value is None or same_value(value, defaults[name]):
                 continue
-            if provenance.order(rank) is Order.OLDER:
-                continue  # the column is from an earlier version, and not a later one
+            if provenance.order(rank) is Order.OLDER:  # the column was dropped before this file's first version
+                is_insert = rank == events[0].rank
+                if is_insert or not self._awaits_migration(name, rank, value):
+                    continue
             if provenance.came_with_migration(rank) and any(same_value(value, each) for each in self._shown.values()):
                 continue  # a rename has copied a value that the file does show
             edits[name] = (rank, value)

@@ -1,0 +1,44 @@
+"""A delete conflicts with an edit that its file could not show, because it lacks the column."""
+
+import asyncio
+
+import pytest
+
+from sim.apps.scenarios import act, play
+from sim.apps.schema import Schema, Table
+
+
+class OneMigration(Schema):
+    def __init__(self, statement):
+        super().__init__([Table("text", ("t0", "t0"))] * 2, [("rename", "t0")])
+        self._statement = statement
+
+    def migration(self, db):
+        return super().migration(db) and f"BEGIN IMMEDIATE; {self._statement}; PRAGMA user_version = 1; COMMIT"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("change", "column"), [("DROP price", "price"), ("RENAME a TO title", "a")])
+def test_a_delete_conflicts_only_with_the_edits_that_its_file_never_showed(change, column):
+    async def script(mesh):
+        a, b = mesh.members
+        insert, edit = f"INSERT INTO t0 (id, {column}) VALUES", f"UPDATE t0 SET {column} ="
+        await mesh.execute(b, f"{insert} ('seen', 100), ('seen null', 200), ('edited', 300), ('cleared', 400)")
+        await act(mesh, a, "sync")
+        await mesh.execute(b, f"{edit} 500 WHERE id = 'seen'", f"{edit} NULL WHERE id = 'seen null'")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(b, f"{edit} 600 WHERE id = 'edited'")
+        await act(mesh, a, "migrate", "sync")
+        await mesh.execute(b, f"{edit} NULL WHERE id = 'cleared'", f"{insert} ('new', 700)")
+        await act(mesh, a, "sync")
+        await mesh.execute(a, "UPDATE t0 SET tag = id")
+        if column == "a":
+            await mesh.execute(a, "UPDATE t0 SET title = 'v1' WHERE id IN ('seen', 'seen null', 'new')")
+        await asyncio.sleep(1)
+        await mesh.execute(a, "DELETE FROM t0")
+        await act(mesh, a, "sync")
+        for device in (a, b):
+            listed = await device.node.conflicts()
+            assert sorted(each.key["id"] for each in listed) == ["cleared", "edited"]
+
+    assert play(script, "migrations", schema=OneMigration(f"ALTER TABLE t0 {change}")).findings == []
