@@ -82,7 +82,7 @@ def _next_unused(tx: Tx, now_ms: int) -> int | None:
     needed = ConflictNeeds(tx).attachments() | _unsigned_attachments(tx)
     # A file that is not being captured may have a row for an attachment that no event has referred to yet.
     files = adopted_files.read_all(tx, released=True)
-    has_unread_file = any(file.state.problem or file.state.released for file in files)
+    has_unread_file = any(not file.state.is_being_captured for file in files)
     for number, hash_, size, kept_until_ms in unreferenced:
         # An upload sets this time, and the first event that refers to the blob clears it.
         was_never_referenced = bool(kept_until_ms)

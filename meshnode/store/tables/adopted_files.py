@@ -230,6 +230,11 @@ class FileState(msgspec.Struct, kw_only=True):
             self.wait = next((wait for text, wait in _RELEASED_WAITS.items() if self.problem.endswith(text)), Wait.NONE)
 
     @property
+    def is_being_captured(self) -> bool:
+        """Whether the file has been read since it was adopted or replaced, and is neither paused nor released."""
+        return self.table_names is not None and not (self.problem or self.released)
+
+    @property
     def captured_to(self) -> int:
         """The number of the last captured note, or 0."""
         return self.note[0] if self.note else 0

@@ -90,6 +90,20 @@ def test_an_attachment_stays_while_its_file_cannot_be_captured(tmp_path):
     assert survives_collection(a, file)
 
 
+def test_an_attachment_stays_until_a_file_that_is_adopted_again_has_been_read(tmp_path, monkeypatch):
+    a, _ = adopted(tmp_path, FILES)
+    a.release()
+    file, unused = attach(a, b"ours"), attach(a, b"unused")
+    a.do(f"INSERT INTO t VALUES(1, '{file}')")
+    with monkeypatch.context() as patch:
+        patch.setattr(a, "settle", lambda strict: None)  # stop before the first round
+        a.adopt()
+    assert survives_collection(a, file)
+    a.settle()
+    assert survives_collection(a, file)
+    assert not survives_collection(a, unused)
+
+
 def test_the_other_side_of_a_conflict_in_a_file_is_kept_and_downloaded(tmp_path):
     a, b = adopted(tmp_path, FILES, "INSERT INTO t VALUES(1, NULL)")
     file = attach(b, b"theirs")
