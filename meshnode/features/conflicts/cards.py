@@ -237,6 +237,8 @@ class Card:
             yield f"Cannot restore {phrases(plan.left_deleted)}."
         if deleted := [row for row in plan.deleted if row not in mentioned]:
             yield f"Also deletes what belongs to it: {phrases(deleted)}."
+        if kind is Kind.DELETE and (orphaned := plan.orphaned):
+            yield f"Your application cannot show {phrases(orphaned)} without it, which is a new conflict."
         if rivals := plan.rivals(self._group.row):
             yield f"It then has the same unique value as {phrases(rivals)}, which is a new conflict."
 

@@ -10,7 +10,7 @@ deletes its row.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -26,9 +26,10 @@ from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption import resolution as file_resolution
+from meshnode.features.adoption.file.tables import Reference
 from meshnode.features.adoption.sync import base_rows, key_changes, repairs, store_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow, Role
-from meshnode.features.adoption.sync.bindings import read_binding
+from meshnode.features.adoption.sync.bindings import BoundTable, read_binding
 from meshnode.features.adoption.sync.workspace import Workspace, mesh_schema
 from meshnode.features.conflicts import resolution, versions
 from meshnode.features.conflicts.causes import Causes, Entry, Kind
@@ -38,6 +39,8 @@ from meshnode.model.hlc import Rank
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries, row_states
 from meshnode.store.tables.pending_rows import RowId
+
+_NeedsParent = Callable[[BoundTable, BaseRow, Reference], bool]
 
 
 class Pick(NamedTuple):
@@ -111,6 +114,12 @@ class Plan:
     def deleted(self) -> list[RowId]:
         return [row for row, changes in self.changes.items() if changes[-1].columns is None]
 
+    @property
+    def orphaned(self) -> list[RowId]:
+        """The rows that remain, and that a file cannot show without the deleted ones."""
+        workspace = self._scope.workspace
+        return [] if workspace is None else shown_descendants(workspace, self.deleted)
+
     def check_constraints(self) -> None:
         """Raise UsageError if the file would refuse a row with the chosen value."""
         workspace = self._scope.workspace
@@ -135,9 +144,9 @@ class Plan:
         return [each for each in dict.fromkeys(holders) if each != row]
 
     def delete_descendants(self) -> None:
-        """Also delete the shown rows that cannot exist without the deleted ones."""
+        """Also delete the shown rows whose foreign keys forbid them to outlive the deleted ones."""
         if (workspace := self._scope.workspace) is not None:
-            for row in shown_descendants(workspace, self.deleted):
+            for row in shown_descendants(workspace, self.deleted, _cannot_outlive_parent):
                 self._add(file_resolution.write_version(workspace, row, None))
 
     def carry_out(self) -> Event | None:
@@ -303,28 +312,41 @@ def choose_origin(context: Context, tx: Tx, row: RowId, site: bytes) -> list[byt
     return found.choose(site, context.env.wall_ms())
 
 
-def shown_descendants(workspace: Workspace, rows: Sequence[RowId]) -> list[RowId]:
-    """Return the rows that a file shows, and cannot show without these."""
+def _cannot_outlive_parent(_table: BoundTable, _child: BaseRow, reference: Reference) -> bool:
+    """Return whether the schema forbids a child to outlive its parent. An undeclared reference has no action."""
+    return reference.on_delete in ("CASCADE", "RESTRICT", "NO ACTION")
+
+
+def _is_hidden_without_parent(table: BoundTable, child: BaseRow, reference: Reference) -> bool:
+    """Return whether a file hides a child that loses its parent, as it does unless SET NULL leaves a valid row."""
+    if reference.on_delete != "SET NULL" or not all(name in table.app.columns for name in reference.columns):
+        return True
+    return bool(table.checks.problem({**child.file_row, **dict.fromkeys(reference.columns)}))
+
+
+def shown_descendants(
+    workspace: Workspace, rows: Sequence[RowId], needs_parent: _NeedsParent = _is_hidden_without_parent
+) -> list[RowId]:
+    """Return the shown rows that need these, directly or through others."""
     tx, found, todo = workspace.tx, dict.fromkeys(rows), list(rows)
     while todo:
         parent = base_rows.get(tx, row := todo.pop())
         # A claim is one of the row's encoded unique values, through which children refer to it.
         for claim in parent.claims if parent is not None and not parent.hidden else ():
             for _, child in base_rows.linked(tx, row[0], claim, Role.CHILD):
-                if child not in found and _depends_on(workspace, child, row[0], claim):
+                if child not in found and _depends_on(workspace, child, row[0], claim, needs_parent):
                     found[child] = None
                     todo.append(child)
     return list(found)[len(rows) :]
 
 
-def _depends_on(workspace: Workspace, row: RowId, table_no: int, claim: bytes) -> bool:
+def _depends_on(workspace: Workspace, row: RowId, table_no: int, claim: bytes, needs_parent: _NeedsParent) -> bool:
     """Return whether a shown row needs its parent: the row of that table with the unique value `claim`."""
     base, table = base_rows.get(workspace.tx, row), workspace.tables.get(row[0])
     if base is None or base.hidden or table is None:
         return False
-    # Only these actions forbid a child to outlive its parent. An undeclared reference has no action.
     return any(
         workspace.parent_table(each).no == table_no and each.target.claim(each.parent_values(base.file_row)) == claim
         for each in table.app.references
-        if each.on_delete in ("CASCADE", "RESTRICT", "NO ACTION")
+        if needs_parent(table, base, each)
     )

@@ -252,3 +252,24 @@ async def test_a_row_missing_from_a_released_file_is_not_called_edited(tmp_path)
         card = await k.card("yeast")
         assert card.summary.startswith("lap's file lacked the ingredient “yeast”.")
         assert "edit" not in repr(card)
+
+
+async def test_deleting_a_parent_names_the_children_that_it_would_hide(tmp_path):
+    schema = """
+        CREATE TABLE lists (id INTEGER PRIMARY KEY, name TEXT);
+        CREATE TABLE tasks (
+            id INTEGER PRIMARY KEY, name TEXT,
+            with_default DEFAULT 1 REFERENCES lists ON DELETE SET DEFAULT,
+            required NOT NULL REFERENCES lists ON DELETE SET NULL,
+            optional REFERENCES lists ON DELETE SET NULL
+        )
+    """
+    async with kitchen(tmp_path, schema, "INSERT INTO lists VALUES (1, 'Inbox'), (2, 'Work')") as k:
+        await k.apart(("DELETE FROM lists WHERE id = 2", "UPDATE lists SET name = 'Job' WHERE id = 2"))
+        execute(k.paths[1], "INSERT INTO tasks VALUES (1, 'Call', 2, 1, 1), (2, 'Pay', 1, 2, 1), (3, 'Read', 1, 1, 2)")
+        await k.sync()
+        effect = await k.choose("Job", "Delete it")
+        assert [name for name in ("Call", "Pay", "Read") if name in effect] == ["Call", "Pay"]
+        await k.sync()
+        assert k.agreed("SELECT name FROM tasks") == ["Read"]
+        assert len(await k.ids()) == 2
