@@ -29,6 +29,7 @@ OLD_PEER: Final = "old peer"  # not known to be a gap: the peer's release does n
 
 # Two halves, because SQLite's sum() fails on overflow.
 _SUMS: Final = "count(*), sum(id_prefix >> 24 & 0xFFFFFF), sum(id_prefix & 0xFFFFFF)"
+_OF_AUTHOR: Final = "site_no = (SELECT no FROM meshnode_sites WHERE site = ?) AND table_no = ?"
 
 
 class Gap(NamedTuple):
@@ -106,22 +107,37 @@ def remove_closed(tx: Tx, entry: TableEntry) -> None:
 
 def holds(tx: Tx, table_no: int, expected: Iterable[AuthorSum]) -> bool:
     """Return whether each author's logged events, up to the given clock, have the expected count and checksum."""
-    author = "site_no = (SELECT no FROM meshnode_sites WHERE site = ?) AND table_no = ?"
-    for author_sum in expected:
-        total = f"SELECT total(events) FROM meshnode_log_counts WHERE {author}"  # noqa: S608  # constant SQL
-        # There is no checksum if the device that reported the gap had lost events that it could not count.
-        if (
-            author_sum.checksum is None
-            or tx.execute(total, (author_sum.site, table_no)).fetchone()[0] < author_sum.events
-        ):
-            return False  # without reading the log
-        events, high, low = tx.execute(
-            f"SELECT {_SUMS} FROM meshnode_log WHERE {author} AND (physical, logical) <= (?, ?)",  # noqa: S608
-            (author_sum.site, table_no, *map(to_sql, author_sum.newest)),
+    return LogSums().holds(tx, table_no, expected)
+
+
+class LogSums:
+    """Answers `holds` repeatedly, reading only the events added since. Invalid once the log changes in another way."""
+
+    def __init__(self) -> None:
+        self._sums: dict[tuple[int, bytes, Hlc], tuple[int, int, int]] = {}  # the log's end, the count and the checksum
+
+    def holds(self, tx: Tx, table_no: int, expected: Iterable[AuthorSum]) -> bool:
+        """Return whether the log has the expected events of a table."""
+        total = f"SELECT total(events) FROM meshnode_log_counts WHERE {_OF_AUTHOR}"  # noqa: S608  # constant SQL
+        return all(
+            each.checksum is not None  # None if the device that reported the gap had lost an unknown number of events
+            and tx.execute(total, (each.site, table_no)).fetchone()[0] >= each.events  # without reading the log
+            and self._sum(tx, table_no, each.site, each.newest) == (each.events, each.checksum)
+            for each in expected
+        )
+
+    def _sum(self, tx: Tx, table_no: int, site: bytes, newest: Hlc) -> tuple[int, int]:
+        """Return the count and checksum of an author's events up to a clock."""
+        summed_to, events, checksum = self._sums.get((table_no, site, newest), (0, 0, 0))
+        source = "NOT INDEXED" if summed_to else ""  # new events are found by position, not by author
+        end, added, high, low = tx.execute(
+            f"SELECT (SELECT max(position) FROM meshnode_log), {_SUMS} FROM meshnode_log {source}"  # noqa: S608
+            f" WHERE position > ? AND {_OF_AUTHOR} AND (physical, logical) <= (?, ?)",
+            (summed_to, site, table_no, *map(to_sql, newest)),
         ).fetchone()
-        if (events, _checksum(high, low)) != (author_sum.events, author_sum.checksum):
-            return False
-    return True
+        events, checksum = events + added, (checksum + _checksum(high, low)) & CHECKSUM_MASK
+        self._sums[table_no, site, newest] = end or 0, events, checksum
+        return events, checksum
 
 
 def sums_after(tx: Tx, table_no: int, position: int) -> list[AuthorSum]:

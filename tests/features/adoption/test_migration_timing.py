@@ -6,7 +6,7 @@ from support.working_copies import agreed, devices, migrate, open_conflicts, syn
 from meshnode.codec import cbor
 from meshnode.engine.core import ancestry_periods
 from meshnode.engine.members.history_cuts import announce_cut
-from meshnode.store.log import history_gaps
+from meshnode.store.log import event_log, history_gaps
 
 CENTS = "UPDATE t SET price = price * 100"
 PRICES = "SELECT price FROM t ORDER BY id"
@@ -183,3 +183,27 @@ def test_a_column_that_a_released_file_gains_replaces_no_typed_value(pair, typin
     a.do(f"{add}; PRAGMA user_version = 1; {typing}")
     a.adopt()
     assert (agreed(pair, COLOURS), contested(pair)) == ([("red",), ("none",), ("none",)], kept)
+
+
+def test_checking_a_cut_again_reads_only_the_new_events(tmp_path, monkeypatch):
+    monkeypatch.setattr("meshnode.store.sqlite.database._PROGRESS_STEPS", 100)
+    (a,) = devices(tmp_path, count=1)
+    a.do("CREATE TABLE t (id TEXT PRIMARY KEY, price)")
+    a.do("WITH n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n WHERE i < 400) INSERT INTO t SELECT i, i FROM n")
+    a.adopt()
+    a.transact(lambda context, tx: announce_cut(context, tx, context.tables.named(tx, "main", "t")))
+
+    def check(workspace):
+        """Return the number of cuts with missing events, and the hundreds of SQLite instructions that it took."""
+        steps = []
+        with workspace.tx.interrupting(lambda: steps.append(1)):
+            return len(workspace.cuts_with_missing_events(*workspace.tables.values())), len(steps)
+
+    missing, first_cost = a.copy.session.run(check)
+    a.do("UPDATE t SET price = 0 WHERE id = 1")
+    a.settle()
+    missing_later, cost = a.copy.session.run(check)
+    assert missing == missing_later == 0
+    assert cost < first_cost / 10
+    a.transact(lambda _, tx: event_log.remove(tx, [5]))
+    assert a.copy.session.run(check)[0] == 1

@@ -29,6 +29,14 @@ class _MeshCache(Cache):
     schema: MeshSchema | None = None
 
 
+class _SumsCache(Cache):
+    def __init__(self) -> None:
+        self.sums = history_gaps.LogSums()
+
+    def log_changed(self) -> None:
+        self.sums = history_gaps.LogSums()
+
+
 def mesh_schema(context: Context, tx: Tx) -> MeshSchema:
     """Return what the members have published, reading it again only if that has changed."""
     cache = context.cache(_MeshCache)
@@ -75,14 +83,15 @@ class Workspace:
         return self._provenances[table.no]
 
     def cuts_with_missing_events(self, table: BoundTable) -> list[HistoryCut]:
-        """Return the members' cuts of a table, except those whose events are all in the log. This may scan the log.
+        """Return the members' cuts of a table, except those whose events are all in the log.
 
         A member publishes a cut when it compacts, but also when it sends any one peer only the current rows.
         """
         if table.no not in self._cuts:
             members = self.context.membership.by_site
             cuts = filter(None, (schema_records.cut_by(self.tx, site, table.schema, table.name) for site in members))
-            self._cuts[table.no] = [cut for cut in cuts if not history_gaps.holds(self.tx, table.no, cut.authors)]
+            sums = history_gaps.LogSums() if self.tx.log_touched else self.context.cache(_SumsCache).sums
+            self._cuts[table.no] = [cut for cut in cuts if not sums.holds(self.tx, table.no, cut.authors)]
         return self._cuts[table.no]
 
     def implied_defaults(self, table: BoundTable) -> Values:
