@@ -31,14 +31,22 @@ def suggest_app(app: str | None, command: str, output: str | None) -> Iterator[N
         yield
 
 
+@contextmanager
+def without_app_hints() -> Iterator[None]:
+    """Leave the output inside the block unchanged, because it has stored values."""
+    stdout, stderr = (each.stream if isinstance(each, _HintStream) else each for each in (sys.stdout, sys.stderr))
+    with redirect_stdout(stdout), redirect_stderr(stderr):
+        yield
+
+
 class _HintStream:
     def __init__(self, stream: TextIO, app: str) -> None:
-        self._stream = stream
+        self.stream = stream
         self._app = app
 
     def write(self, text: str) -> int:
-        self._stream.write(with_app(text, self._app))
+        self.stream.write(with_app(text, self._app))
         return len(text)
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._stream, name)
+        return getattr(self.stream, name)

@@ -63,9 +63,11 @@ def test_suggested_commands_name_the_app_and_values_stay_unchanged(capsys: pytes
     assert "`meshnode --app diary up`" in run("init")
     with BlockingNode.open(app="diary", **LOCAL) as node:
         node.add_table("notes", {"id": "TEXT"}, {"text": "TEXT"})
-        node.put("notes", {"id": "n1"}, {"text": "run `meshnode up`"})
+        written = node.put("notes", {"id": "n1"}, {"text": "run `meshnode up`"})
     assert "run `meshnode up`" in run("rows", "notes")
     assert "run `meshnode up`" in run("query", "SELECT text FROM notes")
     assert "run `meshnode up`" in run("history", "notes", "id=n1")
+    for flag in ("--dry-run", "--yes"):  # the preview goes to standard output, or to standard error
+        assert "run `meshnode up`" in run("revert", written.event_ids[0], flag)
     assert json.loads(run("status", "--output", "json"))["home"] == str(app_home("diary"))
     assert run("completion", "--words", "tables") == "notes\n"

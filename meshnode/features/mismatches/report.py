@@ -184,8 +184,11 @@ def mismatches_from_events(mesh: MeshSnapshot, published: Mapping[bytes, Contain
 
 def _ignored_column(report: MismatchBuilder, ignored: held.IgnoredColumn) -> MismatchView:
     """Report a column whose incoming values this device has ignored. OTHER_COLUMNS stands for several at once."""
-    name = ignored.name
-    column = "further columns" if name == held.OTHER_COLUMNS else f"column {quoted(name)}"
-    message = f"{report.device} writes {column}, and {HERE} has ignored {pluralize(ignored.values, 'value')} of it"
-    advice = f"run {report.command('alter', '--add-column', f'{name}:TYPE')} on {HERE}, or correct its name or type"
+    name, values = ignored.name, pluralize(ignored.values, "value")
+    if name == held.OTHER_COLUMNS:
+        message = f"{report.device} writes further columns, and {HERE} has ignored {values} of them"
+        advice = f"run {report.command('alter', '--add-column', 'NAME:TYPE')} on {HERE} for each column that it lacks"
+    else:
+        message = f"{report.device} writes column {quoted(name)}, and {HERE} has ignored {values} of it"
+        advice = f"run {report.command('alter', '--add-column', f'{name}:TYPE')} on {HERE}, or correct its name or type"
     return report.mismatch("column", message, advice, column=name, there=name)

@@ -27,6 +27,7 @@ from meshnode.engine.core.missed_events import request_table_history
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.retention.sweep import RowFacts, Sweep
 from meshnode.model.event import Event
+from meshnode.model.formatting import time_text
 from meshnode.model.hlc import Hlc
 from meshnode.store.log import pending_evictions, removed_ranges
 from meshnode.store.log.history_gaps import NEVER
@@ -54,7 +55,7 @@ def evict(
         entry = _require_registered(context, tx, schema, name)
         if horizon < entry.horizon:
             raise UsageError(
-                f"table {entry.text!r} already has a later horizon, {tuple(entry.horizon)}; "
+                f"table {entry.text!r} already has a later horizon, {time_text(entry.horizon.physical)}; "
                 "use `rehydrate` to remove it"
             )
         if horizon.physical > context.env.wall_ms():

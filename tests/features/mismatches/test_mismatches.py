@@ -13,6 +13,8 @@ from support.table_mesh import devices, mismatches, run_sql, shows
 
 from meshnode import Node, NotFoundError
 from meshnode.control.web.pages.mesh import attention_of
+from meshnode.features.mismatches import report
+from meshnode.store.log import held
 
 DIFFERENCES = {  # the table, key and columns on b; the kind; what a and b have
     "typo": (TABLE, KEY, {"titel": "TEXT", "done": "INTEGER"}, "name", "title TEXT", "titel TEXT"),
@@ -145,3 +147,10 @@ async def test_changes_that_wait_for_a_migration_are_shown(tmp_path: Path) -> No
     for command in (["status"], ["wait", "--timeout", "0"]):
         result = await meshnode(*command, home=tmp_path / "b")
         assert (result.code, line in result.out + result.err) == (0, True)
+
+
+@pytest.mark.parametrize(("name", "argument"), [("due", "due:TYPE"), (held.OTHER_COLUMNS, "NAME:TYPE")])
+def test_the_advice_for_ignored_columns_has_a_name_or_a_placeholder(name: str, argument: str) -> None:
+    ignored = held.IgnoredColumn(table_no=1, name=name, values=3, last_ms=0, site=None)
+    mismatch = report._ignored_column(report.MismatchBuilder(TABLE, site="", device="b"), ignored)
+    assert f"--add-column {argument}`" in mismatch.advice

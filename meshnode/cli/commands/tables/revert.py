@@ -18,6 +18,7 @@ from meshnode.api.json_values import to_json_builtins
 from meshnode.api.times import TIME_FORMS, parse_time
 from meshnode.api.views.history import RevertedRow, RevertReport
 from meshnode.cli import connect
+from meshnode.cli.app_hints import without_app_hints
 from meshnode.cli.columns import find_key, find_table
 from meshnode.cli.output import cell, print_note, print_result, print_warnings, printable
 from meshnode.cli.progress import status_line
@@ -52,11 +53,13 @@ def run(options: argparse.Namespace) -> int:
         scope, preview = connect.run(_preview(options, scope))
     text = _preview_text(preview, scope)
     if options.dry_run or not preview.changed:
-        print_result(preview, options.output, text)
+        with without_app_hints():
+            print_result(preview, options.output, text)
         print_warnings(preview.warnings)
         return 1 if preview.skipped else 0
     if not (options.yes and options.output in ("json", "jsonl")):
-        print_note(text)
+        with without_app_hints():
+            print_note(text)
     print_warnings(preview.warnings)
     require_yes(options, f"Change {pluralize(preview.changed, 'row')} on every device?")
     with status_line() as show:
