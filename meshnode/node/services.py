@@ -146,9 +146,10 @@ class Services:
 
     @cached_property
     def tables(self) -> TableService:
+        from meshnode.features.table_files.import_changes import changes_to_import
         from meshnode.features.tables.service import TableService
 
-        return TableService(self._runtime, self.table_queries, self.transactions, self._node.policy)
+        return TableService(self._runtime, self.table_queries, self.transactions, self._node.policy, changes_to_import)
 
     @cached_property
     def definitions(self) -> DefinitionService:

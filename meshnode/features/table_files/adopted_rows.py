@@ -1,4 +1,4 @@
-"""Complete the exported rows of an adopted table with the values that only the application's file has.
+"""The rows of an adopted table as they are exported, with the values that only the application's file has.
 
 A cell without an event is null in the store, while the file may show a default, or the value from before a rename.
 Importing that null would erase the value on every device.
@@ -6,38 +6,77 @@ Importing that null would erase the value on every device.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
 
 from msgspec.structs import replace
 
 from meshnode.api.views.common import RowView, Values
+from meshnode.codec import cbor
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.features.adoption.sync import base_rows
 from meshnode.features.history.table_history import TableHistory
 from meshnode.features.history.unwritten import UnwrittenCells
+from meshnode.model.conflict import same_value
+from meshnode.model.event import Cell, KeyValue
 from meshnode.model.tokens import without_internal
+from meshnode.runtime.row_queries import row_view
+from meshnode.store.tables import token_keys
 from meshnode.store.tables.queries import presentable
 
 
-def with_file_values(history: TableHistory, rows: Iterable[RowView], *, every_column: bool) -> Iterator[RowView]:
-    """Yield the rows with their cleared cells filled in, and with `every_column` also those that were never written."""
-    unwritten = UnwrittenCells(history)
-    for row in rows:
+class AdoptedRows:
+    """One adopted table within one snapshot."""
+
+    def __init__(self, history: TableHistory) -> None:
+        self._history = history
+        self._unwritten = UnwrittenCells(history)
+
+    def with_file_values(self, row: RowView, *, every_column: bool) -> RowView:
+        """Return a row with its cleared cells filled in, and with `every_column` also those that were never written."""
         names = [*row.cleared, *(row.unmaterialized if every_column else ())]
         if not names or row.incomplete:  # no file shows an incomplete row
-            yield row
-            continue
+            return row
         written = {name: value for name, value in row.columns.items() if name not in names}
-        shown = unwritten.shown(written) | _in_own_file(history, row)
-        yield replace(row, columns=row.columns | {name: presentable(shown.get(name)) for name in names})
+        shown = self._unwritten.shown(written) | self._in_own_file(row)
+        return replace(row, columns=row.columns | {name: presentable(shown.get(name)) for name in names})
 
+    def without_unchanged(self, changes: Iterable[LocalChange]) -> Iterator[LocalChange]:
+        """Yield the changes without the cells that have their exported value, and skip those with no cell left."""
+        written = defaultdict[bytes, set[str]](set)  # the columns by key, because a repeated key's later values win
+        for change in changes:
+            if not (rows := self._live_rows(change.key)):
+                yield change
+                continue
+            (row, *hidden), cells = rows, change.columns or {}
+            # A hidden row is exported under the id of the shown one, which it must not overwrite.
+            if any(each.columns.keys() <= cells.keys() and not self._differing(each, cells) for each in hidden):
+                continue
+            names = written[cbor.encode(row.key)]
+            names |= self._differing(row, cells)
+            if changed := {name: value for name, value in cells.items() if name in names}:
+                yield change if row.incomplete else replace(change, columns=changed)  # it needs every cell to be shown
 
-def _in_own_file(history: TableHistory, row: RowView) -> Values:
-    """Return what this device's file has in the cells that lack an event, or nothing if it lacks this row version."""
-    stored = history.rows.get(row.key)
-    if stored is None or without_internal(stored.columns) != row.columns:  # a past version, or another row with its id
-        return {}
-    base = base_rows.get(history.tx, (history.table.no, stored.key_bytes))
-    if base is None:
-        return {}
-    values = base.mesh_row
-    return {name: values.get(name) for name in (*stored.cleared, *stored.unmaterialized)}
+    def _live_rows(self, key: Mapping[str, KeyValue]) -> list[RowView]:
+        """Return the rows with this key, starting with the one that a write changes. An invalid key has none."""
+        tx, table, keys = self._history.tx, self._history.table, [key]
+        if token_keys.is_plain_key(table, key):
+            keys = [{**key, table.key[-1].name: token} for token, _ in token_keys.rows_with_key(tx, table.no, key)]
+        return [row_view(row) for each in keys if table.resolves(each) and (row := self._history.rows.get(each))]
+
+    def _differing(self, row: RowView, cells: Mapping[str, Cell]) -> set[str]:
+        """Return the columns in which the cells differ from a row's export, including any that the table lacks."""
+        exported = dict.fromkeys(row.unmaterialized) | self.with_file_values(row, every_column=True).columns
+        return {name for name, value in cells.items() if name not in exported or not same_value(value, exported[name])}
+
+    def _in_own_file(self, row: RowView) -> Values:
+        """Return what this device's file has in the cells without an event, or nothing if it lacks this row version."""
+        history = self._history
+        stored = history.rows.get(row.key)
+        if stored is None or without_internal(stored.columns) != row.columns:
+            return {}  # a past version, or another row with its id
+        base = base_rows.get(history.tx, (history.table.no, stored.key_bytes))
+        if base is None:
+            return {}
+        values = base.mesh_row
+        return {name: values.get(name) for name in (*stored.cleared, *stored.unmaterialized)}

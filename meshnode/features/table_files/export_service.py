@@ -21,7 +21,6 @@ from meshnode.home.output_file import OutputFile, check_output_path
 from meshnode.limits import KIB
 from meshnode.runtime import row_queries
 from meshnode.runtime.runtime import Runtime
-from meshnode.store.log import schema_records
 from meshnode.store.tables import pending_rows, queries
 from meshnode.util.tasks import shielded
 
@@ -114,16 +113,14 @@ def _read_chunks(
 
         rows = _all_rows(table) if selected is None else _selected_rows(selected)
         # If any member has the table in an adopted file, export cells without a value as that file shows them.
-        is_adopted = table.entry.no in pending_rows.adopted_tables(tx) or any(
-            definition.file for definition in schema_records.definitions_of(tx, table.entry.schema, table.entry.name)
-        )
+        is_adopted = pending_rows.is_adopted_anywhere(tx, table.entry)
         if is_adopted:
             from meshnode.features.history.table_history import TableHistory  # slow to import
-            from meshnode.features.table_files.adopted_rows import with_file_values
+            from meshnode.features.table_files.adopted_rows import AdoptedRows
 
-            history = TableHistory(tx, name, runtime.membership(tx))
+            adopted = AdoptedRows(TableHistory(tx, name, runtime.membership(tx)))
             # CSV and TSV have a cell for every column, so columns that were never written need their values too.
-            rows = with_file_values(history, rows, every_column=format in DELIMITERS)
+            rows = (adopted.with_file_values(row, every_column=format in DELIMITERS) for row in rows)
         if format in DELIMITERS:
             names = [column.name for column in (*view.key, *view.columns)]
             in_bulk = selected is None and not is_adopted

@@ -18,10 +18,10 @@ from meshnode.engine.apply.local_writes import write_changes
 from meshnode.engine.core.context import Context
 from meshnode.errors import ClosedError, UsageError
 from meshnode.features.table_files.checked_file import CheckedFile, RowBatch
+from meshnode.features.table_files.import_changes import changes_to_import
 from meshnode.features.table_files.importer import NOT_ABOUT_A_ROW, WriteFile, import_file, write_batch, write_batches
 from meshnode.features.table_files.records import BadRow, UnreadableError
 from meshnode.features.table_files.report import TableImportBuilder
-from meshnode.features.tables.reinserts import marking_inserts
 from meshnode.features.tables.transaction_scope import TransactionScope
 from meshnode.home.database_file import open_input
 from meshnode.home.spool import read_spool
@@ -107,4 +107,4 @@ class ImportService:
 def _write(context: Context, tx: Tx, table: str, rows: Sequence[RowChange]) -> None:
     schema, name = parse_table(table)
     changes = [LocalChange(schema, name, row.key, row.columns) for row in rows]
-    write_changes(context, tx, list(marking_inserts(context, tx, changes)))
+    write_changes(context, tx, changes_to_import(context, tx, changes))

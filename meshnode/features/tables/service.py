@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
 from meshnode.api.json_values import validate_values
 from meshnode.api.views.common import (
@@ -43,6 +43,9 @@ from meshnode.wire.stream_state import PATH
 
 logger = logging.getLogger(__name__)
 
+Prepare = Callable[[Context, Tx, Sequence[LocalChange]], Iterable[LocalChange]]
+"""Turns the requested changes to one table into those that are signed."""
+
 
 class TableService:
     def __init__(
@@ -51,11 +54,13 @@ class TableService:
         queries: TableQueries,
         transactions: TransactionScope,
         policy: Callable[[], Awaitable[PolicyView]],
+        prepare_import: Prepare,
     ) -> None:
         self._runtime = runtime
         self._queries = queries
         self._transactions = transactions
         self._policy = policy
+        self._prepare_import = prepare_import
 
     async def add_table(
         self,
@@ -173,15 +178,17 @@ class TableService:
     async def put(self, table: str, key: Values, columns: Values, *, base: Values | None = None) -> Receipt:
         if base is not None:
             return await self.write_rows([untyped_write(table, Intent.PUT, key, columns, base)])
-        return await self._put_rows(table, [RowChange(key=key, columns=columns)])
+        return await self._put_rows(table, [RowChange(key=key, columns=columns)], marking_inserts)
 
     async def remove(self, table: str, key: Values) -> Receipt:
         self._transactions.check_outside()
         schema, name = parse_table(table)
-        return await self._write_changes(table, [LocalChange(schema, name, validate_values(key), None)])
+        return await self._write_changes(
+            table, [LocalChange(schema, name, validate_values(key), None)], marking_inserts
+        )
 
     async def import_rows(self, table: str, rows: Sequence[RowChange]) -> ImportReport:
-        await self._put_rows(table, rows)
+        await self._put_rows(table, rows, self._prepare_import)
         return ImportReport(rows=len(rows))
 
     async def write_rows(self, writes: Sequence[RequestedWrite]) -> Receipt:
@@ -194,23 +201,20 @@ class TableService:
 
         return await self._runtime.write(write, rows_of={(each.schema, each.table) for each in writes})
 
-    async def _put_rows(self, table: str, rows: Sequence[RowChange]) -> Receipt:
-        """Write exactly the given columns of each row. Raises UsageError inside a `transaction()` block."""
+    async def _put_rows(self, table: str, rows: Sequence[RowChange], prepare: Prepare) -> Receipt:
+        """Write the given columns of each row. Raises UsageError inside a `transaction()` block."""
         self._transactions.check_outside()
         schema, name = parse_table(table)
         changes = [LocalChange(schema, name, validate_values(row.key), validate_values(row.columns)) for row in rows]
         if not changes:
             raise UsageError("nothing to write: pass at least one row")
-        return await self._write_changes(table, changes)
+        return await self._write_changes(table, changes, prepare)
 
-    async def _write_changes(self, table: str, changes: Sequence[LocalChange]) -> Receipt:
-        def marked(context: Context, tx: Tx) -> list[LocalChange]:
-            return list(marking_inserts(context, tx, changes))
-
+    async def _write_changes(self, table: str, changes: Sequence[LocalChange], prepare: Prepare) -> Receipt:
         def write(engine: Engine) -> Receipt:
             context = engine.context
             return context.transact(
-                lambda tx: receipt_of(context, [table], write_changes(context, tx, marked(context, tx)))
+                lambda tx: receipt_of(context, [table], write_changes(context, tx, list(prepare(context, tx, changes))))
             )
 
         return await self._runtime.write(write, rows_of={(each.schema, each.table) for each in changes})

@@ -11,7 +11,9 @@ from typing import Final, TypeAlias
 
 from meshnode.model.changeset import Mark
 from meshnode.model.hlc import Hlc, clock_bytes
+from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
 
 RowId: TypeAlias = tuple[int, bytes]
 """A table number and an encoded key."""
@@ -29,6 +31,13 @@ def by_table(rows: Iterable[RowId]) -> dict[int, list[bytes]]:
     for table_no, key in rows:
         keys.setdefault(table_no, []).append(key)
     return keys
+
+
+def is_adopted_anywhere(tx: Tx, entry: TableEntry) -> bool:
+    """Return whether this device or another member has a table in an adopted file."""
+    return entry.no in adopted_tables(tx) or any(
+        definition.file for definition in schema_records.definitions_of(tx, entry.schema, entry.name)
+    )
 
 
 def adopted_tables(tx: Tx) -> frozenset[int]:

@@ -65,17 +65,22 @@ def complete_key(
     The token is that of the row that an adopted file shows under this key. If no live row has it, it is `new_token`,
     or else that of a deleted row.
     """
-    if not table.has_token or key.keys() != {column.name for column in table.key[:-1]}:
-        return key
-    # A plain key is a 64-bit integer. The parts of a composite one may also be text or bytes.
-    if not all(_is_id(each) or (len(key) > 1 and type(each) in (str, bytes)) for each in key.values()):
-        return key  # invalid, which the caller reports
+    if not is_plain_key(table, key):
+        return key  # the caller reports an invalid one
     token = new_token or 0
     if rows := rows_with_key(tx, table.no, key):
         known_token, state = rows[0]
         if state.exists or new_token is None:
             token = known_token
     return {**key, table.key[-1].name: token}
+
+
+def is_plain_key(table: ReplicatedTable, key: Mapping[str, KeyValue]) -> bool:
+    """Return whether a key is valid except that it lacks the table's token."""
+    if not table.has_token or key.keys() != {column.name for column in table.key[:-1]}:
+        return False
+    # A plain key is a 64-bit integer. The parts of a composite one may also be text or bytes.
+    return all(_is_id(each) or (len(key) > 1 and type(each) in (str, bytes)) for each in key.values())
 
 
 def _is_id(value: object) -> bool:

@@ -1,8 +1,9 @@
-"""Exporting an adopted table and importing it again loses nothing after a migration."""
+"""Exporting an adopted table and importing it again changes nothing, even after a migration or with open conflicts."""
 
 import pytest
 from support.cookbook import column, execute
 
+from meshnode import ImportOptions
 from meshnode.testing import LocalMesh
 
 pytestmark = pytest.mark.slow
@@ -24,9 +25,9 @@ async def write(mesh, path, *statements):
     await mesh.wait_synced()
 
 
-async def round_trip(mesh, node, file):
+async def round_trip(mesh, node, file, **options):
     *_, exported = [step async for step in node.export_table("notes", file)]
-    *_, imported = [step async for step in node.import_table("notes", file)]
+    *_, imported = [step async for step in node.import_table("notes", file, ImportOptions(**options))]
     assert imported.rows == exported.rows > 0
     await mesh.wait_synced()
 
@@ -63,6 +64,45 @@ async def test_an_edit_written_twice_under_a_former_column_name_is_kept(tmp_path
         await write(mesh, new, RENAME)
         await write(mesh, old, "UPDATE notes SET body = 'edited'")
         await round_trip(mesh, desk, tmp_path / "notes.csv")
+        await desk.put("notes", {"id": 1}, (await desk.get("notes", {"id": 1})).columns)
+        await mesh.wait_synced()
         await write(mesh, old, RENAME)
         for node in mesh:
             assert [{each.ours.value, each.theirs.value} for each in await node.conflicts()] == [{"first", "edited"}]
+
+
+async def test_unchanged_rows_end_no_conflict_and_a_hidden_row_replaces_nothing(tmp_path):
+    paths = tmp_path / "desk.db", tmp_path / "lap.db"
+    async with LocalMesh("desk", "lap") as mesh:
+        desk, _ = mesh
+        await adopt(mesh, *paths)
+        await mesh.partition()
+        for path in paths:
+            await write(mesh, path, f"UPDATE notes SET body = '{path.stem}'")
+            await write(mesh, path, f"INSERT INTO notes VALUES (70, 'only on {path.stem}')")
+        await mesh.heal()
+        await mesh.wait_synced()
+        conflicts = [each.id for each in await desk.conflicts()]
+        assert len(conflicts) == 2
+        for name, atomic in (("notes.csv", False), ("notes.json", True)):
+            await round_trip(mesh, desk, tmp_path / name, atomic=atomic)
+            assert column(paths[1], "SELECT body FROM notes") == ["lap", "only on desk"]
+            assert [each.id for each in await desk.conflicts()] == conflicts
+
+
+async def test_an_import_writes_only_the_cells_that_it_changes(tmp_path):
+    ours, theirs, file = tmp_path / "desk.db", tmp_path / "lap.db", tmp_path / "notes.csv"
+    async with LocalMesh("desk", "lap") as mesh:
+        desk, _ = mesh
+        await adopt(mesh, ours, theirs)
+        await write(mesh, ours, ADD_COLOR, "INSERT INTO notes VALUES (2, 'second', 'red')")
+        await write(mesh, theirs, ADD_COLOR)
+        await mesh.partition()
+        await write(mesh, theirs, "UPDATE notes SET body = 'edited' WHERE id = 1")
+        file.write_text("id,body,color\n1,first,blue\n2,draft,red\n2,second,red\n3,third,red\n", encoding="utf-8")
+        *_, imported = [step async for step in desk.import_table("notes", file)]
+        assert imported.rows == 4
+        await mesh.heal()
+        await mesh.wait_synced()
+        assert column(theirs, "SELECT body || ' ' || color FROM notes") == ["edited blue", "second red", "third red"]
+        assert await desk.conflicts() == []

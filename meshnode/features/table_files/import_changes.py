@@ -1,0 +1,28 @@
+"""Decide which cells an import writes.
+
+An adopted table's export has hidden rows, unconverted values and the winners of open conflicts. Writing those again
+would pass for a user's choice, so only the cells that differ from the export are written.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.apply.local_writes import may_write, require_table
+from meshnode.engine.core.context import Context
+from meshnode.features.tables.reinserts import marking_inserts
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import pending_rows
+
+
+def changes_to_import(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> list[LocalChange]:
+    """Return the changes to sign for the imported rows of one table."""
+    entry, _ = require_table(context, tx, changes[0].schema, changes[0].table)
+    # A device that may not write is told so, whatever the rows are.
+    if pending_rows.is_adopted_anywhere(tx, entry) and may_write(context):
+        from meshnode.features.history.table_history import TableHistory  # slow to import
+        from meshnode.features.table_files.adopted_rows import AdoptedRows
+
+        changes = list(AdoptedRows(TableHistory(tx, entry.text, context.membership)).without_unchanged(changes))
+    return list(marking_inserts(context, tx, changes)) if changes else []
