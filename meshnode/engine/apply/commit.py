@@ -116,6 +116,7 @@ class IngestBatch:
         self._held_bytes: Counter[tuple[int, int]] = Counter()
         self._receipts: list[bytes] = []  # ids of the dropped events of forgotten rows, so they are not fetched again
         self._clock = context.clock
+        self._first_position = context.next_position
 
     def run(self, checked: Sequence[VerificationResult]) -> list[ValidationResult]:
         """Validate all events, then write the results."""
@@ -279,7 +280,7 @@ class IngestBatch:
             held.save_receipts(self._tx, self._receipts)
         if self._peer is not None:
             # If the peer sent back this device's own events, conflict detection must not treat them as new writes.
-            self._validator.record_own_returned()
+            self._validator.record_own_returned(self._first_position)
         self.rows.write(self._validator.now_ms, self._log)
         self._watermarks.write()
         self._validator.finish()

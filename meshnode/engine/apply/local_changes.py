@@ -11,6 +11,8 @@ from meshnode.model.event import Cell, KeyValue
 
 DELETED: Final = object()
 """Stands for the value of a stale column if the author saw the row as deleted."""
+UNSEEN: Final = object()
+"""Stands for the value of a stale column if the write is to replace no other."""
 
 
 class View(msgspec.Struct, frozen=True):

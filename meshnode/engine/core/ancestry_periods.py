@@ -142,11 +142,18 @@ def _own_range(context: Context, tx: Tx, at_ms: int, lost_ms: int | None) -> Own
     if lost_ms is not None and first_hlc.physical < lost_ms:
         # `waits_for` lists the members on an old release.
         return None if period.waits_for else OwnRange(reading(just_before), is_period=False)
-    if period.after >= first_hlc or lost_ms is not None:
+    if lost_ms is not None:
         meta.remove(tx, meta.LOST_UNTIL)
+        meta.write_hlc(tx, meta.RESUMED_AT, first_hlc)
+    if period.after >= first_hlc or lost_ms is not None:
         _begin_period(context, tx, just_before, period.waits_for)
     start = periods(context, tx).start(clock_bytes(first_hlc, context.site))
     return None if start is None else OwnRange(start)
+
+
+def resumed_at(tx: Tx) -> Hlc | None:
+    """Return the clock of the first new write since the store was last restored, or None if there is none."""
+    return meta.read_hlc(tx, meta.RESUMED_AT) if meta.read(tx, meta.LOST_UNTIL) is None else None
 
 
 def writes_ancestry(context: Context, tx: Tx) -> bool:

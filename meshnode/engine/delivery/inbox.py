@@ -21,6 +21,7 @@ from itertools import groupby
 import msgspec
 
 from meshnode.engine.apply.commit import commit_events
+from meshnode.engine.apply.forked_writes import keep_hidden_values
 from meshnode.engine.core.completeness import read_completeness
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import asks_for_own_events
@@ -218,6 +219,7 @@ def _commit_batches(
     if context.next_position > first_position:  # the peer has these events, so they need not be offered to it
         context.cache(PeerCaches)[job.stream.key].positions.add(first_position, context.next_position - 1)
         relay_positions.record(job.tx, first_position, stream_of=job.stream.no)
+        keep_hidden_values(context, job.tx, first_position)
     verdicts = iter(results)
     vector_clock: dict[bytes, int] = {}
     for frame, batch in zip(frames, batches, strict=True):

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from meshnode.engine.apply.commit import commit_events
+from meshnode.engine.apply.forked_writes import keep_hidden_values
 from meshnode.engine.core.ancestry_periods import note_old_member
 from meshnode.engine.core.completeness import read_completeness
 from meshnode.engine.core.context import Context
@@ -197,6 +198,7 @@ def _commit(
             completeness=read_completeness(tx, stream),
         )
         relay_positions.record(tx, first, stream_of=None)
+        keep_hidden_values(context, tx, first)
         frontier.merge(tx, context.site, content.clock)
         outcome.verdicts.update(each.text() for each in results)
         outcome.settled = not any(each.verdict is Verdict.REJECTED for each in results)

@@ -21,7 +21,16 @@ from meshnode.features.integrity.check_streams import reset_streams
 from meshnode.features.integrity.findings import Repairable
 from meshnode.merge.rows import RowState
 from meshnode.model.hlc import ZERO, Rank, hlc_of_rank
-from meshnode.store.log import event_counts, event_log, held, history_gaps, history_requests, removed_ranges, watermarks
+from meshnode.store.log import (
+    event_counts,
+    event_log,
+    held,
+    history_gaps,
+    history_requests,
+    own_events,
+    removed_ranges,
+    watermarks,
+)
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -70,6 +79,7 @@ class RepairJob:
             for first, last in damage.gaps:
                 removed_ranges.record_lost(tx, first, last)
             history_gaps.record_loss(tx, context.clock.physical)
+            own_events.note_removed(tx, context.clock)
         for group in damage.watermarks:
             watermarks.forget_group(tx, *group)
         if damage.damaged or damage.gaps or damage.watermarks:

@@ -35,7 +35,7 @@ from meshnode.model.policy import TableClass
 from meshnode.model.site import SiteKey
 from meshnode.runtime.engine import Engine
 from meshnode.store.delivery import bundles, policies
-from meshnode.store.log import event_log, history_gaps, relay_positions, removed_ranges, replay_bounds
+from meshnode.store.log import event_log, history_gaps, own_events, relay_positions, removed_ranges, replay_bounds
 from meshnode.store.log.notices import NoticeBuffer
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Database, Tx
@@ -208,6 +208,7 @@ class Rebuilder:
         relay_positions.record(tx, 1, stream_of=None)  # offer peers their own events too: they may have lost them
         bundles.mark_exported(tx, context.next_position - 1)  # any peer may already have these events
         replay_bounds.record(tx, context.sites.number(tx, context.site), context.clock)
+        own_events.note_removed(tx, context.clock)
         meta.write(tx, meta.LOST_UNTIL, self._env.wall_ms())
         for entry in context.tables.known(tx):
             # Only its events show that this table exists. It may have been private, so it must not be shared.

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from meshnode.limits import BATCH_EVENTS
 from meshnode.model.hlc import ZERO, Hlc
+from meshnode.store.log import own_events
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql, to_sql
 from meshnode.wire.stream_state import GroupName
@@ -87,4 +88,5 @@ def forget_evidence(tx: Tx, limit: Hlc) -> None:
     physical = to_sql(limit.physical)
     tx.execute("DELETE FROM meshnode_told WHERE physical > ?", (physical,))
     tx.execute("DELETE FROM meshnode_repeats WHERE physical > ?", (physical,))
+    own_events.forget_removed_above(tx, limit)
     tx.execute("UPDATE meshnode_taken SET physical = NULL, logical = NULL WHERE physical > ?", (physical,))

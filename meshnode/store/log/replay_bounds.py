@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from meshnode.model.hlc import ZERO, Hlc
+from meshnode.store.log import own_events
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql, to_sql
 
@@ -28,11 +29,12 @@ def record(tx: Tx, site_no: int, hlc: Hlc) -> None:
 
 
 def record_removed(tx: Tx, own: bytes, removed: Iterable[tuple[bytes, Hlc]]) -> None:
-    """Raise the bounds for events that leave the log. This node's own events are recorded only when they return."""
+    """Raise the bounds for events that leave the log. This node's own have a separate one in `own_events`."""
     newest: dict[bytes, Hlc] = {}
     for site, hlc in removed:
-        if site != own and hlc > newest.get(site, ZERO):
+        if hlc > newest.get(site, ZERO):
             newest[site] = hlc
+    own_events.note_removed(tx, newest.pop(own, ZERO))
     for site, hlc in newest.items():
         row = tx.execute("SELECT no FROM meshnode_sites WHERE site = ?", (site,)).fetchone()
         if row is not None:

@@ -18,6 +18,7 @@ CLOCK: Final = "clock"
 REWOUND_AT: Final = "rewound_at"  # events before this log position may be ahead of the clock (profile §16)
 STRIDE: Final = "clock_stride"
 LOST_UNTIL: Final = "lost_until"  # own events up to this time may be missing; removed when a new ancestry period begins
+RESUMED_AT: Final = "resumed_at"  # the clock of the first write of that period
 NEXT_POSITION: Final = "next_position"
 NEXT_CHANGE: Final = "next_change"
 NEXT_CONFLICT_CHANGE: Final = "next_conflict_change"
@@ -73,6 +74,16 @@ def read_clock(tx: Tx) -> Hlc:
     return Hlc(*_PAIR.unpack(value))
 
 
+def read_hlc(tx: Tx, name: str) -> Hlc | None:
+    """Return a stored clock reading, or None if it is missing or unreadable."""
+    value = read(tx, name)
+    return Hlc(*_PAIR.unpack(value)) if isinstance(value, bytes) and len(value) == _PAIR.size else None
+
+
+def write_hlc(tx: Tx, name: str, hlc: Hlc) -> None:
+    write(tx, name, _PAIR.pack(*hlc))
+
+
 def read_stride(tx: Tx) -> Stride:
     """Return the extra step by which a restored device's clock avoids reusing readings. It is 0 if never restored."""
     value = read(tx, STRIDE)
@@ -86,4 +97,4 @@ def write_stride(tx: Tx, stride: Stride) -> None:
 
 def write_clock(tx: Tx, clock: Hlc) -> None:
     """Save the HLC in the transaction that used it (SSP/1 §13.5, clock durability)."""
-    write(tx, CLOCK, _PAIR.pack(*clock))
+    write_hlc(tx, CLOCK, clock)

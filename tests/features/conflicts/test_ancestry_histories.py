@@ -5,64 +5,17 @@ from contextlib import ExitStack, closing
 from itertools import count
 
 import pytest
-from support.engines import PLAIN, Bench, members
+from support.ancestry import KEY, Device
+from support.engines import PLAIN, members
 from support.mesh_context import TestTime
 from support.records import site_key
 
 from meshnode.engine.apply.local_changes import LocalChange, View
-from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core import ancestry_periods
 from meshnode.engine.delivery.incarnation import resume
-from meshnode.engine.members.schema_ingest import add_schema_records_untrusted
 from meshnode.engine.schema.registry import TableSpec
-from meshnode.features.retention import eviction
 from meshnode.limits import PAYLOAD_COLUMNS
-from meshnode.model.conflict import Status
 from meshnode.model.event import ANCESTRY_CELL
-from meshnode.store.log import schema_records
-from meshnode.store.sqlite.stored_events import unpack
-
-KEY = {"id": 1}
-
-
-class Device(Bench):
-    def run(self, job, *arguments, **named):
-        return self.engine.context.transact(lambda tx: job(self.engine.context, tx, *arguments, **named))
-
-    def write(self, columns, view=None):
-        self.time.now_ms += 1
-        return self.engine.write([LocalChange("main", "t", KEY, columns, view=view)])
-
-    def log(self):
-        return [unpack(each) for (each,) in self.sql("SELECT event FROM meshnode_log")]
-
-    def learn(self, other):
-        self.run(add_schema_records_untrusted, other.read(schema_records.raw_records), peer=other.key.site)
-
-    def take(self, events):
-        self.deliver(events, author_stream=False)
-
-    def compact(self):
-        sweep = eviction.compaction(self.engine.context, "main", "t")
-        while sweep.step():
-            pass
-        sweep.finish()
-
-    def shown(self):
-        return {name: value for name, value in (self.get(KEY) or {}).items() if value is not None}
-
-    def conflicts(self):
-        return self.read(lambda tx: [each for each in conflict_store.read_all(tx) if each.status is Status.OPEN])
-
-    def losers(self):
-        """Return the listed values that are not shown, leaving out the rivals of cells."""
-        values = set()
-        for each in self.conflicts():
-            if each.column is None:
-                values.update((each.ours.value or each.theirs.value).values())
-            else:
-                values.add(min(each.ours, each.theirs, key=lambda side: side.rank).value)
-        return values - set(self.shown().values())
 
 
 @pytest.fixture

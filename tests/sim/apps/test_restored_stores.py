@@ -1,6 +1,7 @@
 """Histories in which a store is set back, while the application's file has writes that are not signed."""
 
 import asyncio
+import shutil
 import sqlite3
 from contextlib import closing
 
@@ -146,5 +147,33 @@ def test_a_value_that_was_cleared_without_a_base_returns_with_a_conflict(loss):
         await b.node.resolve_conflict(conflict.id, prefer="b")
         await act(mesh, b, "sync")
         assert [(row["a"], row["b"]) for row in mesh.rows(a)["t0"]] == [(None, "v2")]
+
+    assert play(script, schema=TEXT_KEYS).findings == []
+
+
+EDIT, DELETE = "UPDATE t0 SET a = '{}' WHERE id = 'k'", "DELETE FROM t0 WHERE id = 'k'"
+
+
+@pytest.mark.parametrize(("lost", "new"), [(EDIT, EDIT), (EDIT, DELETE), (DELETE, EDIT)])
+def test_a_home_that_is_copied_back_does_not_replace_its_lost_writes(tmp_path, lost, new):
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, a, b) VALUES ('k', 'v1', 'v2')")
+        await act(mesh, a, "sync", "copy_file")
+        await a.stop()
+        shutil.copytree(a.home, tmp_path / "copy")
+        await mesh.execute(a, lost.format("v3"))
+        await lose_disk(mesh, a)
+        shutil.copytree(tmp_path / "copy", a.home)
+        a.file.write_bytes(a.file_copy)
+        await a.start()
+        await mesh.execute(a, new.format("v4"))
+        await act(mesh, a, "pause", "sync")
+        assert [len(await each.node.conflicts()) for each in (a, b)] == [1, 1]
+        if lost == DELETE:
+            (conflict,) = await b.node.conflicts()
+            await b.node.resolve_conflict(conflict.id, prefer="a")
+            await act(mesh, b, "sync")
+            assert [(row["a"], row["b"]) for row in mesh.rows(a)["t0"]] == [("v4", "v2")]
 
     assert play(script, schema=TEXT_KEYS).findings == []

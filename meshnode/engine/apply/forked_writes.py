@@ -1,0 +1,179 @@
+"""Keep the values that two copies of this device's store have replaced without seeing them (profile §27.7).
+
+By default, a write includes all its author's earlier writes of the period. That is false if the store has *forked*:
+
+    the lost copy:   A ---- B           B reaches a peer. The home is then copied back to its state at A.
+    this copy:       A ---------- C     C includes B by default, although this copy has never had B.
+
+`restore` avoids this by beginning a new period. That does not help if the home was put back by other means, or if a
+wrong clock dates the writes of both copies in the new period.
+
+Only this device can tell, when a peer returns B: it signed C while B was not in its log. It then signs B's value again
+as a lost value, which changes no cell and which every device lists as a conflict.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from meshnode.engine.apply.local_changes import UNSEEN, LocalChange, View
+from meshnode.engine.apply.local_writes import write_captured
+from meshnode.engine.conflicts.derivation import id_of
+from meshnode.engine.core.ancestry_periods import periods, resumed_at, writes_ancestry
+from meshnode.engine.core.context import Context
+from meshnode.errors import CorruptStateError, EnvelopeError
+from meshnode.merge.heads import Clash, Kind, RowHeads, Write
+from meshnode.model.ancestry import reading_of
+from meshnode.model.blobs import fits_reference
+from meshnode.model.formatting import key_text
+from meshnode.model.hlc import Hlc, Rank, hlc_of_rank
+from meshnode.model.tokens import lost_name
+from meshnode.store.log import event_log, own_events
+from meshnode.store.log.own_events import ReturnedPositions
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.store.tables.queries import key_of
+from meshnode.store.tables.row_heads import HeadReader
+
+
+class _Fork:
+    """One row's history, in which this site's writes are divided between the two copies.
+
+    `returned` are the other copy's writes, and `new` those of them that this store has never had before.
+    """
+
+    def __init__(self, row: RowHeads, site: bytes, returned: set[Rank], new: set[Rank], resumed_at: Hlc | None) -> None:
+        self._row = row
+        self._returned = returned
+        self._new = new
+        self._resumed_at = resumed_at
+        self._here = RowHeads(each for each in row.writes if each.site == site and each.rank not in returned)
+        self._there = RowHeads(each for each in row.writes if each.rank in returned)
+
+    def hidden_writes(self, column: str) -> Iterator[Write]:
+        """Yield the writes to a column that are not listed only because the other copy falsely includes them."""
+        for write in self._there.heads(column):
+            if write.rank in self._new and self._first_to_hide(write, self._here, column):
+                yield write
+        for write in self._here.heads(column):
+            # The other copy has seen what this one signed before the fork. Only a restore tells when that was.
+            if self._resumed_at is not None and hlc_of_rank(write.rank) >= self._resumed_at:
+                hider = self._first_to_hide(write, self._there, column)
+                if hider is not None and hider.rank in self._new:
+                    yield write
+        if cleared := self._cleared_unseen(column):
+            yield cleared
+
+    def is_outdated(self, clash: Clash) -> bool:
+        """Return whether a conflict lists only values that the other copy turns out to have replaced itself.
+
+        Its events return in batches, so an intermediate value may have been signed as lost before the next arrived.
+        """
+        return all(self._repeats_replaced_value(head, column) for column, head in clash.heads.items())
+
+    def _repeats_replaced_value(self, head: Write, column: str) -> bool:
+        if head.kind is not Kind.ANNOTATION or head not in self._here.history(column):
+            return False
+        sources = [each for each in self._row.history(column) if each is not head and each.agrees_with(head, column)]
+        replaced = set(self._there.history(column)).difference(self._there.heads(column))
+        return bool(sources) and replaced.issuperset(sources)
+
+    def _cleared_unseen(self, column: str) -> Write | None:
+        """Return the value that a cell had here, if the other copy deleted the row and this one then edited it.
+
+        The edit would pass for a new row, because it follows a delete by the same site.
+        """
+        delete = self._row.winner(column)
+        if delete is None or delete.kind is not Kind.DELETE or delete.rank not in self._new:
+            return None
+        edits = (each for each in self._here.writes if each.kind is Kind.UPSERT)
+        if not any(_includes_as_own(each, delete, column) for each in edits):
+            return None
+        shown = RowHeads(each for each in self._row.history(column) if each.rank not in self._returned).winner(column)
+        return shown if shown is not None and shown.cells.get(column) is not None else None
+
+    def _first_to_hide(self, write: Write, other_copy: RowHeads, column: str) -> Write | None:
+        """Return the other copy's first write that includes this one unseen, or None if the value is not lost."""
+        if write.claims is None or any(write.adds_nothing_to(each, column) for each in self._row.heads(column)):
+            return None
+        oldest_first = reversed(other_copy.history(column))
+        hider = next((each for each in oldest_first if _includes_as_own(each, write, column)), None)
+        if hider is None or write.agrees_with(hider, column):
+            return None
+        # A peer has really seen the value if it includes the write, and does not merely repeat the false claim.
+        by_peers = (each.included(column) for each in self._row.history(column) if each.site != write.site)
+        return None if any(write.rank in each and hider.rank not in each for each in by_peers) else hider
+
+
+def _includes_as_own(later: Write, write: Write, column: str) -> bool:
+    """Return whether `later` includes a write for no other reason than that both have the same author."""
+    claim = later.claim(column)
+    return claim is not None and later.rank > write.rank and reading_of(write.rank) > claim.own_after
+
+
+def keep_hidden_values(context: Context, tx: Tx, first: int) -> None:
+    """Sign the values that a fork hides, in the rows of this site's events that arrived from position `first` on."""
+    returned = ReturnedPositions(tx)
+    if first not in returned:  # the usual case: none of the events is this site's
+        return
+    removed_up_to = own_events.removed_up_to(tx)
+    new_by_row: dict[tuple[int, bytes], set[Rank]] = {}
+    for table_no, event in event_log.of_site_from(tx, context.sites.number(tx, context.site), first):
+        if event.hlc > removed_up_to:
+            new_by_row.setdefault((table_no, event.key_bytes), set()).add(event.rank)
+    for (table_no, key), new in new_by_row.items():
+        entry = context.tables.numbered(tx, table_no)
+        try:
+            changes = list(_changes_for_row(context, tx, entry, key, new, returned))
+        except (CorruptStateError, EnvelopeError) as error:  # a damaged history must not block the events
+            context.record_notice(tx, "unreadable-state", None, str(error), table=entry.text)
+            continue
+        for change in changes:
+            _sign_or_report(context, tx, entry, change)
+
+
+def _changes_for_row(
+    context: Context, tx: Tx, entry: TableEntry, key: bytes, new: set[Rank], returned: ReturnedPositions
+) -> Iterator[LocalChange]:
+    """Yield the changes that list a row's hidden values."""
+    table = context.destination(tx, entry)
+    if table is None:
+        return
+    logged = event_log.of_row(tx, table.no, key, annotations=True)
+    own_positions = {event.rank: position for position, event in logged if event.site == context.site}
+    returned_ranks = {rank for rank, position in own_positions.items() if position in returned}
+    if len(returned_ranks) == len(own_positions):  # this copy has not written the row
+        return
+    reader = HeadReader(tx, context.sites, table, periods(context, tx))
+    row = RowHeads(reader.write_of(event) for _, event in logged if table.takes(event))
+    fork = _Fork(row, context.site, returned_ranks, new, resumed_at(tx))
+    columns = sorted(each for each in row.columns if each in table.listed_columns)
+    outdated = frozenset(id_of(entry, key, each) for each in row.clashes(columns) if fork.is_outdated(each))
+    # Lost values travel in an upsert, so a deleted row must be deleted again.
+    is_deleted = row.writes[0].kind is Kind.DELETE
+    for name in columns:
+        for write in fork.hidden_writes(name):
+            yield LocalChange(
+                entry.schema,
+                entry.name,
+                key_of(key),
+                None if is_deleted else {},
+                view=View(stale={name: UNSEEN}, settles=outdated),
+                lost={name: write.cells[name]},
+            )
+            outdated = frozenset()  # the first change has ended them
+
+
+def _sign_or_report(context: Context, tx: Tx, entry: TableEntry, change: LocalChange) -> None:
+    """Sign lost values, or point the user to the row's history if no event can carry them.
+
+    Other writes pause while this site's events return. These do not, because compaction could remove the values.
+    """
+    now_ms = context.env.wall_ms()
+    is_writer = context.key is not None and context.membership.judge(context.site, context.next_hlc(now_ms)) is None
+    names_fit = all(fits_reference(lost_name(name)) for name in change.lost or ())
+    if is_writer and names_fit and writes_ancestry(context, tx):
+        write_captured(context, tx, [(now_ms, change)])
+    else:
+        sample = f"two copies of this device wrote row {key_text(change.key)}: `meshnode history` shows both values"
+        context.record_notice(tx, "conflicts-dropped", None, sample, table=entry.text)

@@ -1,0 +1,136 @@
+"""Two copies of one device's store write the same row, and a peer returns the events of the one that was lost."""
+
+import random
+from contextlib import ExitStack, closing
+from itertools import count
+
+import pytest
+from support.ancestry import Device
+from support.engines import PLAIN, members
+from support.mesh_context import TestTime
+from support.records import site_key
+
+from meshnode.engine.apply.local_changes import View
+from meshnode.engine.core import ancestry_periods
+from meshnode.engine.delivery.incarnation import resume
+
+
+@pytest.fixture
+def fork(tmp_path):
+    """Return the lost copy, the copy that continues, and a peer. All have the row {a: -1, b: -2}."""
+    time, membership = TestTime(), members(site_key(number).public_key for number in (1, 2))
+    with ExitStack() as stack:
+
+        def open_device(name, number):
+            device = Device(tmp_path, own=number, name=name, time=time, membership=membership)
+            stack.enter_context(closing(device.engine))
+            device.engine.register_table(PLAIN)
+            return device
+
+        lost, kept, peer = open_device("lost.db", 1), open_device("kept.db", 1), open_device("peer.db", 2)
+        for each in (kept, peer):
+            each.run(ancestry_periods.announce)
+        kept.learn(peer)
+        kept.write({"a": -1, "b": -2})
+        for each in (lost, peer):
+            each.learn(kept)
+            each.take(kept.log())
+        yield lost, kept, peer
+
+
+def losers_after_sync(lost, kept, peer):
+    peer.take(lost.log())
+    for event in peer.log():
+        kept.take([event])
+    peer.learn(kept)
+    peer.take(kept.log())
+    assert {each.id for each in kept.conflicts()} == {each.id for each in peer.conflicts()}
+    assert kept.shown() == peer.shown()
+    return peer.listed_values() - set(peer.shown().values())
+
+
+@pytest.mark.parametrize("write", [{"a": 9}, None], ids=["edit", "delete"])
+def test_a_copied_back_store_lists_the_last_value_that_it_replaced_unseen(fork, write):
+    lost, kept, _ = fork
+    for value in (1, 2, 3):
+        lost.write({"a": value})
+    kept.write(write)
+    shown = kept.shown()
+    assert losers_after_sync(*fork) == {3}
+    assert kept.shown() == shown
+
+
+@pytest.mark.parametrize(("wait_ms", "winner", "loser"), [(0, 1, 2), (120_000, 2, 1)])
+def test_a_restore_after_the_clock_was_ahead_loses_neither_value(fork, wait_ms, winner, loser):
+    lost, kept, _ = fork
+    lost.time.now_ms += 60_000
+    lost.write({"a": 1})
+    lost.time.now_ms -= 59_000
+    resume(kept.engine.context, bytes(16))
+    kept.write({"b": 3})
+    kept.time.now_ms += wait_ms
+    kept.write({"a": 2})
+    assert loser in losers_after_sync(*fork)
+    assert kept.shown()["a"] == winner
+
+
+def test_other_columns_and_equal_values_are_no_conflict(fork):
+    lost, kept, _ = fork
+    lost.write({"a": 1, "c": 5})
+    kept.write({"b": 2, "c": 5})
+    assert losers_after_sync(*fork) == set()
+    assert len(kept.log()) == 3
+
+
+def test_a_value_that_a_peer_has_replaced_is_not_listed(fork):
+    lost, kept, peer = fork
+    peer.take(lost.write({"a": 1}))
+    peer.write({"a": 2})
+    kept.write({"a": 3})
+    kept.take(peer.log())
+    assert losers_after_sync(*fork) == {2}
+
+
+def test_events_that_return_latest_first_are_no_conflict(fork):
+    lost, kept, _ = fork
+    for events in reversed([lost.write({"a": value}) for value in (1, 2, 3)]):
+        kept.take(events)
+    assert kept.conflicts() == []
+
+
+def test_a_compacted_event_that_returns_is_no_conflict(fork):
+    _, kept, _ = fork
+    replaced = kept.write({"a": 1})
+    kept.write({"a": 2})
+    kept.compact()
+    assert replaced[0].data not in kept.log()
+    kept.take(replaced)
+    assert (replaced[0].data in kept.log(), kept.conflicts()) == (True, [])
+
+
+def test_a_value_that_cannot_be_signed_is_reported(fork):
+    lost, kept, peer = fork
+    lost.write({"a": 1})
+    kept.write({"a": 2})
+    kept.run(ancestry_periods.note_old_hello, peer.key.site)
+    kept.take(lost.log())
+    assert "conflicts-dropped" in str(kept.notices())
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_every_value_that_nobody_replaced_is_shown_or_listed(fork, seed):
+    lost, kept, peer = fork
+    chance, numbers, written, replaced = random.Random(seed), count(1), set(), set()
+    for device in chance.choices([lost, lost, peer], k=5) + chance.choices([kept, kept, peer], k=4):
+        if device is peer:
+            peer.take(lost.log())
+        before = device.shown()
+        if before and chance.random() < 0.15:
+            device.write(None, View())
+            replaced.update(before.values())
+        else:
+            cells = {name: next(numbers) for name in chance.sample("abc", chance.randint(1, 3))}
+            device.write(cells, View())
+            written.update(cells.values())
+            replaced.update(before.get(name) for name in cells)
+    assert losers_after_sync(*fork) >= written - replaced - set(peer.shown().values())
