@@ -70,19 +70,15 @@ class PeerExchange:
         self._failed.clear()
         self.inbox.forget_damage()
 
-    async def has_unread(self) -> bool:
-        """Return whether the folder has a bundle from the peer that has not been imported."""
-        state = await self._state()
-        return any(number > state.read for number in self.inbox.bundle_numbers())
-
-    async def has_gap(self) -> bool:
-        return (await self._state()).has_gap
+    def unread_bundles(self, state: FolderState) -> list[int]:
+        """Return the numbers of the peer's bundles that have not been imported."""
+        return [number for number in self.inbox.bundle_numbers() if number > state.read]
 
     async def receive(self) -> None:
         """Import the peer's new bundles, the blobs that this device wants, and its retirement if it has left."""
-        storage, read = self._runtime.storage, (await self._state()).read
-        for number in self.inbox.bundle_numbers():
-            if number > read and await self._is_ready(bundle_name(number)):
+        storage = self._runtime.storage
+        for number in self.unread_bundles(await self.read_state()):
+            if await self._is_ready(bundle_name(number)):
                 await self._read_bundle(number)
         for wanted in await storage.read(wanted_blobs) if self.inbox.blob_names() else ():
             name = self.inbox.blob_name(wanted.blob)
@@ -94,7 +90,7 @@ class PeerExchange:
 
     async def send(self, *, stopping: bool) -> None:
         """Write the files that are due, and remove those that the peer no longer needs."""
-        site, state = self._peer.site, await self._state()
+        site, state = self._peer.site, await self.read_state()
         due = await self._runtime.storage.read(lambda tx: read_outstanding(tx, site, self._own_name, wall_ms()))
         await in_thread(partial(self._remove_obsolete, state, due))
         self.is_deferred = False
@@ -135,7 +131,7 @@ class PeerExchange:
         await self._save(
             read=number,
             read_by_peer=min(read_by_peer, _MAX_NUMBER),
-            owes_reply=wants_reply or (await self._state()).owes_reply,
+            owes_reply=wants_reply or (await self.read_state()).owes_reply,
             has_gap=result.gap,
         )
 
@@ -171,7 +167,7 @@ class PeerExchange:
     async def _check_blobs(self, blobs: list[Blob]) -> dict[str, Blob]:
         """Return the blobs without an intact file, by file name, and record for the status whether there are any."""
         absent = await in_thread(partial(self._absent, blobs))
-        if (await self._state()).lacks_blobs != bool(absent):
+        if (await self.read_state()).lacks_blobs != bool(absent):
             await self._save(lacks_blobs=bool(absent))
         return absent
 
@@ -179,11 +175,11 @@ class PeerExchange:
         named = {self.outbox.blob_name(blob): blob for blob in blobs}
         return {name: blob for name, blob in named.items() if not self.outbox.is_intact(name)}
 
-    async def _state(self) -> FolderState:
+    async def read_state(self) -> FolderState:
         return await self._runtime.storage.read(partial(folder_state.read, peer=self._peer.site))
 
     async def _save(self, **changes: object) -> None:
-        state = msgspec.structs.replace(await self._state(), **changes)
+        state = msgspec.structs.replace(await self.read_state(), **changes)
         await self._runtime.storage.transact(lambda _, tx: folder_state.write(tx, self._peer.site, state))
 
 

@@ -116,9 +116,10 @@ class FolderSync:
     async def _update_unread(self) -> None:
         """Publish which peers have unread bundles, and whether any bundle builds on events that are missing here."""
         active = {site: each for site, each in self._exchanges.items() if self._is_active(site)}
+        states = {site: await each.read_state() for site, each in active.items()}
         inbox = FolderInbox(
-            unread=frozenset([site_text(site) for site, each in active.items() if await each.has_unread()]),
-            has_gap=any([await each.has_gap() for each in active.values()]),
+            unread=frozenset(site_text(site) for site, each in active.items() if each.unread_bundles(states[site])),
+            has_gap=any(state.has_gap for state in states.values()),
         )
         if self._mesh.folder_inbox != inbox:
             self._mesh.folder_inbox = inbox

@@ -21,7 +21,7 @@ _UNREAD_FILES: Final = (
 
 
 class RetirementPreviewer(Protocol):
-    def __call__(self, mesh: MeshSnapshot, subject: str, at_ms: int | None, /, *, alone: bool) -> RetirementPreview: ...
+    def __call__(self, mesh: MeshSnapshot, site: bytes, at_ms: int | None, /, *, alone: bool) -> RetirementPreview: ...
 
 
 class MemberQueries:
@@ -36,10 +36,10 @@ class MemberQueries:
         self, subject: str, *, at_ms: int | None = None, alone: bool = True
     ) -> RetirementPreview:
         def read(mesh: MeshSnapshot) -> RetirementPreview:
-            preview = self._preview(mesh, subject, at_ms, alone=alone)
             site = find_site(subject, named_sites(mesh.tx, mesh.membership.members()))
+            preview = self._preview(mesh, site, at_ms, alone=alone)
             # The sync folder may hold writes of that device which have not been imported yet.
-            if site != mesh.own and self._mesh.may_have_unread_files(site_text(site)):
+            if site != mesh.own and self._mesh.unread_files_reason({site_text(site): subject}):
                 return replace(preview, warnings=[*preview.warnings, _UNREAD_FILES])
             return preview
 

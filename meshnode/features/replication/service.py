@@ -144,15 +144,7 @@ class ReplicationService:
     def _folder_reason(self, views: Sequence[PeerView]) -> str:
         """Return why the sync folder may still have changes from members that are not connected, or ""."""
         disconnected = [view for view in views if not (view.linked or view.retired)]
-        inbox = self._mesh.folder_inbox
-        if not (disconnected and self._mesh.config.sync_folder):
-            return ""
-        if self._mesh.folder_problem:
-            return f"cannot use the sync folder {self._mesh.folder_problem}"
-        if inbox is None:
-            return "the sync folder has not been read yet"
-        names = ", ".join(view.name or view.short for view in disconnected if view.site in inbox.unread)
-        return f"a file from {names} in the sync folder is incomplete or has not been imported" if names else ""
+        return self._mesh.unread_files_reason({view.site: view.name or view.short for view in disconnected})
 
     async def _deleted_rows_reason(self, views: Sequence[PeerView]) -> str:
         """Return a reason to keep waiting if a conflict needs a deleted row's values, or "".

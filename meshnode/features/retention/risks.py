@@ -12,7 +12,6 @@ from meshnode.model.authorization import site_label
 from meshnode.model.formatting import pluralize
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.membership import Membership
-from meshnode.runtime.site_lookup import find_site, named_sites
 from meshnode.store.blobs import references
 from meshnode.store.delivery.peer_delivery import PeerDelivery
 from meshnode.store.log import clock_ranges, gaps, history_requests
@@ -22,12 +21,11 @@ from meshnode.store.tables import queries
 from meshnode.store.tables.eligibility import open_replicated_table
 
 
-def preview_retirement(mesh: MeshSnapshot, subject: str, at_ms: int | None, *, alone: bool) -> RetirementPreview:
+def preview_retirement(mesh: MeshSnapshot, site: bytes, at_ms: int | None, *, alone: bool) -> RetirementPreview:
     """Return which of this node's events a retirement would revert, and warn if older values may be unrecoverable.
 
-    Unless `alone` is set, the devices that `subject` admitted after the cutoff are retired with it.
+    Unless `alone` is set, the devices that `site` admitted after the cutoff are retired with it.
     """
-    site = find_site(subject, named_sites(mesh.tx, mesh.membership.members()))
     cutoff = max(Hlc(mesh.now_ms, 0), meta.read_clock(mesh.tx)) if at_ms is None else Hlc(at_ms, 0)
     revoked = {site: cutoff}  # by author, the clock after which its events are reverted
     if not alone:
