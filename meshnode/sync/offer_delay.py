@@ -54,7 +54,7 @@ class OfferDelay:
         elif now_ms <= self._ends_at - self._wait_ms // 2:  # these still get at least half of the delay
             self._next_due_to = scanned_to
 
-    def is_due(self, now_ms: int) -> bool:
+    def end_if_due(self, now_ms: int) -> bool:
         """End the delay if it has elapsed or the wall clock stepped back, and return whether it ended.
 
         This advances `due_to`, the log position up to which events may be offered.

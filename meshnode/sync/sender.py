@@ -325,7 +325,7 @@ class Sender:
         # The delayed scan that follows events from the peer itself.
         if self._rescan_at is not None and _is_due(self._rescan_at, now_ms, RESCAN_MS):
             self.log_grew(now_ms)
-        if self._offer_delay is not None and self._offer_delay.is_due(now_ms):
+        if self._offer_delay is not None and self._offer_delay.end_if_due(now_ms):
             self._stage_wanted = True
         job = self._next_job(now_ms)
         if job is None:

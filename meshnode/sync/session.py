@@ -584,7 +584,7 @@ class SyncSession:
 
     def _time_passed(self, now_ms: int) -> Iterator[Effect]:
         """Release our delayed watermarks if they are due, and accept the peer's that were too far in the future."""
-        if self._sent_watermarks.is_due(now_ms):
+        if self._sent_watermarks.release_if_due(now_ms):
             self._started_sender().watermarks_advanced(now_ms)
         accepted = self._received_watermarks.time_passed(now_ms)
         if accepted:

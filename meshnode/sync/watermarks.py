@@ -65,8 +65,8 @@ class SentWatermarks:
         """Return when deferred entries are due."""
         return self._due_at
 
-    def is_due(self, now_ms: int) -> bool:
-        """Return True, once, when deferred entries are due, and make the next report include them.
+    def release_if_due(self, now_ms: int) -> bool:
+        """Make the next report include the deferred entries if they are due, and return whether they were.
 
         A deadline more than one idle period ahead means that the wall clock stepped back, and counts as due.
         """

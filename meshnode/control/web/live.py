@@ -229,11 +229,11 @@ class LiveResponse(Response):
                     await _send(send, event_text(ENDED, ""))
                     return
             notified = self._hub.notifier.listen()
-            for fragment in throttle.due(self._hub.seen, loop.time()):
+            for fragment in throttle.take_due(self._hub.seen, loop.time()):
                 html = await self._hub.html(fragment, first=fragment.name not in rendered)
                 rendered.add(fragment.name)
                 # If rendering failed (None), the page keeps its content.
-                if html is not None and throttle.has_changed(fragment, html, loop.time()):
+                if html is not None and throttle.update(fragment, html, loop.time()):
                     await _send(send, event_text(fragment.name, html))
                     sent_s = loop.time()
             now_s = loop.time()
@@ -257,7 +257,7 @@ class Throttle:
         self._rendered_s: dict[str, float] = {}
         self._sent: dict[str, bytes] = {}
 
-    def due(self, seen: Mapping[RefreshTrigger, int], now_s: float) -> list[LiveFragment]:
+    def take_due(self, seen: Mapping[RefreshTrigger, int], now_s: float) -> list[LiveFragment]:
         """Return the triggered fragments whose interval has passed, and mark them as rendered."""
         due_fragments = [
             fragment
@@ -269,8 +269,8 @@ class Throttle:
             self._rendered_s[fragment.name] = now_s
         return due_fragments
 
-    def has_changed(self, fragment: LiveFragment, html: str, now_s: float) -> bool:
-        """Return whether the HTML differs from what was last sent, and record it as sent."""
+    def update(self, fragment: LiveFragment, html: str, now_s: float) -> bool:
+        """Record the HTML as sent, and return whether it differs from what was last sent."""
         digest = blake3_256(html.encode("utf-8", "replace"))
         self._rendered_s[fragment.name] = now_s
         if self._sent.get(fragment.name) == digest:

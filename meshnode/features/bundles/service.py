@@ -90,13 +90,13 @@ class BundleService:
         for blob, number in ((each, part) for each in plan.blobs for part in range(each.chunks + 1)):
             read = partial(content.part_frames, blob=blob, number=number, offered=plan.offered, now_ms=wall_ms())
             await asyncio.to_thread(writer.write, await self._runtime.storage.read(read))
-            if throttle.is_due():
+            if throttle.restart_if_due():
                 yield _export_view(writer, to, frames)
         await asyncio.to_thread(writer.write, plan.opening())
         while not frames.done:
             if frame := await self._runtime.storage.read(frames.step):
                 await asyncio.to_thread(writer.write, frame)
-            if throttle.is_due():
+            if throttle.restart_if_due():
                 yield _export_view(writer, to, frames)
         seal = await self._runtime.storage.write(lambda engine: exporter.finish(engine.context, frames, writer.digest))
         await asyncio.to_thread(writer.finish, seal)
@@ -112,13 +112,13 @@ class BundleService:
         async with _Prefetcher(importer) as ahead:
             while (read := await ahead.next()) is not None:
                 await self._import_frame(importer, read)
-                if throttle.is_due():
+                if throttle.restart_if_due():
                     yield importer.view()
         await self._import_schema_records(importer)
         await self._update_definitions()
         blobs = ContentImport(self._runtime.storage, importer)
         while await blobs.step():
-            if throttle.is_due():
+            if throttle.restart_if_due():
                 yield importer.view()
         await blobs.finish()
         # The import may have queued history requests, which connected peers can answer too.
@@ -235,8 +235,8 @@ class _Throttle(msgspec.Struct):
 
     last: float = 0.0
 
-    def is_due(self) -> bool:
-        """Return whether to report progress now. If so, start the next interval."""
+    def restart_if_due(self) -> bool:
+        """Start the next interval if a progress report is due, and return whether it was."""
         now = asyncio.get_running_loop().time()
         due = now - self.last >= PROGRESS_INTERVAL_S
         self.last = now if due else self.last

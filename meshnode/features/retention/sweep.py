@@ -155,7 +155,8 @@ class Sweep:
             if data is None:  # removed since it was indexed
                 continue
             event = event_log.parse(data)
-            if not self._is_eligible(event, future_limit):
+            self._record_if_future_dated(event, future_limit)
+            if not self._is_eligible(event):
                 continue
             key = event.key_bytes
             if key != loaded_key:  # read again in each transaction, because the row may have changed in between
@@ -238,15 +239,16 @@ class Sweep:
         parents = {clock for claim in claims for clock in claim.parents or ()}
         return {each.rank for each in edits} | {each.rank for each in events if each.rank[:CLOCK_BYTES] in parents}
 
-    def _is_eligible(self, event: Event, limit: Hlc) -> bool:
-        """Return whether the next event may be removed, or supersede others.
+    def _record_if_future_dated(self, event: Event, limit: Hlc) -> None:
+        """Remember the row of an event above `limit`, so that it and the row's earlier events stay."""
+        if event.hlc > limit and self._is_valid(event):
+            self._future_dated_key = event.key_bytes
 
-        An event above `limit` is future-dated. Its row is remembered, so that the row's earlier events stay too.
-        """
+    def _is_eligible(self, event: Event) -> bool:
+        """Return whether an event may be removed, or supersede others."""
         if not self._is_valid(event):
             return False  # revoked or forged, so the events that it overwrote are needed (profile §9.4, §5.11)
-        if event.hlc > limit or event.key_bytes == self._future_dated_key:
-            self._future_dated_key = event.key_bytes
+        if event.key_bytes == self._future_dated_key:
             return False  # it may be reissued, with a date that depends on the events it replaced (profile §16)
         return event.hlc.physical < self._before_ms
 

@@ -162,17 +162,17 @@ def test_fragments_are_throttled_and_sent_only_when_changed() -> None:
 
     fragment = LiveFragment("rows", frozenset({RefreshTrigger.CHANGES}), html)
     pace, seen = Throttle([fragment]), dict.fromkeys(RefreshTrigger, 0)
-    assert pace.due(seen, 0.0) == [fragment]
-    assert pace.has_changed(fragment, "a", 0.0)
-    assert pace.due(seen, 10.0) == []
+    assert pace.take_due(seen, 0.0) == [fragment]
+    assert pace.update(fragment, "a", 0.0)
+    assert pace.take_due(seen, 10.0) == []
     seen[RefreshTrigger.TICK] += 1
-    assert pace.due(seen, 10.0) == []
+    assert pace.take_due(seen, 10.0) == []
     seen[RefreshTrigger.CHANGES] += 1
-    assert pace.due(seen, MIN_INTERVAL_S / 2) == []
+    assert pace.take_due(seen, MIN_INTERVAL_S / 2) == []
     assert pace.wait_s(seen, MIN_INTERVAL_S / 2) == MIN_INTERVAL_S / 2
-    assert pace.due(seen, MIN_INTERVAL_S) == [fragment]
-    assert not pace.has_changed(fragment, "a", MIN_INTERVAL_S)
-    assert pace.has_changed(fragment, "b", MIN_INTERVAL_S)
+    assert pace.take_due(seen, MIN_INTERVAL_S) == [fragment]
+    assert not pace.update(fragment, "a", MIN_INTERVAL_S)
+    assert pace.update(fragment, "b", MIN_INTERVAL_S)
 
 
 def test_newlines_in_a_fragment_do_not_end_the_event() -> None:
