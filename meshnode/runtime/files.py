@@ -28,12 +28,18 @@ class Files(Protocol):
     def refuses_edit(self, table_no: int, row: Mapping[str, object], cells: Mapping[str, object]) -> bool:
         """Return whether these cells would make a valid row break a constraint of its file."""
 
+    def dropped_columns(self, table_no: int) -> set[str]:
+        """Return the columns that a migration has removed from a table's file. The store keeps them."""
+
 
 class NoFiles:
     """Nothing is adopted, or the node is open only for reading."""
 
     async def flush(self, seconds: float = FLUSH_S) -> dict[str, str]:
         return {}
+
+    def dropped_columns(self, table_no: int) -> set[str]:
+        return set()
 
     def refuses_edit(self, table_no: int, row: Mapping[str, object], cells: Mapping[str, object]) -> bool:
         return False

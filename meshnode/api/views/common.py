@@ -421,6 +421,7 @@ class Receipt(View, frozen=True, kw_only=True):
     hlc: tuple[int, int]
     event_ids: list[str] = []
     seq: int = 0  # change feed position; `changes(since=seq)` yields later changes
+    warnings: list[str] = []  # about written columns that the adopted file no longer has
 
 
 class ImportReport(View, frozen=True, kw_only=True):

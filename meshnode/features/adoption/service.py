@@ -260,6 +260,11 @@ class AdoptionService:
             return bool(checks.problem({**shown, **cells})) and not checks.problem(shown)
         return False
 
+    def dropped_columns(self, table_no: int) -> set[str]:
+        """Return the columns that a migration has removed from a table's file. The store keeps them."""
+        bindings = (each.copy.session.bindings.get(table_no) for each in list(self._followers.values()))
+        return {name for each in bindings if each for name in each.once_dropped if name not in each.columns}
+
     async def run_for_table(self, table_no: int, job: Callable[[Workspace, Session], T], *, writes: bool = True) -> T:
         """Run a job for the file that shows a table, between two rounds, and then write its changes to the file.
 

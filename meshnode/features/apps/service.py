@@ -73,7 +73,7 @@ class AppService:
             context = engine.context
 
             def work(tx: Tx) -> WrittenView:
-                receipt = receipt_of(context, tables, write_rows(context, tx, planned))
+                receipt = receipt_of(context, self._runtime.files, tables, write_rows(context, tx, planned))
                 return WrittenView(receipt=receipt, epoch=epochs.current(tx).hex())
 
             return context.transact(work)

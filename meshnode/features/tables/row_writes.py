@@ -15,7 +15,7 @@ combines the two edits, or else the event says that it has not seen the other va
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum
 from typing import Any, NamedTuple, TypeAlias
@@ -42,6 +42,7 @@ from meshnode.merge.rows import RowState
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event, Scalar
 from meshnode.model.tokens import without_internal
+from meshnode.runtime.files import Files
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
 from meshnode.store.tables.definition import ReplicatedTable
@@ -119,7 +120,7 @@ def write_rows(context: Context, tx: Tx, writes: Sequence[RequestedWrite]) -> li
     return events
 
 
-def receipt_of(context: Context, tables: Iterable[str], events: Sequence[Event]) -> Receipt:
+def receipt_of(context: Context, files: Files, tables: Iterable[str], events: Sequence[Event]) -> Receipt:
     """Build the receipt for these events. With no events, it carries the current clock."""
     clock = events[-1].hlc if events else context.clock
     return Receipt(
@@ -128,7 +129,24 @@ def receipt_of(context: Context, tables: Iterable[str], events: Sequence[Event])
         hlc=(clock.physical, clock.logical),
         event_ids=[event.event_id.hex() for event in events],
         seq=context.counters.next_change - 1,
+        warnings=list(_dropped_column_warnings(context, files, events)) if context.adopted else [],
     )
+
+
+def _dropped_column_warnings(context: Context, files: Files, events: Sequence[Event]) -> Iterator[str]:
+    """Warn of each written column that its adopted file has lost. It is no error, because other files may have it."""
+    written: dict[tuple[str, str], set[str]] = {}
+    for event in events:
+        written.setdefault((event.schema, event.table), set()).update(event.columns or ())
+    for (schema, table), columns in written.items():
+        entry = context.tables.cached(schema, table)
+        if entry is None or entry.no is None:
+            continue
+        for name in sorted(columns & files.dropped_columns(entry.no)):
+            yield (
+                f"the adopted file no longer has column {name!r} of table {entry.text!r}, so the value may appear only "
+                "on devices that have not migrated; if the column was renamed, use its new name"
+            )
 
 
 def check_patches(tx: Tx, schema: str, writes: Sequence[RequestedWrite]) -> None:

@@ -197,7 +197,9 @@ class TableService:
 
         def write(engine: Engine) -> Receipt:
             context = engine.context
-            return context.transact(lambda tx: receipt_of(context, tables, write_rows(context, tx, writes)))
+            return context.transact(
+                lambda tx: receipt_of(context, self._runtime.files, tables, write_rows(context, tx, writes))
+            )
 
         return await self._runtime.write(write, rows_of={(each.schema, each.table) for each in writes})
 
@@ -214,7 +216,12 @@ class TableService:
         def write(engine: Engine) -> Receipt:
             context = engine.context
             return context.transact(
-                lambda tx: receipt_of(context, [table], write_changes(context, tx, list(prepare(context, tx, changes))))
+                lambda tx: receipt_of(
+                    context,
+                    self._runtime.files,
+                    [table],
+                    write_changes(context, tx, list(prepare(context, tx, changes))),
+                )
             )
 
         return await self._runtime.write(write, rows_of={(each.schema, each.table) for each in changes})

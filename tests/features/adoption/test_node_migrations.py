@@ -115,3 +115,17 @@ async def test_the_answers_about_migrations_are_flags_of_adopt(tmp_path):
     assert "can apply twice" in (await asyncio.to_thread(done, home, "adopt", str(file), *flags)).out
     assert query(file, "SELECT count(*) FROM t") == [(200,)]
     assert "both columns" in (await asyncio.to_thread(call, home, "adopt", str(file), "--rename", "t.price=id")).err
+
+
+async def test_a_put_to_a_dropped_column_warns(tmp_path):
+    home, file = tmp_path / "home", tmp_path / "shop.db"
+    do(file, f"{SHOP} {ROWS} ALTER TABLE t ADD name")
+    async with Node(home, config=loopback()) as node:
+        await node.adopt_file(file)
+        do(file, "BEGIN IMMEDIATE; ALTER TABLE t DROP price; PRAGMA user_version = 1; COMMIT")
+        (warning,) = (await node.put("t", {"id": 1}, {"price": 7, "name": "a"})).warnings
+        assert "no longer has column 'price' of table 't'" in warning
+        assert (await node.put("t", {"id": 1}, {"price": 8}, base={"price": 7})).warnings == [warning]
+        assert (await node.put("t", {"id": 2}, {"name": "b"})).warnings == []
+    assert query(file, "SELECT name FROM t") == [("a",), ("b",)]
+    assert warning in (await asyncio.to_thread(done, home, "put", "t", "id=1", "price=9")).err

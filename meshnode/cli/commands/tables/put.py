@@ -12,7 +12,7 @@ from meshnode.api.column_values import split_key
 from meshnode.api.views.common import Receipt
 from meshnode.cli import connect
 from meshnode.cli.columns import find_table, parse_fields
-from meshnode.cli.output import print_one
+from meshnode.cli.output import print_one, print_warnings
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -25,6 +25,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     """Write the row."""
     receipt = connect.run(_put(options))
+    print_warnings(receipt.warnings)
     if options.output in ("json", "jsonl"):
         print_one(receipt, options.output)
     return 0
