@@ -44,7 +44,15 @@ from meshnode.features.adoption.file.id_blocks import LAST_ID
 from meshnode.features.adoption.file.key_notes import Key
 from meshnode.features.adoption.file.tables import Rule, Unique, Values, differing, same_value
 from meshnode.features.adoption.file_conflicts import Version
-from meshnode.features.adoption.sync import base_rows, key_changes, limits, references, reused_ids, store_rows
+from meshnode.features.adoption.sync import (
+    base_rows,
+    key_changes,
+    limits,
+    missed_deletes,
+    references,
+    reused_ids,
+    store_rows,
+)
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Hidden, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.capture import insert_token, is_trackable, mesh_key, new_base
@@ -59,7 +67,7 @@ from meshnode.model.schema_records import MergeRule
 from meshnode.model.tokens import plain_name
 from meshnode.store.log import event_log, gaps, history_gaps, removed_ranges
 from meshnode.store.tables import row_states, token_keys, whole_rows
-from meshnode.store.tables.adopted_files import Existing, FileState, Queue
+from meshnode.store.tables.adopted_files import CaptureGap, Existing, FileState, Queue
 from meshnode.store.tables.definition import quote
 from meshnode.store.tables.pending_rows import RowId
 
@@ -182,12 +190,12 @@ class Matcher:
 
     def _keep_null(self, workspace: Workspace, key: bytes, stored: StoreRow, name: str) -> None:
         """Record a conflict if the application may have cleared a value. Signing takes the null for an unset cell."""
-        rank = stored.newest([name])
-        if written_ms(rank) > self._synced_ms or name in workspace.latest_columns(self._table):
-            return  # the file may never have shown the value, or the merge rule `latest` allows no conflict
-        if self._state.released_position and not self._has_shown(workspace, key, rank):
-            return  # it arrived after the release
-        ours = Version.local(workspace.context.site, self._ambiguous[key].at_ms, None)
+        rank, cleared_ms = stored.newest([name]), self._ambiguous[key].at_ms
+        log_end = self._state.released_position or None
+        gap = CaptureGap([self._table.app.name], self._synced_ms, max(self._synced_ms, cleared_ms), log_end)
+        if not missed_deletes.predates(workspace, gap, rank) or name in workspace.latest_columns(self._table):
+            return  # the file never had the value, or the merge rule `latest` allows no conflict
+        ours = Version.local(workspace.context.site, cleared_ms, None)
         theirs = Version(rank, stored.values.get(name))
         file_conflicts.keep_value(workspace.tx, (self._table.no, key), name, ours, theirs, workspace.now_ms)
 

@@ -46,7 +46,7 @@ def record(workspace: Workspace, gap: CaptureGap, inserted: Iterable[RowId]) -> 
         for key, stored in store_rows.load_all(workspace.tx, table, keys).items():
             row = table_no, key
             # `newest([])` is the row's oldest write that still shows.
-            if _predates(workspace, gap, stored.newest([])) and not _has_losing_delete(workspace, row):
+            if predates(workspace, gap, stored.newest([])) and not _has_losing_delete(workspace, row):
                 add_conflict(workspace, table, stored, gap.noticed_ms)
 
 
@@ -58,8 +58,8 @@ def add_conflict(workspace: Workspace, table: BoundTable, stored: StoreRow, dele
     file_conflicts.add(workspace.tx, (table.no, table.encode_key(stored.values)), detail, workspace.now_ms, delete.rank)
 
 
-def _predates(workspace: Workspace, gap: CaptureGap, rank: Rank) -> bool:
-    """Return whether a write is old enough to have been in the file, so that its row may have been deleted there.
+def predates(workspace: Workspace, gap: CaptureGap, rank: Rank) -> bool:
+    """Return whether a write is old enough to have been in the file, so that it may have been removed there.
 
     The gap lasted from the file's last checkout, at `synced_ms`, until `noticed_ms`.
     """
