@@ -12,16 +12,14 @@ from collections.abc import Iterable, Iterator, Mapping
 from msgspec.structs import replace
 
 from meshnode.api.views.common import RowView, Values
-from meshnode.codec import cbor
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.features.adoption.sync import base_rows
 from meshnode.features.history.table_history import TableHistory
 from meshnode.features.history.unwritten import UnwrittenCells
 from meshnode.model.conflict import same_value
-from meshnode.model.event import Cell, KeyValue
+from meshnode.model.event import Cell
 from meshnode.model.tokens import without_internal
 from meshnode.runtime.row_queries import row_view
-from meshnode.store.tables import token_keys
 from meshnode.store.tables.queries import presentable
 
 
@@ -45,24 +43,17 @@ class AdoptedRows:
         """Yield the changes without the cells that have their exported value, and skip those with no cell left."""
         written = defaultdict[bytes, set[str]](set)  # the columns by key, because a repeated key's later values win
         for change in changes:
-            if not (rows := self._live_rows(change.key)):
+            if not (rows := self._history.rows.get_all(change.key)):
                 yield change
                 continue
-            (row, *hidden), cells = rows, change.columns or {}
+            (row, *hidden), cells = map(row_view, rows), change.columns or {}
             # A hidden row is exported under the id of the shown one, which it must not overwrite.
             if any(each.columns.keys() <= cells.keys() and not self._differing(each, cells) for each in hidden):
                 continue
-            names = written[cbor.encode(row.key)]
+            names = written[rows[0].key_bytes]
             names |= self._differing(row, cells)
             if changed := {name: value for name, value in cells.items() if name in names}:
                 yield change if row.incomplete else replace(change, columns=changed)  # it needs every cell to be shown
-
-    def _live_rows(self, key: Mapping[str, KeyValue]) -> list[RowView]:
-        """Return the rows with this key, starting with the one that a write changes. An invalid key has none."""
-        tx, table, keys = self._history.tx, self._history.table, [key]
-        if token_keys.is_plain_key(table, key):
-            keys = [{**key, table.key[-1].name: token} for token, _ in token_keys.rows_with_key(tx, table.no, key)]
-        return [row_view(row) for each in keys if table.resolves(each) and (row := self._history.rows.get(each))]
 
     def _differing(self, row: RowView, cells: Mapping[str, Cell]) -> set[str]:
         """Return the columns in which the cells differ from a row's export, including any that the table lacks."""

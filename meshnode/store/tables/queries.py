@@ -30,7 +30,7 @@ from meshnode.store.tables import row_states
 from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.row_states import unpack_state
-from meshnode.store.tables.token_keys import complete_key
+from meshnode.store.tables.token_keys import complete_key, is_plain_key, rows_with_key
 from meshnode.store.tables.value_lookup import lookup_values
 from meshnode.store.tables.whole_rows import WholeRows
 
@@ -91,6 +91,14 @@ class Table:
         """Return the live row with this key, or None. Raises UsageError for an invalid key."""
         found = self.find(key)
         return None if found is None else found.row
+
+    def get_all(self, key: Mapping[str, KeyValue]) -> list[Row]:
+        """Return the live rows that share a key, starting with the one that `get` returns. An invalid key has none."""
+        table = self.destination
+        if not is_plain_key(table, key):
+            return [row] if table.resolves(key) and (row := self.get(key)) else []
+        found = (({**key, table.key[-1].name: token}, state) for token, state in rows_with_key(self._tx, table.no, key))
+        return [row for each, state in found if (row := self._row(cbor.encode(each), state, each))]
 
     def find(self, key: Mapping[str, KeyValue]) -> StoredRow | None:
         """Return the row with this key, live or not, or None. Raises UsageError for an invalid key."""
@@ -197,11 +205,11 @@ class Table:
         """Combine a row's state with its values. `reason` is why the table refuses the row, which then has none."""
         return StoredRow(key_bytes, state, reason, self._row(key_bytes, state) if reason is None else None)
 
-    def _row(self, key_bytes: bytes, state: RowState) -> Row | None:
+    def _row(self, key_bytes: bytes, state: RowState, decoded_key: dict[str, Any] | None = None) -> Row | None:
         """Read a row's values from the table, or return None if it is deleted or missing there."""
         if not state.exists:
             return None
-        key = key_of(key_bytes)
+        key = decoded_key or key_of(key_bytes)
         if not self.destination.resolves(key):
             return None  # left over from an earlier primary key
         found = self._tx.execute(self._select, [key[column.name] for column in self.destination.key]).fetchone()

@@ -3,7 +3,7 @@
 import pytest
 from support.cookbook import column, execute
 
-from meshnode import ImportOptions
+from meshnode import ImportOptions, RowChange, UsageError
 from meshnode.testing import LocalMesh
 
 pytestmark = pytest.mark.slow
@@ -106,3 +106,18 @@ async def test_an_import_writes_only_the_cells_that_it_changes(tmp_path):
         await mesh.wait_synced()
         assert column(theirs, "SELECT body || ' ' || color FROM notes") == ["edited blue", "second red", "third red"]
         assert await desk.conflicts() == []
+
+
+async def test_a_hub_skips_unchanged_rows_with_text_keys_and_still_refuses_bad_ones(tmp_path):
+    path = tmp_path / "app.db"
+    execute(path, "CREATE TABLE notes (id TEXT PRIMARY KEY, body TEXT)", "INSERT INTO notes VALUES ('a', 'first')")
+    async with LocalMesh("desk", "hub") as mesh:
+        desk, hub = mesh
+        await desk.adopt_file(path)
+        await mesh.wait_synced()
+        before = await hub.explain("notes", {"id": "a"})
+        await round_trip(mesh, hub, tmp_path / "notes.csv")
+        assert await hub.explain("notes", {"id": "a"}) == before
+        for key, columns, message in (({"id": "a"}, {"bodi": None}, "bodi"), ({"uid": "a"}, {"body": "first"}, "key")):
+            with pytest.raises(UsageError, match=message):
+                await hub.import_rows("notes", [RowChange(key=key, columns=columns)])
