@@ -14,17 +14,13 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from meshnode.codec.digest import blake3_256
-from meshnode.engine.conflicts import conflict_store
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError
-from meshnode.model.conflict import ID_BYTES, SITE_OF_RANK, Status, same_value
+from meshnode.model.conflict import ID_BYTES, SITE_OF_RANK, Status
 from meshnode.model.hlc import Hlc, Rank, rank_bytes
 from meshnode.store.blobs import references
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.sqlite.id_maps import SiteNumbers
-from meshnode.store.tables import row_states
 from meshnode.store.tables.pending_rows import RowId
-from meshnode.store.tables.value_lookup import lookup_side
 
 VALUE: Final = "value"
 """The kind of conflict in which one of two values lost."""
@@ -79,6 +75,10 @@ class FileConflict(NamedTuple):
     change: int  # the sequence number of its last change, for subscribers
     recorded_ms: int
     detail: Detail
+
+    @property
+    def is_incomplete_row(self) -> bool:
+        return self.active and self.detail.kind == _INCOMPLETE
 
 
 def keep_value(
@@ -174,37 +174,12 @@ def undecided(tx: Tx, table_no: int, kind: str) -> list[FileConflict]:
 
 def hides_remainder(tx: Tx, row: RowId) -> bool:
     """Return whether a file hides a row because it is only what an edit left of a deleted one."""
-    return any(each.active and each.detail.kind == _INCOMPLETE for each in of_row(tx, row))
+    return any(each.is_incomplete_row for each in of_row(tx, row))
 
 
-def repeated_by(tx: Tx, conflict: FileConflict) -> frozenset[bytes]:
-    """Return the IDs of the engine's edit-against-delete conflicts that an incomplete row's conflict duplicates.
-
-    Both describe the same two writes, so only the file's is listed, and resolving it ends the others.
-    """
-    if conflict.detail.kind != _INCOMPLETE or not conflict.active:
-        return frozenset()
-    # An edit is a duplicate only if it outlived the delete, and the file's conflict shows all its values.
-    state, duplicates = row_states.get(tx, *conflict.row), set()
-    shown_values = {
-        name: value for name, value in conflict.detail.first.value.items() if state and name in state.columns
-    }
-    for each in conflict_store.derived(tx, *conflict.row):
-        write, delete = (each.ours, each.theirs) if each.ours.is_write else (each.theirs, each.ours)
-        # A conflict with a delete concerns the whole row, so it has no column.
-        if each.column is None and each.status is Status.OPEN and write.rank > delete.rank:
-            cells = lookup_side(tx, SiteNumbers(), write, None).value
-            if isinstance(cells, dict) and all(
-                same_value(value, shown_values.get(name)) for name, value in cells.items()
-            ):
-                duplicates.add(each.id)
-    return frozenset(duplicates)
-
-
-def all_repeated(tx: Tx) -> frozenset[bytes]:
-    """Return the IDs of the engine's conflicts that are not listed, so that one clash is one conflict."""
-    incomplete = _select(tx, "active AND instr(detail, ?)", _encode(_INCOMPLETE))
-    return frozenset().union(*(repeated_by(tx, each) for each in incomplete))
+def of_incomplete_rows(tx: Tx) -> list[FileConflict]:
+    """Return the conflicts of all rows that are hidden because they are incomplete."""
+    return [each for each in _select(tx, "active AND instr(detail, ?)", _encode(_INCOMPLETE)) if each.is_incomplete_row]
 
 
 def recorded_keys(tx: Tx, table_no: int) -> list[bytes]:

@@ -18,7 +18,7 @@ from meshnode.codec.digest import blake3_256
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import CorruptStateError, EnvelopeError, NotFoundError
-from meshnode.features.adoption import file_conflicts
+from meshnode.features.adoption import file_conflicts, repeated_conflicts
 from meshnode.features.adoption.file_conflicts import FileConflict
 from meshnode.features.conflicts import versions
 from meshnode.features.conflicts.value_display import brief
@@ -183,7 +183,7 @@ class Causes:
         if kinds - {Kind.CELL, Kind.ORIGIN, Kind.CYCLE}:
             found += conflict_store.open_deletes(tx)
             found += file_conflicts.page(tx, table_no=None, everything=False, limit=-1)
-        repeated = file_conflicts.all_repeated(tx)  # the engine's conflicts that a file lists too
+        repeated = repeated_conflicts.all_repeated(tx)
         return [Entry.of(each) for each in found if each.status is Status.OPEN and each.id not in repeated]
 
     def _group(self, members: dict[bytes, Entry]) -> Group:

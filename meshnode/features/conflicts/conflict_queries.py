@@ -25,7 +25,7 @@ from meshnode.codec import cbor
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import CorruptStateError, EnvelopeError, NotFoundError
-from meshnode.features.adoption import file_conflicts
+from meshnode.features.adoption import file_conflicts, repeated_conflicts
 from meshnode.features.adoption.file_conflicts import FileConflict, Version
 from meshnode.features.conflicts import versions
 from meshnode.features.conflicts.causes import Causes, Entry
@@ -138,7 +138,7 @@ class ConflictQueries:
 def count_open(tx: Tx) -> tuple[int, int]:
     """Return the numbers of certain and of possible open conflicts, of every kind."""
     certain, possible = conflict_store.count_open(tx)
-    certain -= len(file_conflicts.all_repeated(tx))  # those that both ledgers have count once
+    certain -= len(repeated_conflicts.all_repeated(tx))  # those that both ledgers have count once
     return certain + file_conflicts.count_open(tx) + versions.count_open(tx), possible
 
 
@@ -147,15 +147,15 @@ def stored_conflicts(
 ) -> list[Conflict | FileConflict]:
     """Return the latest conflicts of both ledgers: enough to fill `limit`, or all about one content ID.
 
-    `everything` includes closed conflicts. One that both ledgers have is returned only as the file's.
+    `everything` includes closed conflicts. One that both ledgers have is returned once.
     """
-    repeated = file_conflicts.all_repeated(tx)
+    repeated = repeated_conflicts.all_repeated(tx)
     most = limit + len(repeated) if content_id is None else _NO_LIMIT
-    of_engine = conflict_store.page(tx, table_no=table_no, everything=everything, limit=most)
     found: list[Conflict | FileConflict] = [
-        *(each for each in of_engine if each.id not in repeated),
+        *conflict_store.page(tx, table_no=table_no, everything=everything, limit=most),
         *file_conflicts.page(tx, table_no=table_no, everything=everything, limit=most),
     ]
+    found = [each for each in found if each.id not in repeated]
     return found if content_id is None else [each for each in found if content_id_of(each) == content_id]
 
 

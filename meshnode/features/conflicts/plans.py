@@ -24,7 +24,7 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError
-from meshnode.features.adoption import file_conflicts
+from meshnode.features.adoption import file_conflicts, repeated_conflicts
 from meshnode.features.adoption import resolution as file_resolution
 from meshnode.features.adoption.file.tables import Reference
 from meshnode.features.adoption.sync import base_rows, key_changes, repairs, store_rows
@@ -190,7 +190,7 @@ class Plan:
                 assert isinstance(choice, Side)
                 choose_origin(context, tx, entry.row, choice.site)
             else:  # recorded by an adopted file; the engine may list the same conflict
-                settled_ids[entry.row] |= file_conflicts.repeated_by(tx, record)
+                settled_ids[entry.row] |= repeated_conflicts.repeated_by(tx, record)
                 file_resolution.close(tx, record, wants_row=choice is not entry.sides[1])
         return settled_ids, confirmations
 

@@ -83,3 +83,49 @@ def test_a_member_with_every_column_of_a_deleted_row_completes_it_after_a_full_e
         await mesh.execute(a, "UPDATE t0 SET a = 'v5' WHERE id = 'k'")
 
     assert play(script, schema=TEXT_KEYS).findings == []
+
+
+EDIT, OTHER_EDIT, DELETE = "UPDATE t0 SET a = 'v3'", "UPDATE t0 SET a = 'v4'", "DELETE FROM t0"
+
+
+async def write_apart(mesh, *writes):
+    """Sync a row, and then run each device's statement while they are disconnected."""
+    await mesh.execute(mesh.members[0], "INSERT INTO t0 (id, a, b) VALUES ('k', 'v1', 'v2')")
+    await act(mesh, mesh.members[0], "sync", "cut")
+    for device, statement in writes:
+        await mesh.execute(device, statement)
+        await asyncio.sleep(1)
+
+
+async def only_conflict(mesh):
+    await act(mesh, mesh.members[0], "sync")
+    (ours,), (theirs,) = [await device.node.conflicts() for device in mesh.members]
+    assert ours.id == theirs.id
+    return ours
+
+
+@pytest.mark.parametrize(("other", "order"), [(OTHER_EDIT, 1), (DELETE, 1), (DELETE, -1)])
+def test_a_file_that_still_has_the_loser_adds_no_conflict_to_a_rebuilt_store(other, order):
+    async def script(mesh):
+        a, b = mesh.members
+        await write_apart(mesh, *[(a, EDIT), (b, other)][::order])
+        for transfer in (a.node.export_events, b.node.import_events):
+            async for _ in transfer(mesh.folder / "bundle"):
+                pass
+        await act(mesh, a, "rebuild")
+        await only_conflict(mesh)
+
+    assert play(script, schema=TEXT_KEYS).findings == []
+
+
+def test_edits_before_and_after_a_delete_are_one_conflict():
+    async def script(mesh):
+        a, b = mesh.members
+        await write_apart(mesh, (a, EDIT), (b, DELETE), (a, "UPDATE t0 SET b = 'v5'"))
+        conflict = await only_conflict(mesh)
+        assert conflict.ours.value == {"a": "v3", "b": "v5"}
+        async with a.undone():
+            await a.node.acknowledge_conflict(conflict.id)
+            assert await a.node.conflicts() == []
+
+    assert play(script, schema=TEXT_KEYS).findings == []
