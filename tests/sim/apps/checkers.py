@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass
-from itertools import permutations
+from itertools import combinations, permutations
 from operator import length_hint
 from typing import Final
 
@@ -222,6 +222,24 @@ async def same_conflicts(state: State) -> Findings:
                 yield Finding(f"{other.name} does not list {one.name}'s {describe(each)}")
 
 
+async def listed_once(state: State) -> Findings:
+    """No device lists two conflicts between the same values of one cell or row, unless one ran an earlier release."""
+    for device in () if state.mesh.has("upgrade") else state.mesh.members:
+        for one, other in combinations(state.open_conflicts(device), 2):
+            if {one.kind, other.kind} <= {"write", "value", "incomplete"} and _subject(one) == _subject(other):
+                yield Finding(f"{device.name} lists both the {describe(one)} and the {describe(other)}")
+
+
+def _subject(conflict: ConflictView) -> tuple[object, ...]:
+    """Return a conflict's place and values. A row may be listed with or without its key and its nulls."""
+    values = set()
+    for value in (conflict.ours.value, conflict.theirs.value):
+        cells = value if isinstance(value, dict) else {conflict.column: value}
+        values.add(frozenset((k, repr(v)) for k, v in cells.items() if v is not None and k not in conflict.key))
+    unknown = [side.event for side in (conflict.ours, conflict.theirs) if not side.kept]
+    return conflict.table, conflict.key, conflict.column, values, unknown
+
+
 async def converted_once(state: State) -> Findings:
     """A data migration applies to a value at most once."""
     for table in state.mesh.schema.tables:
@@ -365,6 +383,7 @@ QUICK: Final[tuple[Checker, ...]] = (
 CHECKERS: Final = (
     *QUICK,
     same_conflicts,
+    listed_once,
     attachments_readable,
     check_is_clean,
     restart_signs_nothing,

@@ -139,6 +139,11 @@ def conflicts_only_at_the_loser() -> Patch:
     return _around(conflict_store, "put", lambda put, tx, each: each.ours.rank < each.theirs.rank and put(tx, each))
 
 
+def conflicts_listed_twice() -> Patch:
+    """The list repeats each of the engine's conflicts."""
+    return _around(conflict_store, "page", lambda page, tx, **filters: page(tx, **filters) * 2)
+
+
 def undeclared_rules_ignored() -> Patch:
     """A profile's `unique` rule applies only if the schema declares it too."""
     return patch.object(Rule, "covers", lambda rule, _row: rule.is_declared)

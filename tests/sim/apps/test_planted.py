@@ -19,6 +19,7 @@ CAUGHT_BY = {
     "hidden_rows_cannot_be_shown": faults.column_taken_for_unique,
     "references_hold": faults.birth_tokens_ignored,
     "same_conflicts": faults.conflicts_only_at_the_loser,
+    "listed_once": faults.conflicts_listed_twice,
     "converted_once": faults.versions_not_checked,
     "files_valid": faults.local_triggers_skipped,
     "profile_holds": faults.undeclared_rules_ignored,
