@@ -187,10 +187,10 @@ class DeletedRows:
         return table.values.are_known(row.key, row.tombstone, lacks_columns=not cells.keys() >= set(table.columns))
 
     def _sources(self, table: _Table, row: DeletedRow) -> set[bytes]:
-        """Return the members whose events of the row are here. One that has erased current values never counts."""
+        """Return the members whose events of the row are here. One that may have erased its values is left out."""
         record = fetched_rows.read(self._tx, row.tombstone) or FetchedRow()
         sources = set(record.sources)
-        if not table.values.has_erased:
+        if not table.values.may_have_erased(row.key):
             sources.add(meta.read_bytes(self._tx, meta.SITE))
         return sources
 

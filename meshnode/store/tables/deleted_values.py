@@ -47,11 +47,15 @@ class DeletedValues:
         self._gaps = history_gaps.of_table(tx, entry)
         self._is_open = cache(lambda gap: not history_gaps.is_closed(tx, entry, gap))
 
-    @property
-    def has_erased(self) -> bool:
-        """Whether this device has evicted values that were current."""
+    def may_have_erased(self, key: bytes) -> bool:
+        """Return whether this device may have evicted values that a row had when it was deleted."""
         # A gap without a site was caused by this device.
-        return any(gap.reason == history_gaps.EVICTED_ALL and not gap.site and self._is_open(gap) for gap in self._gaps)
+        gaps = [gap for gap in self._gaps if gap.reason == history_gaps.EVICTED_ALL and not gap.site]
+        events = event_log.of_row(self._tx, self._table_no, key) if gaps else []
+        # A row that was deleted and inserted again has no values from before that delete.
+        former_row = events[: len(events) - len(_since_insert(events))]
+        start_ms = max((event.hlc.physical for _, event in former_row if event.columns is None), default=0)
+        return any(start_ms <= gap.until_ms and self._is_open(gap) for gap in gaps)
 
     def are_known(self, key: bytes, tombstone: Rank, *, lacks_columns: bool) -> bool:
         """Return whether a deleted row can be restored whole.

@@ -11,6 +11,7 @@ from sim.apps.schema import Schema, Table
 pytestmark = pytest.mark.slow
 
 RENAMING = Schema([Table("text", ("t0", "t0"))] * 2, [("rename", "t0")])
+EDIT, OTHER_EDIT, DELETE = "UPDATE t0 SET a = 'v3'", "UPDATE t0 SET a = 'v4'", "DELETE FROM t0"
 
 
 def test_wait_does_not_succeed_before_a_member_was_asked_for_a_deleted_row():
@@ -85,9 +86,6 @@ def test_a_member_with_every_column_of_a_deleted_row_completes_it_after_a_full_e
     assert play(script, schema=TEXT_KEYS).findings == []
 
 
-EDIT, OTHER_EDIT, DELETE = "UPDATE t0 SET a = 'v3'", "UPDATE t0 SET a = 'v4'", "DELETE FROM t0"
-
-
 async def write_apart(mesh, *writes):
     """Sync a row, and then run each device's statement while they are disconnected."""
     await mesh.execute(mesh.members[0], "INSERT INTO t0 (id, a, b) VALUES ('k', 'v1', 'v2')")
@@ -127,5 +125,20 @@ def test_edits_before_and_after_a_delete_are_one_conflict():
         async with a.undone():
             await a.node.acknowledge_conflict(conflict.id)
             assert await a.node.conflicts() == []
+
+    assert play(script, schema=TEXT_KEYS).findings == []
+
+
+def test_a_row_that_was_inserted_again_after_a_full_eviction_can_be_restored():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id) VALUES ('k')")
+        await act(mesh, a, "sync")
+        for device in mesh.members:
+            await device.node.evict("t0", before_ms=mesh.now_ms, everything=True)
+        await asyncio.sleep(1)
+        await mesh.execute(a, DELETE)
+        await a.flush()
+        await write_apart(mesh, (a, EDIT), (b, DELETE))
 
     assert play(script, schema=TEXT_KEYS).findings == []
