@@ -142,3 +142,14 @@ def test_a_row_that_was_inserted_again_after_a_full_eviction_can_be_restored():
         await write_apart(mesh, (a, EDIT), (b, DELETE))
 
     assert play(script, schema=TEXT_KEYS).findings == []
+
+
+def test_a_delete_after_a_rebuild_does_not_conflict_with_the_same_files_insert():
+    async def script(mesh):
+        a, b = mesh.members
+        await write_apart(mesh, (b, EDIT))
+        await act(mesh, a, "rebuild")
+        await mesh.execute(a, DELETE)
+        assert (await only_conflict(mesh)).theirs.value == {"a": "v3"}
+
+    assert play(script, schema=TEXT_KEYS).findings == []

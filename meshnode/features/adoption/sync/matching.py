@@ -396,6 +396,9 @@ class Matcher:
             unseen = {name for name, rank in ranks.items() if written_ms(rank) > at_ms}
         else:
             unseen = {name for name, rank in ranks.items() if not self._has_shown(workspace, row[1], rank)}
+        # An event has the date of its note, so this insert came from the file and needed no checkout.
+        insert = workspace.context.site, note.inserted_ms
+        unseen -= {name for name, rank in ranks.items() if (rank[SITE_OF_RANK], written_ms(rank)) == insert}
         shown = {name: value for name, value in stored.values.items() if name not in unseen}
         base = BaseRow(shown, hidden=Hidden.DELETED, unsigned=Unsigned(Action.DELETE))
         base_rows.replace(workspace.tx, row, None, base)
