@@ -12,7 +12,7 @@ has lost without being seen:
 
 A write's *claims* say what it includes in each column, and a delete counts as a write to every column. An *annotation*
 is an event that changes no cell. It holds the claims of a delete (as that delete's *carrier*), a value that had lost
-before it was signed, or a decision that needed no write. A *write-back* stores the result of a merge rule.
+before it was signed, or a decision to keep the winner, with its value. A *write-back* stores a merge rule's result.
 
 Inclusion is transitive, so the result is the same for any set of events that has the heads. That lets every device
 agree, whatever it has compacted. A write without ancestry counts as including all earlier ones, and is never listed as
@@ -79,6 +79,8 @@ class Write(msgspec.Struct, eq=False):
         """
         if column not in self.cells:
             return True
+        if self.kind is Kind.ANNOTATION and other.rank in self.included(column):  # it may be a decision to keep `other`
+            return not other.is_logged or self.agrees_with(other, column)
         is_edit, other_is_edit = self.is_mergeable(column), other.is_mergeable(column)
         if is_edit and all(each in other.included(column) for each in self.latest_edits(column)):
             return True  # the other has already merged these edits

@@ -171,7 +171,7 @@ class Plan:
     def _close_conflicts(self) -> tuple[dict[RowId, set[bytes]], list[LocalChange]]:
         """Close the picked conflicts on this device. Return the IDs to close elsewhere by row, and the confirmations.
 
-        Other devices learn of a decision from an event, so a row that does not change gets an empty *confirmation*.
+        Other devices learn of a decision from an event, so a row that does not change gets a *confirmation*.
         """
         context, workspace, tx = self._scope.context, self._scope.workspace, self._tx
         settled_ids = defaultdict[RowId, set[bytes]](set)

@@ -21,10 +21,12 @@ from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.adoption.sync.limits import payloads
 from meshnode.features.tables.reinserts import insert_over
 from meshnode.merge.rows import RowState
+from meshnode.model.blobs import fits_reference
 from meshnode.model.conflict import Side, Status, same_value
 from meshnode.model.event import Cell
 from meshnode.model.site import short_text
-from meshnode.model.tokens import parent_name
+from meshnode.model.tokens import lost_name, parent_name
+from meshnode.store.blobs import large_values
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import deleted_values, queries, row_states, whole_rows
@@ -38,6 +40,7 @@ Choice: TypeAlias = Side | dict[str, Cell]
 def confirmation(context: Context, tx: Tx, conflict: Conflict) -> list[LocalChange]:
     """Return a write without effect, which tells other devices of a decision that changes no value.
 
+    It carries the chosen value as one that never wins, so that a different decision elsewhere conflicts with it.
     The list is empty if this device may not write, or its events have no ancestry in which to name the conflict.
     """
     if not (may_write(context) and writes_ancestry(context, tx)):
@@ -46,7 +49,15 @@ def confirmation(context: Context, tx: Tx, conflict: Conflict) -> list[LocalChan
     state = row_states.get(tx, conflict.table_no, conflict.key_bytes) or RowState()
     # Writing the winner again could beat a later edit, or change which of two rows an adopted file shows.
     key = queries.key_of(conflict.key_bytes)
-    return [LocalChange(entry.schema, entry.name, key, {} if state.exists else None, missing_ok=True)]
+    kept = {} if conflict.column is None else _current_cells(context, tx, state, conflict.column)
+    return [LocalChange(entry.schema, entry.name, key, {} if state.exists else None, missing_ok=True, lost=kept)]
+
+
+def _current_cells(context: Context, tx: Tx, state: RowState, column: str) -> dict[str, Cell]:
+    """Return a column's value with its parent cell, or nothing if they cannot be signed as lost values."""
+    ranks = {name: state.columns[name] for name in (column, parent_name([column])) if name in state.columns}
+    cells = large_values.load_available(tx, lookup_values(tx, context.sites, ranks))
+    return cells if column in cells and all(fits_reference(lost_name(name)) for name in cells) else {}
 
 
 def settled_with(tx: Tx, conflict: Conflict) -> set[bytes]:

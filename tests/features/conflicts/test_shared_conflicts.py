@@ -125,3 +125,40 @@ async def test_the_rows_that_a_joining_device_brings_conflict_everywhere(mesh):
     await other.put("notes", KEY, {"title": "other"})
     await other.join((await a.invite()).invite, merge=True)
     assert len(await listed(mesh)) == 1
+
+
+async def clash(mesh, size=1):
+    a, b, _ = mesh
+    await mesh.partition()
+    await a.put("notes", KEY, {"title": "a" * size})
+    await b.put("notes", KEY, {"title": "b" * size})
+    (conflict,) = await listed(mesh)
+    await mesh.partition()
+    return conflict
+
+
+@pytest.mark.parametrize(("order", "size"), [(1, 1), (-1, 200_000)])
+async def test_opposite_decisions_are_a_new_conflict(mesh, order, size):
+    a, b, c = mesh
+    conflict = await clash(mesh, size)
+    for node, name in [(a, "a"), (b, "b")][::order]:
+        await node.resolve_conflict(conflict.id, prefer=name)
+        await node.compact()
+    (again,) = await listed(mesh)
+    assert {side.name: side.value for side in (again.ours, again.theirs)} == {"a": "a" * size, "b": "b" * size}
+
+    await c.resolve_conflict(again.id, prefer="b")
+    assert (await listed(mesh), await titles(mesh)) == ([], {"b" * size})
+
+
+async def test_keeping_the_winner_on_two_devices_leaves_no_conflict(mesh):
+    a, b, c = mesh
+    conflict = await clash(mesh)
+    await c.acknowledge_conflict(conflict.id)
+    await c.evict("notes", before_ms=conflict.theirs.hlc[0] + 1, everything=True)
+    for node in (a, b):
+        await node.resolve_conflict(conflict.id, prefer="b")
+    assert await listed(mesh) == []
+
+    await c.put("notes", KEY, {"title": "c"}, base={"title": "b"})
+    assert await listed(mesh) == []

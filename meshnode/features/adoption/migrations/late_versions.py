@@ -99,15 +99,16 @@ def _events_before(workspace: Workspace, site: bytes, upgrade: Period) -> Iterat
 def _updated_in_turn(workspace: Workspace, table: BoundTable, key: bytes, column: str, rank: Rank) -> bool:
     """Return whether the event at `rank` updated an existing cell, and the only later write changed it again.
 
-    The answer is False if a conflict already keeps a value that the cell has lost since.
+    The answer is False if a conflict already keeps that event's value.
     """
     events = [each for _, each in event_log.of_row(workspace.tx, table.no, key, annotations=True)]
-    if any(lost_name(column) in (each.columns or ()) and each.rank > rank for each in events):
-        return False  # its conflict is recorded already
     writes = [(each.rank, each.columns[column]) for each in events if each.columns and column in each.columns]
     if len(writes) < 3:  # the original value and two conversions
         return False
     (first_rank, first_result), (_, second_result) = writes[-2:]
+    later = (each.columns or {} for each in events if each.rank > rank)
+    if any(same_value(cells.get(lost_name(column), ...), first_result) for cells in later):
+        return False  # its conflict is recorded already
     return first_rank == rank and not same_value(first_result, second_result)
 
 
