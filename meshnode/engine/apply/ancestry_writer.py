@@ -223,8 +223,11 @@ class AncestryWriter:
         if earlier.claims:
             _include_earlier(claims, earlier)
         self._unmerged[row_id] = _EarlierChanges({**earlier.claims, **claims}, columns is None)
+        # Say nothing if the default says it all. Even a default claim must be stated if it is about a column that an
+        # upsert does not write, because it ends a conflict there.
         is_default = countOf(claims.values(), self._default) == len(claims) and not (change.lost or self._is_explicit)
-        if is_default and (columns is None or (not is_annotation and claims.keys() <= written.keys())):
+        covers_claims = columns is None or (not is_annotation and claims.keys() <= written.keys())
+        if is_default and covers_claims:
             yield change
         elif is_annotation:
             cell = ancestry.encode({None: self._default, **claims}, is_annotation=True)

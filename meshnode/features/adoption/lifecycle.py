@@ -151,6 +151,9 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
     """Work out what to sync, changing nothing. Raises RegistrationError if a table that was named cannot.
 
     `known` is the record of an earlier adoption at this path. `is_store` says that it is the node's own database.
+
+    The file is read first, without the store's lock. `check_against_store` then builds the options that say what to
+    sync, refuses those that clash with the mesh or another file, and works out the state in which the file starts.
     """
     active = known if known is not None and not known.state.released else None
     before = _options(FileOptions() if active is None else active.options, request, is_new=active is None)
@@ -166,7 +169,7 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
     names = [table.name for table in tables]
     added = [name for name in names if name not in before.tables]
 
-    def job(context: Context, tx: Tx) -> Proposal:
+    def check_against_store(context: Context, tx: Tx) -> Proposal:
         matched = _matched_tables(tx, active)
         _check_local(request.local, matched, known={*names, *local, *mesh_schema(context, tx).table_names()})
         journal = before.journal_mode if active else file.journal
@@ -183,6 +186,7 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
         entries = {table.name: bindings.choose_entry(context, tx, options, table) for table in tables}
         if request.profile is not None:
             _check_tokens(tables, entries)
+
         state = active.state if active else FileState(pristine=not setup.has_traces(file.catalog))
         if added or not tables:  # an empty file gets its tables later
             _expect_matching(context, tx, state, path, [entries[name] for name in added])
@@ -190,6 +194,7 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
             _note_origin(state, known, file, context.mesh_id)
         _record_answers(state, request, has_unmatched=not tables or not matched.issuperset(names))
         state.local = local
+
         # A marked replicated name means that the key has a token, which tells apart rows with the same automatic id.
         # Such a table takes ids from this device's blocks, unless the profile renumbers them.
         keyed = (table for table in tables if entries[table.name].name != plain_name(entries[table.name].name))
@@ -209,7 +214,7 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
             is_undecided=state.existing is Existing.ASK and state.awaits_peer and not matched >= file.with_rows,
         )
 
-    return host.transact(job)
+    return host.transact(check_against_store)
 
 
 def _with_renames(

@@ -83,7 +83,10 @@ def describe(db: sqlite3.Connection, names: Collection[str], profile: Profile) -
 
 
 def _describe(db: sqlite3.Connection, name: str, profile: Profile) -> AppTable:
-    """Read a table's columns, key and constraints. Raises RegistrationError if it cannot sync."""
+    """Read a table's columns, key and constraints. Raises RegistrationError if it cannot sync.
+
+    The profile can replace an automatic id by another key, keep columns local, and name stand-ins for collations.
+    """
     (sql,) = db.execute("SELECT sql FROM sqlite_master WHERE type = 'table' AND name = ?", (name,)).fetchone()
     if isinstance(sql, UnreadableText):
         raise RegistrationError("its definition is not UTF-8")
@@ -98,6 +101,8 @@ def _describe(db: sqlite3.Connection, name: str, profile: Profile) -> AppTable:
     stand_ins = {
         each.upper(): stand_in for each, stand_in in profile.collations.items() if each.upper() not in BUILT_IN
     }
+
+    # Choose the key that identifies a row on every device.
     uniques = list(_uniques(db, name, stored, stand_ins))
     rowid_key = bool(declared_key) and not any(each.is_key for each in uniques)  # only a rowid alias has no index
     rowid = ""  # the rowid's name, if the profile's key replaces it
@@ -113,7 +118,9 @@ def _describe(db: sqlite3.Connection, name: str, profile: Profile) -> AppTable:
     key = _stated_key(stated.key, uniques, stored) if rowid else _choose_key(uniques, stored)
     assert key.columns is not None
     other_uniques = [each for each in uniques if (each.terms, each.collations) != (key.terms, key.collations)]
-    # The words in the expressions of generated columns, of CHECK constraints and of unique indexes.
+
+    # Find the columns that constraints read, since a peer's change to one can break them. SQLite does not say, so look
+    # at the words in the expressions of generated columns, CHECK constraints and unique indexes.
     generated = sql_text.computed_names(sql, "AS")
     checked = sql_text.computed_names(sql, "CHECK")
     in_uniques = sql_text.names_in(
@@ -149,11 +156,17 @@ def _describe(db: sqlite3.Connection, name: str, profile: Profile) -> AppTable:
     )
     _check_names(table)
     _check_writable(db, table)
-    if generated_columns and (missing := generated.intersection(map(fold_case, RowChecks(table).missing_code))):
+    if generated_columns:
+        _check_functions(table, generated)
+    return table
+
+
+def _check_functions(table: AppTable, generated: set[str]) -> None:
+    """Raise RegistrationError if the words of the `generated` columns name a function that our SQLite lacks."""
+    if missing := generated.intersection(map(fold_case, RowChecks(table).missing_code)):
         if needed := newer_sqlite.needed_for(min(missing)):
             raise RegistrationError(f"the function {min(missing)} of a generated column needs {needed}")
         raise RegistrationError(f"a generated column needs the application's own function {min(missing)}")
-    return table
 
 
 def _uniques(
