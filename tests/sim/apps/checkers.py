@@ -237,7 +237,8 @@ def _subject(conflict: ConflictView) -> tuple[object, ...]:
         cells = value if isinstance(value, dict) else {conflict.column: value}
         values.add(frozenset((k, repr(v)) for k, v in cells.items() if v is not None and k not in conflict.key))
     unknown = [side.event for side in (conflict.ours, conflict.theirs) if not side.kept]
-    return conflict.table, conflict.key, conflict.column, values, unknown
+    # Two rows can have one id, and only the group tells them apart.
+    return conflict.table, conflict.key, conflict.group, conflict.column, values, unknown
 
 
 async def converted_once(state: State) -> Findings:
