@@ -49,7 +49,7 @@ from meshnode.model.conflict import SITE_OF_RANK, same_value
 from meshnode.model.event import Event, encode_key
 from meshnode.model.hlc import CLOCK_BYTES, Rank
 from meshnode.model.schema_records import MergeRule
-from meshnode.model.tokens import lost_name
+from meshnode.model.tokens import lost_name, without_internal
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -215,7 +215,8 @@ class AncestryWriter:
             return
         # A delete needs an annotation. So does a change that sets nothing, but records a lost value or a resolution.
         is_annotation = columns is None or (not columns and bool(change.lost or view.settles))
-        written = change.lost or ({} if is_annotation else written_cells(columns or {}))
+        lost = change.lost or {}
+        written = without_internal(lost) if is_annotation else written_cells(columns or {})
         is_plain_upsert = not (is_annotation or view.stale or view.settles)
         claims = self._over_winners(row, written) if is_plain_upsert else None
         if not claims:
@@ -231,7 +232,7 @@ class AncestryWriter:
             yield change
         elif is_annotation:
             cell = ancestry.encode({None: self._default, **claims}, is_annotation=True)
-            yield replace(change, columns={lost_name(name): each for name, each in written.items()}, ancestry=cell)
+            yield replace(change, columns={lost_name(name): each for name, each in lost.items()}, ancestry=cell)
             if columns is None:
                 yield change
         else:
