@@ -26,6 +26,7 @@ VALUE: Final = "value"
 """The kind of conflict in which one of two values lost."""
 CYCLE: Final = "cycle"
 """The kind in which two moves made a row its own ancestor. The other kinds say why a row is hidden or invalid."""
+DUPLICATE: Final = "duplicate"
 
 _INCOMPLETE: Final = "incomplete"
 _CLOSED_KEPT: Final = 10_000
@@ -177,9 +178,10 @@ def hides_remainder(tx: Tx, row: RowId) -> bool:
     return any(each.is_incomplete_row for each in of_row(tx, row))
 
 
-def of_incomplete_rows(tx: Tx) -> list[FileConflict]:
-    """Return the conflicts of all rows that are hidden because they are incomplete."""
-    return [each for each in _select(tx, "active AND instr(detail, ?)", _encode(_INCOMPLETE)) if each.is_incomplete_row]
+def beside_derived(tx: Tx) -> list[FileConflict]:
+    """Return the open or active conflicts of the rows for which the engine has derived a conflict too."""
+    rows = "SELECT table_no, key FROM meshnode_conflicts WHERE derived = 1"
+    return _select(tx, f"(table_no, key) IN ({rows}) AND (active OR status = 'open')")
 
 
 def recorded_keys(tx: Tx, table_no: int) -> list[bytes]:

@@ -1,7 +1,12 @@
-"""Keep one clash from being listed twice, by the engine and by an adopted file.
+"""Keep one clash from being listed twice in an adopted table.
 
-An edit that outlives a delete leaves an *incomplete* row, which the file hides with a conflict of its own. A restored
-store meets a file that still has the losing side of a conflict. This module does not load the engine.
+| Cause                                                              | The conflict that is listed            |
+|--------------------------------------------------------------------|----------------------------------------|
+| An edit has outlived a delete, so the file hides an incomplete row | The one that has all the edited values |
+| A restored store meets a file that still has the losing side       | The engine's, which every device has   |
+| Each edit of a row was also written to its hidden duplicates       | That of the shown row                  |
+
+This module does not load the engine.
 """
 
 from __future__ import annotations
@@ -26,12 +31,24 @@ from meshnode.store.tables.value_lookup import lookup_side
 def all_repeated(tx: Tx) -> set[bytes]:
     """Return the IDs of the open conflicts, of either ledger, that are not listed because another stands for them."""
     repeated = set[bytes]()
-    for each in file_conflicts.of_incomplete_rows(tx):
-        if of_engine := repeated_by(tx, each):
+    for each in file_conflicts.beside_derived(tx):
+        if each.active and each.detail.kind == file_conflicts.DUPLICATE and each.detail.rival is not None:
+            for shown in conflict_store.derived(tx, each.row[0], each.detail.rival):
+                repeated.update(copy.id for copy in copies_in(tx, each.row, shown))
+        elif of_engine := repeated_by(tx, each):
             repeated |= of_engine
-        elif each.status is Status.OPEN and _is_part_of_edit(tx, each.row):
+        elif each.is_incomplete_row and each.status is Status.OPEN and _is_part_of_edit(tx, each.row):
             repeated.add(each.id)
     return repeated
+
+
+def copies_in(tx: Tx, duplicate: RowId, conflict: Conflict) -> list[Conflict]:
+    """Return a hidden duplicate's open conflicts that repeat an undecided one about a cell of the shown row."""
+    if conflict.column is None or not conflict.watched:
+        return []
+    values = _values(tx, conflict)
+    others = _open_derived(tx, duplicate, conflict.column)
+    return [each for each in others if values and same_value(_values(tx, each), values)]
 
 
 def repeated_by(tx: Tx, conflict: FileConflict) -> set[bytes]:
@@ -48,25 +65,26 @@ def repeated_by(tx: Tx, conflict: FileConflict) -> set[bytes]:
     return {each.id for each, cells in edits if _is_edit_later(each) and _has_cells(shown, cells)}
 
 
-def lists_losing_value(tx: Tx, row: RowId, column: str, value: Any) -> bool:
-    """Return whether a cell's value is the loser of an open conflict that every device lists."""
-    entry = TableNumbers().numbered(tx, row[0])
-    losers = (
-        lookup_side(tx, SiteNumbers(), side, column)
-        for each in conflict_store.derived(tx, *row)
-        if each.column == column and each.status is Status.OPEN
-        for side in (each.ours, each.theirs)
-        if side.rank in (each.identifying_ranks(entry) or ())  # the other side may be replaced while it is open
-    )
-    return any(each.kept and same_value(each.value, value) for each in losers)
+def close_repeated_values(tx: Tx) -> None:
+    """Close the `value` conflicts whose choice one of the engine's conflicts offers too, whichever was found first."""
+    for each in file_conflicts.beside_derived(tx):
+        if each.detail.kind == file_conflicts.VALUE and not each.active and _is_derived_too(tx, each):
+            file_conflicts.set_status(tx, each.id, Status.RESOLVED)
 
 
-def lists_deleted_row(tx: Tx, row: RowId, values: Mapping[str, Any]) -> bool:
-    """Return whether an open conflict that every device lists can bring a deleted row back with these values."""
-    return any(
-        _has_cells({**whole_rows.undeleted(whole_rows.history(tx, *row)), **cells}, values)
-        for _, cells in _edits_against_deletes(tx, row)
-    )
+def _is_derived_too(tx: Tx, conflict: FileConflict) -> bool:
+    row, detail = conflict.row, conflict.detail
+    first, second = detail.first.value, detail.second.value
+    if detail.column is not None:
+        pairs = {"ours": first, "theirs": second}, {"ours": second, "theirs": first}
+        listed = (_values(tx, each) for each in _open_derived(tx, row, detail.column))
+        return any(same_value(values, pair) for values in listed for pair in pairs)
+    if (first is None) is (second is None):  # not a row against a delete
+        return False
+    # Choosing an edit over a delete brings back the rest of the row from the log.
+    logged = whole_rows.undeleted(whole_rows.history(tx, *row))
+    values = second if first is None else first
+    return any(_has_cells({**logged, **cells}, values) for _, cells in _edits_against_deletes(tx, row))
 
 
 def _is_part_of_edit(tx: Tx, row: RowId) -> bool:
@@ -84,11 +102,18 @@ def _is_part_of_edit(tx: Tx, row: RowId) -> bool:
 
 def _edits_against_deletes(tx: Tx, row: RowId) -> Iterator[tuple[Conflict, dict[str, Any]]]:
     """Yield a row's open derived conflicts with a delete, each with the edited cells."""
-    for each in conflict_store.derived(tx, *row):
-        if each.column is None and each.status is Status.OPEN:
-            cells = lookup_side(tx, SiteNumbers(), each.ours if each.ours.is_write else each.theirs, None).value
-            if isinstance(cells, dict):
-                yield each, cells
+    for each in _open_derived(tx, row, None):
+        yield from ((each, cells) for cells in _values(tx, each).values() if cells is not None)
+
+
+def _open_derived(tx: Tx, row: RowId, column: str | None) -> list[Conflict]:
+    return [each for each in conflict_store.derived(tx, *row) if each.column == column and each.status is Status.OPEN]
+
+
+def _values(tx: Tx, conflict: Conflict) -> dict[str, Any]:
+    """Return a conflict's values by side, or nothing if the log lacks one."""
+    ours, theirs = (lookup_side(tx, SiteNumbers(), side, conflict.column) for side in (conflict.ours, conflict.theirs))
+    return {"ours": ours.value, "theirs": theirs.value} if ours.kept and theirs.kept else {}
 
 
 def _is_edit_later(conflict: Conflict) -> bool:

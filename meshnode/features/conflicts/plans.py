@@ -10,7 +10,7 @@ deletes its row.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -84,12 +84,24 @@ def dismiss(tx: Tx, entry: Entry) -> None:
         file_conflicts.set_status(tx, of_file.id, Status.ACKNOWLEDGED)
 
 
+def _for_duplicates(tx: Tx, pick: Pick) -> Iterator[Pick]:
+    """Yield the same decision for the copies of a conflict in its row's hidden duplicates, which are not listed."""
+    record, choice = pick.entry.record, pick.choice
+    if not isinstance(record, Conflict):
+        return
+    for _, duplicate in base_rows.linked(tx, *pick.entry.row, Role.DUPLICATE):
+        for copy in repeated_conflicts.copies_in(tx, duplicate, record):
+            side = copy.ours if choice is record.ours else copy.theirs
+            yield Pick(Entry.of(copy), choice if isinstance(choice, dict) else side)
+
+
 class Plan:
     """The changes for some picks, which are signed as one changeset. Raises UsageError if they cannot be made."""
 
     def __init__(self, scope: Scope, picks: Sequence[Pick]) -> None:
         self.changes: dict[RowId, list[LocalChange]] = {}  # by row
         self.left_deleted: list[RowId] = []  # children whose values or other parents are missing
+        picks = [*picks, *(each for pick in picks for each in _for_duplicates(scope.causes.tx, pick))]
         self._scope, self._tx, self._picks = scope, scope.causes.tx, picks
         self._ordered: list[LocalChange] = []  # the order of a key change has a meaning
         skipped = scope.causes.family.skipped

@@ -153,3 +153,21 @@ def test_a_delete_after_a_rebuild_does_not_conflict_with_the_same_files_insert()
         assert (await only_conflict(mesh)).theirs.value == {"a": "v3"}
 
     assert play(script, schema=TEXT_KEYS).findings == []
+
+
+@pytest.mark.parametrize("prefer", ["a", "b"])
+def test_a_clash_in_two_merged_rows_is_one_conflict(prefer):
+    async def script(mesh):
+        a, b = mesh.members
+        mesh.cut(a)
+        for device in (a, b):
+            await mesh.execute(device, f"INSERT INTO t0 (id, u) VALUES ('{device.name}', 'x')")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(a, "UPDATE t0 SET a = 'of a'")
+        await mesh.execute(b, "UPDATE t0 SET a = 'of b'")
+        await a.node.resolve_conflict((await only_conflict(mesh)).id, prefer=prefer)
+        await act(mesh, a, "sync")
+        assert await a.node.conflicts() == await b.node.conflicts() == []
+        assert [row["a"] for row in mesh.rows(b)["t0"]] == [f"of {prefer}"]
+
+    assert play(script, schema=TEXT_KEYS).findings == []

@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from meshnode.engine.apply.local_writes import write_captured
-from meshnode.features.adoption import file_conflicts
+from meshnode.features.adoption import file_conflicts, repeated_conflicts
 from meshnode.features.adoption.file.tables import Reference
 from meshnode.features.adoption.file.writer import Edit
 from meshnode.features.adoption.file_conflicts import Detail, Version
@@ -117,6 +117,7 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits
         # A row that now enters the file may be one that the application deleted during the gap.
         shown = (row for row, base in affected.after.items() if base is not None and not base.hidden)
         missed_deletes.record(workspace, gap, (row for row in shown if affected.before[row] is None))
+    repeated_conflicts.close_repeated_values(tx)
     return result
 
 

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from meshnode.engine.apply.local_changes import LocalChange, View, starting_from
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.core.ancestry_periods import derives_conflict_with
-from meshnode.features.adoption import file_conflicts, repeated_conflicts
+from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Values, differing, same_value
 from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.migrations.conversions import Conversions
@@ -74,8 +74,7 @@ class FileView:
             return  # such a column never conflicts
         tx, now_ms = self._workspace.tx, self._workspace.now_ms
         if not self._share(column, ours.value, theirs.rank, set(written_by_app)):
-            if not self._is_listed_loser(column, ours.value):
-                file_conflicts.keep_value(tx, self._row, column, ours, theirs, now_ms)
+            file_conflicts.keep_value(tx, self._row, column, ours, theirs, now_ms)
         elif column is None and ours.value is not None and self._changes:
             # Our row is restored over a delete. Later writes remove cells from the shared conflict, so a resolved
             # record here keeps the whole restored row.
@@ -121,21 +120,12 @@ class FileView:
             return self._share_deleted_row(value, rank, written_by_app)
         if rank != self._stored.state.columns.get(column):  # an event can only leave out the cell's current value
             return False
-        if self._overwrites(column):
+        ours_wins = self._deletes or any(column in (each.columns or ()) for each in self._changes)
+        if ours_wins:
             self._unseen[column] = rank
             return True
         # Ours has lost. Share it only if it is an edit, rather than an outdated value.
         return (column in written_by_app or self._is_unlogged(column, value)) and self._add_lost_values({column: value})
-
-    def _overwrites(self, column: str) -> bool:
-        return self._deletes or any(column in (each.columns or ()) for each in self._changes)
-
-    def _is_listed_loser(self, column: str | None, value: Any) -> bool:
-        """Return whether the file's value loses, and the mesh has that conflict already, as it may after a restore."""
-        tx, row = self._workspace.tx, self._row
-        if column is not None:
-            return not self._overwrites(column) and repeated_conflicts.lists_losing_value(tx, row, column, value)
-        return value is not None and not self._changes and repeated_conflicts.lists_deleted_row(tx, row, value)
 
     def _share_restored_row(self, delete: Rank) -> bool:
         """Try to make the cells that the changes bring back concurrent with their delete. Return success."""
