@@ -3,7 +3,7 @@
 A *watermark* says that none of one author's events in one table (a *group*) is missing up to a clock. `claims` are
 those that the peer reports.
 
-Adoption fails closed: a watermark that may cover events missing here is ignored. The peer reports it again later.
+Adoption fails closed: a watermark that may cover events missing here is ignored. The next connection repeats it.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from meshnode.store.delivery.peer_watermarks import PeerWatermarkRow
 from meshnode.store.log import watermarks
 from meshnode.store.log.watermarks import Group
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import deleted_values
+from meshnode.store.tables import deleted_values, shapes
 from meshnode.wire.frames import Request, WatermarkEntry
 from meshnode.wire.stream_state import GroupName, PeerWatermark
 
@@ -106,7 +106,8 @@ def own_newest(context: Context, tx: Tx) -> Hlc:
 def _group(context: Context, tx: Tx, claim: WatermarkEntry, scope: Scope) -> Group | None:
     """Return the group for a peer's watermark, or None if the watermark must be ignored.
 
-    No group is created for an unregistered table, so a peer cannot fill the disk with invented names.
+    No group is created for a table that was never registered, so a peer cannot fill the disk with invented names. One
+    that was has a stored shape. It may be registered again before the peer repeats the watermark.
     """
     if context.membership.key_of(claim.site) is None or not scope.contains(claim.schema, claim.table):
         return None
@@ -116,7 +117,7 @@ def _group(context: Context, tx: Tx, claim: WatermarkEntry, scope: Scope) -> Gro
         return None  # either side may have skipped some of its events
     site_no = context.sites.number(tx, claim.site)
     group = watermarks.load(tx, site_no, entry.no)
-    if group is None and entry.registered:
+    if group is None and (entry.registered or shapes.read(tx, entry.no)[0] is not None):
         return Group(site_no, entry.no, changed=True)
     return group
 

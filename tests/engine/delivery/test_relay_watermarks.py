@@ -238,6 +238,15 @@ def test_held_events_block_a_watermark_until_the_table_is_added(node: Node, auth
     assert mark(node, table="later") == hlc(node, 5)
 
 
+def test_a_watermark_that_arrives_while_its_table_is_released_is_kept(node: Node) -> None:
+    tables = node.context.tables
+    node.context.transact(lambda tx: register(node.context, tx, TableSpec("main", "notes")))
+    node.context.transact(lambda tx: tables.unregister(tx, tables.entry(tx, "main", "notes")))
+    receive(node, claim(node, 5), adopt=AdoptEpoch(EPOCH, 1))
+    node.context.transact(lambda tx: register(node.context, tx, TableSpec("main", "notes")))
+    assert mark(node) == hlc(node, 5)
+
+
 @pytest.mark.parametrize("table", ["nowhere", "meshnode_log"])
 def test_a_claim_opens_no_group_of_an_unknown_table(node: Node, table: str) -> None:
     receive(node, claim(node, 5, table=table), adopt=AdoptEpoch(EPOCH, 1))
