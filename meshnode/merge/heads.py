@@ -23,6 +23,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Mapping
 from enum import Enum, auto
+from itertools import islice
 from operator import attrgetter
 from typing import Final, NamedTuple
 
@@ -199,8 +200,21 @@ class RowHeads:
         """Return the events from which the same heads and conflicts follow, whatever arrives later."""
         writes = [each for column in (None, *self.columns) for each in (*self.heads(column), self.winner(column))]
         writes += [each.rival for each in clashes]  # the side listed against the heads
+        kept = set(filter(None, writes))
+        writes += [each for column in self.columns for each in self._indirect_successors(column, kept)]
         writes += [each.carrier for each in writes if each is not None]
         return {each.rank for each in writes if each is not None and each.claims is not None}
+
+    def _indirect_successors(self, column: str, kept: Container[Write]) -> Iterator[Write]:
+        """Yield the replaced writes without which one that is `kept` would be a head of the column again.
+
+        There are some only if inclusion is not transitive, as when a restored device's range covers a lost write.
+        """
+        history, heads = self.history(column), self.heads(column)
+        for write in (each for each in history if each in kept and each not in heads):
+            if not any(each.claims is None or write.rank in each.included(column) for each in heads):
+                successors = (each for each in history if each is not write and write.rank in each.included(column))
+                yield from islice(successors, 1)
 
     def _losers(self, column: str, winner: Write) -> list[Write]:
         """Return the heads whose values are not shown. Of several with the same value, return only the earliest."""
