@@ -15,6 +15,7 @@ from meshnode.engine.core import ancestry_periods
 from meshnode.engine.delivery.incarnation import resume
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.limits import PAYLOAD_COLUMNS
+from meshnode.model import ancestry
 from meshnode.model.event import ANCESTRY_CELL
 
 
@@ -138,3 +139,13 @@ def test_a_resumed_copy_does_not_replace_the_writes_of_the_other_copy(devices):
     a.write({"a": 3})
     a.take([a.event(1, 50, KEY, {"a": 2})])
     assert (a.shown(), a.losers()) == ({"a": 3}, {2})
+
+
+def test_a_write_stays_replaced_if_its_successor_is_included_without_its_ancestry(devices):
+    a, b, *_ = devices
+    b.take(a.write({"a": 1, "b": 1}))
+    a.take(b.write({"a": 2}))
+    only_own_writes = ancestry.encode({None: ancestry.Claim(1)})  # as a restored device may claim for one that it lost
+    for at, value in ((50, 3), (51, 4)):
+        a.take([a.event(2, at, KEY, {"a": value, ANCESTRY_CELL: only_own_writes})])
+        assert (a.shown(), a.losers()) == ({"a": value, "b": 1}, set())
