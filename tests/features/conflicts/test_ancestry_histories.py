@@ -143,9 +143,9 @@ def test_a_resumed_copy_does_not_replace_the_writes_of_the_other_copy(devices):
 
 def test_a_write_stays_replaced_if_its_successor_is_included_without_its_ancestry(devices):
     a, b, *_ = devices
-    b.take(a.write({"a": 1, "b": 1}))
+    b.take(a.write({"a": 1, "b": 9}))
     a.take(b.write({"a": 2}))
     only_own_writes = ancestry.encode({None: ancestry.Claim(1)})  # as a restored device may claim for one that it lost
     for at, value in ((50, 3), (51, 4)):
         a.take([a.event(2, at, KEY, {"a": value, ANCESTRY_CELL: only_own_writes})])
-        assert (a.shown(), a.losers()) == ({"a": value, "b": 1}, set())
+        assert (a.shown(), a.losers()) == ({"a": value, "b": 9}, set())
