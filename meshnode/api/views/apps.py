@@ -57,6 +57,7 @@ class RowWrite(View, frozen=True, kw_only=True):
     columns: Values = msgspec.field(default_factory=dict)
     key: Values | None = None  # null if the key columns are in `columns`
     base: Values | None = None  # the row that the caller started from, as in `put`
+    saved: Values | None = None  # what the caller has already saved from that base, and may replace without a conflict
 
 
 class WrittenView(View, frozen=True, kw_only=True):

@@ -412,7 +412,8 @@ class Attached(TableAccess):
         columns = dict(write.columns)
         named = None if key is None else dict(key)
         base = None if write.base is None else dict(write.base)
-        return [RowWrite(table=name, intent=write.intent.value, columns=columns, key=named, base=base)]
+        saved = dict(write.saved) if write.saved else None
+        return [RowWrite(table=name, intent=write.intent.value, columns=columns, key=named, base=base, saved=saved)]
 
     def _checked_name(self, table: str) -> str:
         if "." in table:

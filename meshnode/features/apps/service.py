@@ -112,7 +112,8 @@ class _Schema(NamedTuple):
             raise UsageError(f"invalid table name {row.table[:40]!r}: an attached app must omit the schema")
         key = None if row.key is None else validate_values(row.key)
         base = None if row.base is None else validate_values(row.base)
-        return RequestedWrite(self.name, row.table, Intent(row.intent), validate_values(row.columns), key, base=base)
+        columns, saved = validate_values(row.columns), validate_values(row.saved or {})
+        return RequestedWrite(self.name, row.table, Intent(row.intent), columns, key, base=base, saved=saved)
 
 
 class _Position(NamedTuple):

@@ -57,7 +57,7 @@ def _current_cells(context: Context, tx: Tx, state: RowState, column: str) -> di
     """Return a column's value with its parent cell, or nothing if they cannot be signed as lost values."""
     ranks = {name: state.columns[name] for name in (column, parent_name([column])) if name in state.columns}
     cells = large_values.load_available(tx, lookup_values(tx, context.sites, ranks))
-    return cells if column in cells and all(fits_reference(lost_name(name)) for name in cells) else {}
+    return dict(cells) if column in cells and all(fits_reference(lost_name(name)) for name in cells) else {}
 
 
 def settled_with(tx: Tx, conflict: Conflict) -> set[bytes]:

@@ -220,6 +220,8 @@ def _side_of(tx: Tx, entry: Entry, site: bytes) -> Side:
     # Between two values of an adopted file, either may have won. A hidden row is always the first side.
     if first.site == second.site and isinstance(record, FileConflict) and record.detail.kind == file_conflicts.VALUE:
         return second if _has_first_won(tx, record) else first
+    if first.site == second.site and isinstance(record, Conflict) and not record.derived:
+        return min(first, second, key=lambda side: side.rank)  # only a derived conflict has its loser first
     return first if first.site == site else second
 
 

@@ -9,7 +9,7 @@ column would overwrite such an edit for no reason, so `_Plan` reduces each write
 | Upsert            | Those that differ from the current row                     |
 | Any with a `base` | Those that differ from the base, which the caller had read |
 
-If another device has changed one of those columns since the base was read, the column is *stale*. Its merge rule
+If another write has changed one of those columns since the base was read, the column is *stale*. Its merge rule
 combines the two edits, or else the event says that it has not seen the other value, which makes that a conflict.
 """
 
@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
@@ -31,6 +31,7 @@ from meshnode.engine.apply.local_writes import require_table, write_changes
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, RowError, UsageError
+from meshnode.features.tables.earlier_saves import EarlierSaves
 from meshnode.features.tables.keys import named_key
 from meshnode.features.tables.reinserts import insert_over
 from meshnode.features.tables.row_pages import matching_keys
@@ -39,7 +40,7 @@ from meshnode.features.tables.rule_edits import CellEdit, RuleEdits
 from meshnode.features.tables.unseen_writes import UnseenWrites
 from meshnode.features.tables.where import Condition
 from meshnode.merge.rows import RowState
-from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.conflict import SITE_OF_RANK, same_value
 from meshnode.model.event import Event, Scalar
 from meshnode.model.tokens import without_internal
 from meshnode.runtime.files import Files
@@ -49,9 +50,12 @@ from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.renames import with_current_names
 from meshnode.store.tables.token_keys import complete_key
+from meshnode.store.tables.value_lookup import lookup_values
 
 Key: TypeAlias = "Scalar | Mapping[str, Scalar]"
 """The value of the key column, or a mapping of all key columns."""
+
+_EARLIER_SAVES: Final = EarlierSaves()
 
 
 class Intent(Enum):
@@ -75,6 +79,11 @@ class RequestedWrite(msgspec.Struct, frozen=True):
     condition: Condition | None = None  # for DELETE_WHERE
     row_type: RowType[Any] | None = None  # unless the write is untyped
     base: Mapping[str, Scalar] | None = None  # the row that the caller started from, if it has named one
+    saved: Mapping[str, Scalar] | None = None  # what the caller has already saved from that base
+
+    def with_base(self, base: object, values: Mapping[str, Scalar]) -> RequestedWrite:
+        """Return the write as an edit of the caller's object `base`, whose columns have these values."""
+        return replace(self, base=values, saved=_EARLIER_SAVES.add(base, values, self.columns))
 
     def for_table(self, table: ReplicatedTable) -> RequestedWrite:
         """Return an upsert or patch under the current names of the table's columns.
@@ -87,8 +96,9 @@ class RequestedWrite(msgspec.Struct, frozen=True):
         if len(columns) < len(self.columns):
             raise UsageError(f"this write sets a renamed column of table {table.text!r} under two of its names")
         base = self.base and with_current_names(self.base, table.aliases)
+        saved = self.saved and with_current_names(self.saved, table.aliases)
         row_type = self.row_type and self.row_type.for_table(table)
-        return replace(self, columns=columns, base=base, row_type=row_type)
+        return replace(self, columns=columns, base=base, saved=saved, row_type=row_type)
 
 
 def untyped_write(
@@ -96,8 +106,8 @@ def untyped_write(
 ) -> RequestedWrite:
     """Return a write by table name. Raises UsageError for a value that cannot be stored."""
     schema, name = parse_table(table)
-    before = None if base is None else validate_values(base)
-    return RequestedWrite(schema, name, intent, validate_values(columns), validate_values(key), base=before)
+    write = RequestedWrite(schema, name, intent, validate_values(columns), validate_values(key))
+    return write if base is None else write.with_base(base, validate_values(base))
 
 
 def check_one_base(rows: Sequence[object], base: object) -> None:
@@ -298,7 +308,9 @@ class _Plan:
             self._rows[row_id] = before.with_columns(columns)
         if stored is not None and stored.row is not None:
             overwritten = [name for name in columns if name in stale or name not in with_rule]  # not merged by a rule
-            stale |= self._collect_unseen(write, table, stored, overwritten, seen={**base, **stale})
+            stale |= self._collect_unseen(
+                write, table, stored, before.row or stored.row, overwritten, {**base, **stale}
+            )
         self._context.pending.stale_edits += not rule_columns.isdisjoint(stale)
         # The base shows only the winners, so the edit ends no conflict.
         change = replace(change, columns=columns, view=View(stale, edits=None))
@@ -309,19 +321,38 @@ class _Plan:
         write: RequestedWrite,
         table: queries.Table,
         stored: queries.StoredRow,
+        planned: queries.Row,
         overwritten: Iterable[str],
         seen: Mapping[str, Scalar],
     ) -> dict[str, Scalar]:
         """Add to `unseen` the overwritten cells whose stored values differ from those that the caller has `seen`.
 
-        Return the seen values of those that another device wrote.
+        Return the seen values of those that the caller did not write. `planned` has this transaction's earlier writes.
         """
         assert stored.row is not None
         ranks = stored.state.columns
         changed = [name for name in overwritten if name in ranks and _differs(stored.row, name, seen.get(name), write)]
+        known = self._written_by_caller(write, stored, planned, changed)
         # `listed_columns` leaves out those with the merge rule `latest`, which never have conflicts.
-        self.unseen.add_cells(table, stored, [name for name in changed if name in table.destination.listed_columns])
-        return {name: seen.get(name) for name in changed if ranks[name][SITE_OF_RANK] != self._context.site}
+        listed = [name for name in changed if name in table.destination.listed_columns]
+        self.unseen.add_cells(table, stored, listed, known)
+        return {name: seen.get(name) for name in changed if name not in known}
+
+    def _written_by_caller(
+        self, write: RequestedWrite, stored: queries.StoredRow, planned: queries.Row, names: Iterable[str]
+    ) -> set[str]:
+        """Return the cells whose last write is the caller's own: in an earlier save, or in this transaction."""
+        assert stored.row is not None
+        ranks, current = stored.state.columns, stored.row.columns
+        own = {name: ranks[name] for name in names if ranks[name][SITE_OF_RANK] == self._context.site}
+        # The log has a value as it was given, before SQLite converted it.
+        given = {**current, **lookup_values(self._tx, self._context.sites, own)}
+        return {
+            name
+            for name in own
+            if not _same(planned.columns.get(name), current.get(name))
+            or any(row and name in row and same_value(row[name], given.get(name)) for row in (write.base, write.saved))
+        }
 
     def _table(self, schema: str, name: str) -> tuple[ReplicatedTable, queries.Table]:
         if (schema, name) not in self._tables:

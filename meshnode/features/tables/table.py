@@ -159,7 +159,7 @@ class Table(Generic[T]):
         For an existing row, only the columns that differ are written. `receipt.events` is 0 if nothing changed.
 
         To save one row that you have read and changed, pass it as it was read in `base`. Then only the fields that you
-        changed are written, and whatever another device has written since is kept or becomes a conflict.
+        changed are written, and whatever else has been written since is kept or becomes a conflict.
         """
         check_one_base(rows, base)
         if len(rows) > _ROWS_ON_THE_LOOP:
@@ -278,8 +278,8 @@ class Table(Generic[T]):
     def upserting(self, row: T, base: T | None = None) -> RequestedWrite:
         """Build the write for `upsert` without applying it."""
         values = self.row_type.values(row)
-        before = None if base is None else self.row_type.values(base)
-        return RequestedWrite(self.schema, self.plain_name, Intent.UPSERT, values, row_type=self.row_type, base=before)
+        write = RequestedWrite(self.schema, self.plain_name, Intent.UPSERT, values, row_type=self.row_type)
+        return write if base is None else write.with_base(base, self.row_type.values(base))
 
     def patching(self, key: Key, columns: Mapping[str, Any]) -> RequestedWrite:
         """Build the write for `patch` without applying it."""
@@ -287,13 +287,14 @@ class Table(Generic[T]):
         # The `base=` argument arrives among the columns. Its type tells it from a column named "base".
         if isinstance(columns.get("base"), row_type.python):
             columns = dict(columns)
-            base = row_type.values(columns.pop("base"))
+            base = columns.pop("base")
         if not columns:
             raise UsageError(f"nothing to patch in table {self.name!r}; pass at least one column=value")
         values = row_type.patch(columns)
-        return RequestedWrite(
-            self.schema, self.plain_name, Intent.PATCH, values, stored_key(self.name, key), row_type=row_type, base=base
+        write = RequestedWrite(
+            self.schema, self.plain_name, Intent.PATCH, values, stored_key(self.name, key), row_type=row_type
         )
+        return write if base is None else write.with_base(base, row_type.values(base))
 
     def deleting(self, key: Key) -> RequestedWrite:
         """Build the write for `delete` without applying it."""

@@ -8,14 +8,14 @@ writes was made without ancestry, as by an older release, or if the overwritten 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import NamedTuple
 
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.detection import ConflictDetector
 from meshnode.engine.core.ancestry_periods import derives_conflict_with
 from meshnode.engine.core.context import Context
-from meshnode.model.conflict import SITE_OF_RANK, Side, Status
+from meshnode.model.conflict import Side, Status
 from meshnode.model.hlc import Rank
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries, row_states
@@ -30,15 +30,20 @@ class _Unseen(NamedTuple):
 
 
 class UnseenWrites:
-    """Collects other devices' writes before a transaction's events are signed, and records them afterwards."""
+    """Collects the unseen writes before a transaction's events are signed, and records them afterwards."""
 
     def __init__(self, context: Context, tx: Tx) -> None:
         self._context = context
         self._tx = tx
         self._found: list[_Unseen] = []
 
-    def add_cells(self, table: queries.Table, stored: queries.StoredRow, columns: Iterable[str]) -> None:
-        """Add the current values of these cells, and those in their open conflicts, which the edit would end."""
+    def add_cells(
+        self, table: queries.Table, stored: queries.StoredRow, columns: Iterable[str], known: Container[str]
+    ) -> None:
+        """Add the current values of these cells, and those in their open conflicts, which the edit would end.
+
+        The caller has itself written the current values of the `known` cells.
+        """
         key = stored.key_bytes
         conflicts = conflict_store.watched(self._tx, table.destination.no, stored.key_bytes)
         for name in columns:
@@ -49,8 +54,7 @@ class UnseenWrites:
                 for conflict in conflicts
                 if conflict.column == name and conflict.status is Status.OPEN and not conflict.derived
             ]
-            # Overwriting this device's own write is not a conflict between devices.
-            if rank[SITE_OF_RANK] != self._context.site and stored.row is not None:
+            if name not in known and stored.row is not None:
                 logged = lookup_values(self._tx, self._context.sites, {name: rank})
                 sides.append(Side(rank, logged.get(name, stored.row.columns[name])))
             self._found += [_Unseen(table, key, name, side) for side in sides if self._needs_record(side.rank)]

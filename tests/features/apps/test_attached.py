@@ -78,6 +78,12 @@ async def test_an_edit_keeps_what_the_node_wrote_in_between(node: Node, tmp_path
         await items.upsert(Item("a", "Oat milk"), base=Item("a", "Milk"))
         assert await items.get("a") == Item("a", "Oat milk", 7)
 
+        base = await items.get("a")
+        await node.put("notes.items", {"id": "a"}, {"number": 8})
+        for number in (9, 10):
+            await items.patch("a", base=base, number=number)
+        assert [(each.ours.value, each.theirs.value) for each in await node.conflicts()] == [(8, 10)]
+
 
 async def test_an_app_has_the_same_table_api_as_a_node(node: Node, tmp_path: Path) -> None:
     async with attached(tmp_path, node.home.path) as app:

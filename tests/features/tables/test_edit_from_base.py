@@ -1,5 +1,6 @@
 """A write that names the row it started from keeps what other devices have written since."""
 
+import asyncio
 import sqlite3
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
@@ -96,6 +97,45 @@ def test_an_edit_of_the_same_field_becomes_a_conflict(desk, size):
     assert (conflict.column, conflict.shown, conflict.certainty) == ("body", "ours", "certain")
     desk.node.resolve_conflict(conflict.id, prefer="lap")
     assert (desk.shown().body, desk.conflicts()) == ("theirs" * size, [])
+
+
+@pytest.mark.parametrize("save", ["patch", "queued put"])
+def test_another_callers_edit_on_this_device_becomes_a_conflict(desk, save):
+    with desk.notes.edit(desk.key) as note:
+        SAVES[save](desk, replace(desk.note, body="another thread's"))
+        note.body = "mine"
+    assert desk.shown().body == "mine"
+    (conflict,) = desk.conflicts()
+    desk.other.resolve_conflict(conflict.id, prefer="desk")
+    assert (desk.shown().body, desk.conflicts()) == ("another thread's", [])
+
+
+def test_a_callers_successive_saves_are_no_conflict(desk):
+    first, second, third = (replace(desk.note, body=text) for text in "123")
+    with desk.node.transaction() as rows:
+        rows.upsert(desk.notes, first, base=desk.note)
+        rows.upsert(desk.notes, second, base=first)
+    desk.notes.upsert(third, base=first)
+    for before, after in (("3", 4), (4, 5)):  # SQLite stores these numbers as text
+        desk.node.put("notes", {"id": desk.key}, {"body": after}, base={"body": before})
+    assert (desk.shown().body, desk.conflicts()) == ("5", [])
+
+
+async def test_an_evicted_write_of_this_device_is_kept_only_if_it_was_unseen():
+    async with LocalMesh("desk") as (node,):
+        notes = await node.table("notes", Note).create(key="id")
+        seen, unseen = Note("seen", "Trip", "old"), Note("unseen", "Trip", "old")
+        receipt = await notes.upsert(seen, replace(unseen, body="theirs"))
+        await asyncio.sleep(0.002)  # the horizon must be in the past
+        await node.evict("notes", before_ms=receipt.hlc[0] + 1, everything=True)
+        async with node.transaction() as rows:
+            rows.upsert(notes, first := replace(seen, body="1"), base=seen)
+            rows.upsert(notes, replace(seen, body="2"), base=first)
+            rows.upsert(notes, replace(unseen, body="mine"), base=unseen)
+        (conflict,) = await node.conflicts()
+        await node.resolve_conflict(conflict.id, prefer="desk")
+        assert (await notes.get("unseen")).body == "theirs"
+        assert (await node.check()).count == 0
 
 
 def test_the_same_change_on_both_devices_writes_nothing(desk):
