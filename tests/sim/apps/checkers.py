@@ -13,7 +13,7 @@ from meshnode import Attachment
 from meshnode.api.views.conflicts import ConflictView, SideView
 from meshnode.errors import MeshError
 from sim.apps.device import Device
-from sim.apps.history import Link, Rows, View, Write, key_of
+from sim.apps.history import Cell, Link, Rows, View, Write, key_of
 from sim.apps.mesh import Finding, Mesh, describe
 from sim.apps.profiles import LOCAL
 from sim.apps.sandbox import PAYLOAD_BYTES
@@ -94,8 +94,27 @@ async def nothing_returns(state: State) -> Findings:
             state.excuse("written again")
         elif write.at_risk:
             state.excuse("replaced on a lost disk")
+        elif _is_converted_in_restored_row(state, write, cell):
+            state.excuse("converted while its row's delete is in an open conflict")
         else:
             yield Finding(f"{write}, is shown in {cell.table}{list(cell.key)} although {write.replaced} replaced it")
+
+
+def _is_converted_in_restored_row(state: State, write: Write, cell: Cell) -> bool:
+    """Return whether a migration rewrote a value, and an open conflict offers each delete that had removed it.
+
+    A conflict about a whole row lists only the cells that have not been written since.
+    """
+    if cell.column != "price" or ("convert", cell.table) not in state.mesh.schema.migrations:
+        return False
+    deleters = {
+        side.name
+        for each in state.every_conflict()
+        if (each.status, each.table, each.column, key_of(each.key)) == ("open", cell.table, None, cell.key)
+        for side in (each.ours, each.theirs)
+        if each.kind == "write" and side.kept and side.value is None
+    }
+    return all(device in deleters for device, _ in write.replaced)
 
 
 async def hidden_rows_cannot_be_shown(state: State) -> Findings:
