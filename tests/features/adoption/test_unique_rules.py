@@ -1,7 +1,7 @@
 """A profile's `unique` rules hide or merge rows, whether the schema declares them or not."""
 
 import pytest
-from support.working_copies import agreed, open_conflicts, sync, used_separately, with_profile
+from support.working_copies import adopted, agreed, open_conflicts, sync, used_separately, with_profile
 
 from meshnode.codec import cbor
 from meshnode.features.adoption.sync import base_rows
@@ -83,6 +83,29 @@ def test_late_edit_and_child_of_the_hidden_row_reach_the_shown_one(three):
     c.do("UPDATE article SET title = 'late';" + NOTE.format("late"))
     assert agreed(three, TITLES) == agreed(three, NOTES) == [("late",)]
     assert not open_conflicts(*three)
+
+
+@pytest.mark.parametrize(
+    ("parent_key", "folder_column"),
+    [
+        ("id INTEGER PRIMARY KEY, folder REFERENCES folder", "folder"),
+        ("id INTEGER PRIMARY KEY REFERENCES folder", "id"),
+    ],
+    ids=["own id", "one-to-one"],
+)
+def test_edit_keeps_a_child_whose_parent_and_grandparent_were_merged(tmp_path, parent_key, folder_column):
+    schema = f"""CREATE TABLE folder (id INTEGER PRIMARY KEY, name UNIQUE);
+        CREATE TABLE list ({parent_key}, name UNIQUE);
+        CREATE TABLE task (id INTEGER PRIMARY KEY, list REFERENCES list, text)"""
+    three = adopted(tmp_path, schema, count=3)
+    for device in three:
+        device.do("INSERT INTO folder (name) VALUES ('home')"), device.settle()
+    for device in three[1:]:  # so the shown list refers to a hidden folder
+        device.do(f"INSERT INTO list ({folder_column}, name) SELECT id, 'chores' FROM folder"), device.settle()
+        device.do("INSERT INTO task (list, text) SELECT id, 'draft' FROM list")
+    sync(*three)
+    three[0].do("UPDATE task SET text = 'edited'")
+    assert agreed(three, "SELECT text FROM task JOIN list ON list.id = list") == [("edited",)] * 2
 
 
 def test_delete_of_one_row_before_the_merge_leaves_the_other(three):

@@ -586,7 +586,10 @@ class _RowSigner:
         # A checkout has redirected the foreign key: to null, or from a hidden duplicate to the row shown instead.
         if not base.mapped.keys().isdisjoint(reference.columns):
             is_nulled = None in reference.parent_values(base.file_row)
-            has_substitute = parent is not None and not parent.mapped
+            # It may instead have followed its own parent, whose key is different in the file and in the mesh.
+            in_mesh = self._workspace.translate(reference, parent)
+            follows_own_parent = bool(in_mesh) and not differing(in_mesh, row, in_mesh)
+            has_substitute = parent is not None and not follows_own_parent
             if is_nulled or has_substitute:  # not the application's choice, so the original parent stays
                 must_repeat = known is None and reference.cell in base.values
                 return {reference.cell: base.values[reference.cell]} if must_repeat else {}
