@@ -13,7 +13,7 @@ from meshnode import Attachment
 from meshnode.api.views.conflicts import ConflictView, SideView
 from meshnode.errors import MeshError
 from sim.apps.device import Device
-from sim.apps.history import Cell, Link, Rows, View, Write, key_of
+from sim.apps.history import Cell, Link, Rows, View, Write, key_of, placeholder_tag
 from sim.apps.mesh import Finding, Mesh, describe
 from sim.apps.profiles import LOCAL
 from sim.apps.sandbox import PAYLOAD_BYTES
@@ -219,7 +219,9 @@ def _merged_with(state: State, name: str | None) -> set[str | None]:
         if each.kind == "duplicate" and each.table in rules and rules[each.table].on_clash == "merge":
             ours, theirs = each.ours.value, each.theirs.value
             column = "id" if state.mesh.schema.has_text_key(each.table) else "tag"
-            pairs.append({ours.get(column), theirs.get(column)})
+            # A row without a tag takes the other's, with no conflict to show that it had none.
+            untagged = (placeholder_tag(each.table, row) for row in (ours, theirs))
+            pairs.append({ours.get(column), theirs.get(column), *untagged})
             merged.add((each.table, theirs["id"] if ours["id"] == each.key["id"] else ours["id"]))  # the shown row
     # Once the shown row has taken the other's tag, only a conflict about that cell has its own.
     pairs += [

@@ -111,8 +111,9 @@ class History:
         for value, cell in _cells(after):
             if value in self._issued and value not in self.writes:
                 self.writes[value] = Write(self._issued[value], device, cell, self.step)
-        for old, new in ((before, after), (self._with_coming_tags(before), self._with_coming_tags(after))):
-            self.written_links |= set(self.links(new)) - set(self.links(old))
+        self.written_links |= set(self.links(after)) - set(self.links(before))
+        for named in (self._with_coming_tags, _with_placeholder_tags):
+            self.written_links |= set(self.links(named(after))) - set(self.links(named(before)))
         rules = self._schema.profile.rules
         self.broken_rules |= {
             name for name in rules if rules[name].repeats(after[name]) - rules[name].repeats(before[name])
@@ -150,6 +151,15 @@ class History:
 
     def in_conflict(self, conflict: ConflictView) -> set[Write]:
         return self.on_side(conflict, conflict.ours) | self.on_side(conflict, conflict.theirs)
+
+
+def placeholder_tag(table: str, row: Mapping[str, Any]) -> str:
+    """Return the name of a row for as long as it has no tag."""
+    return f"{table}{list(key_of(row))}"
+
+
+def _with_placeholder_tags(rows: Rows) -> Rows:
+    return {table: [{**row, "tag": row["tag"] or placeholder_tag(table, row)} for row in rows[table]] for table in rows}
 
 
 def _cells(rows: Rows) -> Iterator[tuple[Any, Cell]]:

@@ -33,6 +33,20 @@ def test_references_follow_a_merged_row_that_takes_the_other_tag():
     assert play(script, schema=MERGING).findings == []
 
 
+def test_references_follow_a_row_without_a_tag_that_gets_one_by_a_merge():
+    async def script(mesh):
+        a, b = mesh.members
+        await act(mesh, a, "cut")
+        await mesh.execute(a, "INSERT INTO t0 (id, u) VALUES (1, 'x')")
+        await mesh.execute(a, "INSERT INTO t1 (tag, r0) VALUES ('v1', 1)")
+        await b.stop()
+        await mesh.execute(b, "INSERT INTO t0 (id, tag, u) VALUES (2, 'v2', 'x')")
+        await act(mesh, a, "sync")
+        assert tags(mesh) == ["v2"]
+
+    assert play(script, schema=MERGING).findings == []
+
+
 def test_a_reference_to_a_row_whose_edit_arrived_before_its_insert():
     async def script(mesh):
         a, b, c = mesh.members
