@@ -27,13 +27,14 @@ from meshnode.model.ancestry import reading_of
 from meshnode.model.blobs import fits_reference
 from meshnode.model.formatting import key_text
 from meshnode.model.hlc import Hlc, Rank, hlc_of_rank
-from meshnode.model.tokens import lost_name
+from meshnode.model.tokens import lost_name, parent_name
 from meshnode.store.log import event_log, own_events
 from meshnode.store.log.own_events import ReturnedPositions
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables.queries import key_of
 from meshnode.store.tables.row_heads import HeadReader
+from meshnode.store.tables.value_lookup import lookup_values
 
 
 class _Fork:
@@ -153,13 +154,14 @@ def _changes_for_row(
     is_deleted = row.writes[0].kind is Kind.DELETE
     for name in columns:
         for write in fork.hidden_writes(name):
+            parent = lookup_values(tx, context.sites, {parent_name([name]): write.rank})  # only a foreign key has one
             yield LocalChange(
                 entry.schema,
                 entry.name,
                 key_of(key),
                 None if is_deleted else {},
                 view=View(stale={name: UNSEEN}, settles=outdated),
-                lost={name: write.cells[name]},
+                lost={name: write.cells[name], **parent},
             )
             outdated = frozenset()  # the first change has ended them
 

@@ -13,6 +13,8 @@ from support.records import site_key
 from meshnode.engine.apply.local_changes import View
 from meshnode.engine.core import ancestry_periods
 from meshnode.engine.delivery.incarnation import resume
+from meshnode.model.tokens import lost_name, parent_name
+from meshnode.store.log import event_log
 
 
 @pytest.fixture
@@ -72,6 +74,16 @@ def test_a_restore_after_the_clock_was_ahead_loses_neither_value(fork, wait_ms, 
     kept.write({"a": 2})
     assert loser in losers_after_sync(*fork)
     assert kept.shown()["a"] == winner
+
+
+def test_a_foreign_key_keeps_the_cell_that_names_its_parent(fork):
+    lost, kept, _ = fork
+    parent = parent_name(["a"])
+    for value, device in enumerate((lost, kept)):
+        device.sql(f'ALTER TABLE t ADD "{parent}"')
+        device.write({"a": value, parent: bytes([value])})
+    kept.take(lost.log())
+    assert event_log.parse(kept.log()[-1]).columns == {lost_name("a"): 0, lost_name(parent): b"\0"}
 
 
 def test_other_columns_and_equal_values_are_no_conflict(fork):
