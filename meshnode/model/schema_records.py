@@ -104,6 +104,7 @@ class FileTable(msgspec.Struct, frozen=True, omit_defaults=True):
     choices: tuple[bytes, ...] = ()  # the UNIQUE clashes that a user has decided, oldest first
     profile: PublishedProfile | None = None  # in one of the file's tables
     creation: Creation | None = None  # if the profile's `create` covers the table
+    harmless: tuple[bytes, ...] = ()  # the conflicts with a migration's result that lose no edit, oldest first
 
 
 class TableDefinition(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -171,3 +171,21 @@ def test_a_clash_in_two_merged_rows_is_one_conflict(prefer):
         assert [row["a"] for row in mesh.rows(b)["t0"]] == [f"of {prefer}"]
 
     assert play(script, schema=TEXT_KEYS).findings == []
+
+
+def test_a_conflict_that_one_device_proves_harmless_ends_on_one_that_has_compacted():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(b, "INSERT INTO t0 (id, tag) VALUES ('k', 'v1'), ('l', 'v2'), ('m', 'v3'), ('n', 'v4')")
+        for value in (1, 2, 3):
+            await mesh.execute(b, f"UPDATE t0 SET w = {value}")
+            await act(mesh, a, "sync")
+        await asyncio.sleep(5)  # or the writes could be part of the migration
+        await act(mesh, b, "cut", "migrate")
+        await mesh.execute(a, "DELETE FROM t0 WHERE id = 'k'")
+        await asyncio.sleep(5)
+        await act(mesh, a, "compact", "migrate", "sync")
+        assert await a.node.conflicts() == []
+
+    schema = Schema([Table("text", ("t0", "t0"))] * 2, [("derive", "t0")])
+    assert play(script, "migrations", schema=schema).findings == []

@@ -140,6 +140,7 @@ def _definition(
         answers=tuple((name, each) for name in app.names if isinstance(each := answers.get(name), str)),
         marks_key_changes=True,
         choices=earlier.file.choices if earlier and earlier.file else (),
+        harmless=earlier.file.harmless if earlier and earlier.file else (),
     )
     return TableDefinition(table.schema, table.name, tuple(key), tuple(others), file)
 

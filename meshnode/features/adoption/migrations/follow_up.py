@@ -16,6 +16,7 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file_conflicts import Version
+from meshnode.features.adoption.migrations import harmless
 from meshnode.features.adoption.migrations.conversions import Conversions
 from meshnode.features.adoption.migrations.versions import Order
 from meshnode.features.adoption.sync import store_rows, unique_choices
@@ -39,7 +40,8 @@ def retry_waiting(workspace: Workspace, state: FileState) -> bool:
     if generation == state.schema_generation:  # no schema record has been stored since the last call
         return False
     state.schema_generation, digest = generation, workspace.mesh.digest()
-    if digest == state.schema_digest:  # only users' choices between clashing rows are new, so queue just those rows
+    state.seen_conflict = 0  # examine all conflicts again: one may now prove to be harmless
+    if digest == state.schema_digest:  # only decisions about conflicts are new, so queue just their rows
         pending_rows.add(tx, unique_choices.rows_with_new_choice(workspace))
         return False
     for table_no in state.waiting:
@@ -48,7 +50,6 @@ def retry_waiting(workspace: Workspace, state: FileState) -> bool:
     workspace.requeue(Queue.WAITING)
     _end_confirmed_sweeps(workspace)
     state.schema_digest, state.waiting = digest, []
-    state.seen_conflict = 0  # examine all conflicts again: a value may now prove to be a migration's
     return True
 
 
@@ -73,18 +74,25 @@ def restore_edits(workspace: Workspace, state: FileState) -> None:
     if state.was_history_arriving and not is_history_arriving:
         state.seen_conflict = 0  # examine all conflicts again: the history may prove that no edit is lost
     state.was_history_arriving = is_history_arriving
+    proved: list[Conflict] = []
     while may_write(workspace.context) and (page := conflict_store.changed_after(tx, state.seen_conflict, _PAGE)):
         state.seen_conflict = page[-1].change
         changes = []
         for conflict in page:
-            if conflict.table_no in workspace.tables and conflict.status is Status.OPEN:
-                changes += _restore_edit(workspace, conflict)
+            if conflict.table_no not in workspace.tables or conflict.status is not Status.OPEN:
+                continue
+            if harmless.is_announced(workspace, conflict):
+                conflict_store.resolve(tx, conflict.id, _REASON)
+            else:
+                changes += _restore_edit(workspace, conflict, proved)
         write_captured(workspace.context, tx, ((workspace.now_ms, each) for each in changes))
+    harmless.announce(workspace, proved)
 
 
-def _restore_edit(workspace: Workspace, conflict: Conflict) -> list[LocalChange]:
+def _restore_edit(workspace: Workspace, conflict: Conflict, proved: list[Conflict]) -> list[LocalChange]:
     """Let an edit win over a migration's value, and end their conflict if that loses nothing. Return the writes.
 
+    A conflict that ends without a write is added to `proved`, because other devices list it too.
     The conflict has no column if one side deletes the row. A side is `kept` if its value is still available.
     """
     table, column, row = workspace.tables[conflict.table_no], conflict.column, (conflict.table_no, conflict.key_bytes)
@@ -115,6 +123,8 @@ def _restore_edit(workspace: Workspace, conflict: Conflict) -> list[LocalChange]
         changes = [table.change(stored.values, None if column is None else {column: edit.value})]
     if is_harmless or (changes and not conflict.derived):  # the new write would itself end a derived conflict
         conflict_store.resolve(workspace.tx, conflict.id, _REASON)
+    if is_harmless and conflict.derived and not changes:
+        proved.append(conflict)
     if is_harmless or column is None or not changes:
         return changes
     # The overwritten value may hold an edit after all, so it stays available in a new conflict.

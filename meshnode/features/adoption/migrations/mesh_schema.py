@@ -30,6 +30,7 @@ class MeshTable:
         self.rewritten_by: dict[str, set[AppVersion]] = {}  # the versions that changed each column's values
         self.answers: dict[str, str] = {}  # the table that each undeclared reference leads to, or ""
         self.choices: dict[bytes, list[bytes]] = {}  # the members that have decided each UNIQUE clash
+        self.harmless: dict[bytes, list[bytes]] = {}  # the members that have proved each conflict to lose no edit
         self._versions = versions
 
     def add(self, site: bytes, definition: TableDefinition) -> None:
@@ -39,6 +40,8 @@ class MeshTable:
             self.answers.update(definition.file.answers)  # the user's answers about undeclared references
         for choice in definition.file.choices if definition.file else ():  # the UNIQUE clashes that its user decided
             self.choices.setdefault(choice, []).append(site)
+        for conflict in definition.file.harmless if definition.file else ():
+            self.harmless.setdefault(conflict, []).append(site)
         for column in definition.columns:
             if column.filler is not None:  # the value that a migration gave all rows when it added the column
                 self.fillers.setdefault(column.name, {})[site] = column
@@ -114,10 +117,10 @@ class MeshSchema:
     def digest(self) -> bytes:
         """Return a hash of the definitions and versions that changes only if some member's schema does.
 
-        A definition is also published again when a user decides a UNIQUE clash, so its `choices` and date are left out.
+        A definition is also published again to share decisions about conflicts, so those and its date are left out.
         """
         definitions = [
-            (site, replace(each, issued=ZERO, file=each.file and replace(each.file, choices=())))
+            (site, replace(each, issued=ZERO, file=each.file and replace(each.file, choices=(), harmless=())))
             for table in self.tables.values()
             for site, each in table.by_site.items()
         ]

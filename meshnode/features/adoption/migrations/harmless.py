@@ -1,0 +1,42 @@
+"""Tell the members which conflicts with a migration's result are *harmless*, because they lose no edit.
+
+The proof needs the row's whole history, which another device may lack. It is published in the table's definition,
+because an event could beat a concurrent write to the row.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from meshnode.codec.digest import blake3_256
+from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.schema.publishing import publish
+from meshnode.features.adoption.sync.workspace import Workspace
+
+_ID_BYTES: Final = 8
+_KEPT: Final = 1024  # a definition's size is limited
+
+
+def announce(workspace: Workspace, conflicts: Sequence[Conflict]) -> None:
+    """Publish that this device has proved these conflicts harmless."""
+    for table_no in sorted({each.table_no for each in conflicts}):
+        table = workspace.tables[table_no]
+        own = workspace.mesh.table(table.schema, table.name).by_site.get(workspace.context.site)
+        if own is not None and own.file is not None:
+            ids = (*own.file.harmless, *(_id(each) for each in conflicts if each.table_no == table_no))
+            publish(workspace.context, workspace.tx, replace(own, file=replace(own.file, harmless=ids[-_KEPT:])))
+
+
+def is_announced(workspace: Workspace, conflict: Conflict) -> bool:
+    """Return whether a member has proved a conflict harmless, and was allowed to write when it said so."""
+    table, refusal = workspace.tables[conflict.table_no], workspace.context.membership.judge
+    defined = workspace.mesh.table(table.schema, table.name)
+    return any(refusal(site, defined.by_site[site].issued) is None for site in defined.harmless.get(_id(conflict), ()))
+
+
+def _id(conflict: Conflict) -> bytes:
+    """Identify a conflict together with its cells, because the proof does not cover one that arrives later."""
+    return blake3_256(b"".join([conflict.id, *sorted(conflict.cells.values())]))[:_ID_BYTES]
