@@ -5,6 +5,7 @@ from support.working_copies import adopted, agreed, open_conflicts, sync, used_s
 
 from meshnode.codec import cbor
 from meshnode.features.adoption.sync import base_rows
+from meshnode.features.retention import eviction
 
 FEED = """CREATE TABLE article (id INTEGER PRIMARY KEY, guid TEXT {}, title TEXT, unread INT DEFAULT 1, plays INT);
 CREATE TABLE note (id INTEGER PRIMARY KEY, article INT, text);
@@ -64,6 +65,22 @@ def test_differing_cell_is_one_conflict_on_every_device(three, latest):
     assert [[{*map(cbor.decode_untrusted, each)} for each in open_conflicts(device)] for device in three] == [
         [{"a", "b"}]
     ] * 3
+
+
+@pytest.mark.parametrize(("inserted", "compacts"), [(5, 1), (1, 0)], ids=["by the author", "by the other device"])
+def test_merge_ends_everywhere_after_the_shown_rows_insert_was_compacted(two, inserted, compacts):
+    a, b = two
+    a.do(f"INSERT INTO article (guid, title, unread) VALUES ('draft', 't', {inserted})"), sync(a, b)
+    a.do("UPDATE article SET guid = 'old', title = 'edited'"), sync(a, b)
+    a.do("UPDATE article SET unread = 0"), sync(a, b)
+    sweep = eviction.compaction(two[compacts].bench.engine.context, "main", "article")
+    while sweep.step():
+        pass
+    sweep.finish(), sync(a, b)
+    a.do("UPDATE article SET guid = 'g'"), a.settle()
+    b.do(FETCH.format("edited" if compacts else "t"))
+    assert agreed(two, "SELECT title, unread FROM article") == [("edited", 0)]
+    assert not open_conflicts(*two)
 
 
 def test_values_of_an_absent_author_are_listed_and_can_be_chosen(three):

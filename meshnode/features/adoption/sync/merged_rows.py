@@ -261,6 +261,8 @@ class RowMerge:
         """Return whether the hidden row's value can be ignored without marking it as handled."""
         if self._rules.get(name) is MergeRule.LATEST and len(self._group(name)) == 1:  # only the later write counts
             return name in self._shown.stored.values and not self._hidden_is_later(name)
+        if self._workspace.cuts(self._table):  # the members' logs may differ, so only a mark convinces them all
+            return False
         # The shown row was inserted with this value, and has been edited since.
         return same_value(value, self._shown.history(name)[0]) and self._is_superseded(name)
 

@@ -68,6 +68,7 @@ class Workspace:
         self._provenances: dict[int, Provenance] = {}
         self._defaults: dict[int, Values] = {}
         self._cuts: dict[int, list[HistoryCut]] = {}
+        self._open_cuts: dict[int, list[HistoryCut]] = {}
 
     @property
     def mesh(self) -> MeshSchema:
@@ -82,17 +83,24 @@ class Workspace:
             self._provenances[table.no] = Provenance(mesh.versions, defined, self.version, previous)
         return self._provenances[table.no]
 
+    def cuts(self, table: BoundTable) -> list[HistoryCut]:
+        """Return the records in which members say that they have dropped or skipped some of a table's events."""
+        if table.no not in self._cuts:
+            members = self.context.membership.by_site
+            cuts = (schema_records.cut_by(self.tx, site, table.schema, table.name) for site in members)
+            self._cuts[table.no] = list(filter(None, cuts))
+        return self._cuts[table.no]
+
     def cuts_with_missing_events(self, table: BoundTable) -> list[HistoryCut]:
         """Return the members' cuts of a table, except those whose events are all in the log.
 
         A member publishes a cut when it compacts, but also when it sends any one peer only the current rows.
         """
-        if table.no not in self._cuts:
-            members = self.context.membership.by_site
-            cuts = filter(None, (schema_records.cut_by(self.tx, site, table.schema, table.name) for site in members))
+        if table.no not in self._open_cuts:
             sums = history_gaps.LogSums() if self.tx.log_touched else self.context.cache(_SumsCache).sums
-            self._cuts[table.no] = [cut for cut in cuts if not sums.holds(self.tx, table.no, cut.authors)]
-        return self._cuts[table.no]
+            cuts = self.cuts(table)
+            self._open_cuts[table.no] = [cut for cut in cuts if not sums.holds(self.tx, table.no, cut.authors)]
+        return self._open_cuts[table.no]
 
     def implied_defaults(self, table: BoundTable) -> Values:
         """Return the defaults that every file shows in cells without an event.
