@@ -35,3 +35,23 @@ def test_an_edit_is_unseen_by_a_file_that_never_had_the_column(tmp_path):
     new.do("DELETE FROM t")
     sync(old, new)
     assert len(open_conflicts(old)) == 2
+
+
+@pytest.mark.parametrize("deleter", ["migrated", "migrated, and gets the row late", "joined"])
+def test_a_value_that_a_missed_rename_has_hidden_is_unseen(deleter, tmp_path):
+    old, migrated, joined = members = devices(tmp_path, 3)
+    rename = "ALTER TABLE t RENAME price TO cost"
+    for device in members:
+        device.do(f"{SHOP}; {rename}; PRAGMA user_version = 1" if device is joined else SHOP)
+        device.transact(ancestry_periods.announce)
+        device.adopt()
+    migrate(migrated, rename)
+    sync(*members)
+    old.do("INSERT INTO t VALUES ('k', 'a', 5)")
+    sync(*((old, joined) if "late" in deleter else members))
+    assert joined.query("SELECT cost FROM t") == [(None,)]
+    joined.do("UPDATE t SET cost = 6")
+    sync(*members)
+    (joined if deleter == "joined" else migrated).do("DELETE FROM t")
+    sync(*members)
+    assert len(open_conflicts(old)) == 1

@@ -239,8 +239,8 @@ class FileView:
             if value is None or same_value(value, defaults[name]):
                 continue
             if provenance.order(rank) is Order.OLDER:  # the column was dropped before this file's first version
-                is_insert = rank == events[0].rank
-                if is_insert or not self._awaits_migration(name, rank, value):
+                is_edit, is_renamed = rank != events[0].rank, name in workspace.former_names(table).values()
+                if not (is_edit or is_renamed) or not self._awaits_migration(name, rank, value):
                     continue
             if provenance.came_with_migration(rank) and any(same_value(value, each) for each in self._shown.values()):
                 continue  # a rename has copied a value that the file does show
