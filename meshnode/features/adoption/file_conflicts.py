@@ -178,10 +178,23 @@ def hides_remainder(tx: Tx, row: RowId) -> bool:
     return any(each.is_incomplete_row for each in of_row(tx, row))
 
 
-def beside_derived(tx: Tx) -> list[FileConflict]:
-    """Return the open or active conflicts of the rows for which the engine has derived a conflict too."""
-    rows = "SELECT table_no, key FROM meshnode_conflicts WHERE derived = 1"
-    return _select(tx, f"(table_no, key) IN ({rows}) AND (active OR status = 'open')")
+def active_beside_derived(tx: Tx) -> list[FileConflict]:
+    """Return the active conflicts of the rows for which the engine has derived a conflict too."""
+    return _select(
+        tx,
+        "active AND EXISTS (SELECT 1 FROM meshnode_conflicts AS other WHERE derived = 1"
+        " AND other.table_no = meshnode_file_conflicts.table_no AND other.key = meshnode_file_conflicts.key)",
+    )
+
+
+def open_in_changed_rows(tx: Tx, change: int) -> list[FileConflict]:
+    """Return the open conflicts of the rows in which one of either ledger has changed after a sequence number."""
+    rows = tx.execute(
+        "SELECT table_no, key FROM meshnode_conflicts WHERE change > ?"
+        " UNION ALL SELECT table_no, key FROM meshnode_file_conflicts WHERE change > ?",
+        (change, change),
+    )
+    return [each for row in dict.fromkeys(rows) for each in of_row(tx, row) if each.status is Status.OPEN]
 
 
 def recorded_keys(tx: Tx, table_no: int) -> list[bytes]:

@@ -31,8 +31,8 @@ from meshnode.store.tables.value_lookup import lookup_side
 def all_repeated(tx: Tx) -> set[bytes]:
     """Return the IDs of the open conflicts, of either ledger, that are not listed because another stands for them."""
     repeated = set[bytes]()
-    for each in file_conflicts.beside_derived(tx):
-        if each.active and each.detail.kind == file_conflicts.DUPLICATE and each.detail.rival is not None:
+    for each in file_conflicts.active_beside_derived(tx):
+        if each.detail.kind == file_conflicts.DUPLICATE and each.detail.rival is not None:
             for shown in conflict_store.derived(tx, each.row[0], each.detail.rival):
                 repeated.update(copy.id for copy in copies_in(tx, each.row, shown))
         elif of_engine := repeated_by(tx, each):
@@ -65,11 +65,15 @@ def repeated_by(tx: Tx, conflict: FileConflict) -> set[bytes]:
     return {each.id for each, cells in edits if _is_edit_later(each) and _has_cells(shown, cells)}
 
 
-def close_repeated_values(tx: Tx) -> None:
-    """Close the `value` conflicts whose choice one of the engine's conflicts offers too, whichever was found first."""
-    for each in file_conflicts.beside_derived(tx):
+def close_repeated_values(tx: Tx, after: int) -> int:
+    """Close the `value` conflicts whose choice one of the engine's conflicts offers too, whichever was found first.
+
+    Only the changes `after` a sequence number are examined. Return the number for the next call.
+    """
+    for each in file_conflicts.open_in_changed_rows(tx, after):
         if each.detail.kind == file_conflicts.VALUE and not each.active and _is_derived_too(tx, each):
             file_conflicts.set_status(tx, each.id, Status.RESOLVED)
+    return conflict_store.last_change(tx)
 
 
 def _is_derived_too(tx: Tx, conflict: FileConflict) -> bool:
@@ -79,12 +83,13 @@ def _is_derived_too(tx: Tx, conflict: FileConflict) -> bool:
         pairs = {"ours": first, "theirs": second}, {"ours": second, "theirs": first}
         listed = (_values(tx, each) for each in _open_derived(tx, row, detail.column))
         return any(same_value(values, pair) for values in listed for pair in pairs)
-    if (first is None) is (second is None):  # not a row against a delete
+    edits = [cells for _, cells in _edits_against_deletes(tx, row)]
+    if not edits or (first is None) is (second is None):  # both conflicts must be with a delete
         return False
     # Choosing an edit over a delete brings back the rest of the row from the log.
     logged = whole_rows.undeleted(whole_rows.history(tx, *row))
     values = second if first is None else first
-    return any(_has_cells({**logged, **cells}, values) for _, cells in _edits_against_deletes(tx, row))
+    return any(_has_cells({**logged, **cells}, values) for cells in edits)
 
 
 def _is_part_of_edit(tx: Tx, row: RowId) -> bool:
