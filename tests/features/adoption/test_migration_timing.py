@@ -1,7 +1,7 @@
 """A value that is typed near a migration is shown or kept in a conflict, with and without ancestry."""
 
 import pytest
-from support.working_copies import agreed, devices, migrate, open_conflicts, sync
+from support.working_copies import agreed, devices, migrate, open_conflicts, sync, with_profile
 
 from meshnode.codec import cbor
 from meshnode.engine.core import ancestry_periods
@@ -207,3 +207,15 @@ def test_checking_a_cut_again_reads_only_the_new_events(tmp_path, monkeypatch):
     assert cost < first_cost / 10
     a.transact(lambda _, tx: event_log.remove(tx, [5]))
     assert a.copy.session.run(check)[0] == 1
+
+
+def test_a_conversion_that_arrives_before_the_edit_that_it_converted_is_kept(tmp_path):
+    schema, rows = "CREATE TABLE t (id TEXT PRIMARY KEY, price)", "INSERT INTO t VALUES (1, 1), (2, 2), (3, 3)"
+    absent, editor, converter = members = with_profile(tmp_path, schema, None, rows, count=3)
+    editor.do("UPDATE t SET price = 7 WHERE id = 1")
+    sync(editor, converter)
+    migrate(converter, CENTS)
+    migrate(absent, CENTS)
+    absent.do("UPDATE t SET price = 900 WHERE id = 1")
+    sync(absent, converter)
+    assert contested(members) >= {700, 900}

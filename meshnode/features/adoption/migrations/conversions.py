@@ -16,8 +16,9 @@ from meshnode.features.adoption.file.tables import Values, same_value
 from meshnode.features.adoption.sync.store_rows import StoreRow, written_ms
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.merge.heads import Kind, Write
+from meshnode.model.ancestry import NOTHING
 from meshnode.model.conflict import SITE_OF_RANK
-from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.model.hlc import CLOCK_BYTES, Rank, hlc_of_rank
 from meshnode.store.log import history_gaps
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.row_heads import HeadReader
@@ -81,6 +82,9 @@ class Conversions:
         converted, ranks = self._writes.get(rank), self._stored.state.columns
         if converted is None or converted.kind is not Kind.UPSERT:
             return False
+        seen = NOTHING if viewer is None else viewer.included(column)
+        if any(clock not in seen for clock in self._missing_inputs(converted, column)):
+            return False
         inputs = [
             each
             for each in self._upserts(column)
@@ -98,6 +102,13 @@ class Conversions:
         insert = min(self._writes)
         site = self._workspace.context.site if viewer is None else viewer.site
         return all(each == insert or each[SITE_OF_RANK] == site for each in dropped)
+
+    def _missing_inputs(self, converted: Write, column: str) -> set[bytes]:
+        """Return the clocks of the writes that an event's ancestry names, and that have not arrived or are gone."""
+        included = converted.included(column)
+        latest = {site: included.last_of(site) for site in self._workspace.context.membership.by_site}
+        clocks = {reading.to_bytes(SITE_OF_RANK.start) + site for site, reading in latest.items() if reading}
+        return clocks - {rank[:CLOCK_BYTES] for rank in self._writes}
 
     def _may_lack_events(self, after: Rank, before: Rank) -> bool:
         """Return whether the log may lack a write between these two, because some device has left it out."""
