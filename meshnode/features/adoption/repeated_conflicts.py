@@ -4,6 +4,7 @@
 |--------------------------------------------------------------------|----------------------------------------|
 | An edit has outlived a delete, so the file hides an incomplete row | The one that has all the edited values |
 | A restored store meets a file that still has the losing side       | The engine's, which every device has   |
+| An old copy of the file is put back twice                          | The first                              |
 | Each edit of a row was also written to its hidden duplicates       | That of the shown row                  |
 
 This module does not load the engine.
@@ -66,14 +67,31 @@ def repeated_by(tx: Tx, conflict: FileConflict) -> set[bytes]:
 
 
 def close_repeated_values(tx: Tx, after: int) -> int:
-    """Close the `value` conflicts whose choice one of the engine's conflicts offers too, whichever was found first.
+    """Close the `value` conflicts whose choice another conflict offers too, whichever was found first.
 
     Only the changes `after` a sequence number are examined. Return the number for the next call.
     """
-    for each in file_conflicts.open_in_changed_rows(tx, after):
-        if each.detail.kind == file_conflicts.VALUE and not each.active and _is_derived_too(tx, each):
+    # Of two equal ones the older stays, whose ID the user may know.
+    for each in sorted(file_conflicts.open_in_changed_rows(tx, after), key=lambda each: -each.recorded_ms):
+        if _is_open_value(each) and (_is_derived_too(tx, each) or _is_recorded_twice(tx, each)):
             file_conflicts.set_status(tx, each.id, Status.RESOLVED)
     return conflict_store.last_change(tx)
+
+
+def _is_open_value(conflict: FileConflict) -> bool:
+    return conflict.detail.kind == file_conflicts.VALUE and conflict.status is Status.OPEN and not conflict.active
+
+
+def _is_recorded_twice(tx: Tx, conflict: FileConflict) -> bool:
+    detail = conflict.detail
+    others = (each for each in file_conflicts.of_row(tx, conflict.row) if each.id != conflict.id)
+    return any(
+        other.column == detail.column
+        and other.sweep in (None, detail.sweep)  # or it could end by itself, before this one would
+        and same_value(other.first.value, detail.first.value)
+        and same_value(other.second.value, detail.second.value)
+        for other in (each.detail for each in others if _is_open_value(each))
+    )
 
 
 def _is_derived_too(tx: Tx, conflict: FileConflict) -> bool:

@@ -189,3 +189,17 @@ def test_a_conflict_that_one_device_proves_harmless_ends_on_one_that_has_compact
 
     schema = Schema([Table("text", ("t0", "t0"))] * 2, [("derive", "t0")])
     assert play(script, "migrations", schema=schema).findings == []
+
+
+def test_a_file_that_is_put_back_twice_lists_its_old_value_once():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v1')")
+        await act(mesh, a, "sync", "copy_file")
+        for _ in range(2):
+            await b.node.put("t0", {"id": "k"}, {"a": "newer"})
+            await mesh.wait()
+            await act(mesh, a, "put_file_back", "sync")
+        assert len(await a.node.conflicts()) == 1
+
+    assert play(script, schema=TEXT_KEYS).findings == []
