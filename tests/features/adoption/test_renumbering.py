@@ -166,6 +166,15 @@ def test_restored_file_finds_its_moved_rows(three):
     assert runs(three) == ["first", "a", "b"]
 
 
+def test_restored_file_inserts_a_key_that_a_moved_row_has_left(three):
+    a, b, _ = three
+    a.do("INSERT INTO run (name) VALUES ('a')"), b.do(start("b")), sync(*three)
+    backup = a.back_up()
+    b.do("UPDATE run SET remark = 'later'"), sync(*three), a.put_back(backup)
+    a.do("INSERT INTO line VALUES (2, 1, 'a')")
+    assert agreed(three, "SELECT run, text FROM line ORDER BY 1") == [(1, "first"), (2, "a"), (3, "b")]
+
+
 @every_wiki
 def test_later_versions_get_the_next_numbers(tmp_path, schema):
     a, b, c = three = with_profile(tmp_path, schema, VERSIONS, save("first"), count=3)

@@ -36,7 +36,6 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
 from meshnode.features.adoption import file_conflicts, questions
 from meshnode.features.adoption.file.app_file import FileRow, Note
@@ -242,7 +241,8 @@ class Matcher:
             key = matched or mesh_key(workspace, table, values)
         row = (table.no, table.encode_key(key))
         stored = None if self._store_is_empty else store_rows.load(workspace.tx, table, row[1])
-        if stored and (renumbered := key_changes.load_renumbered(workspace, table, stored)):
+        renumbered = key_changes.load_renumbered(workspace, table, stored)
+        if renumbered and not self._is_matched(workspace, renumbered.values):
             key = {name: renumbered.values[name] for name in table.key_names}
             row, stored = (table.no, table.encode_key(key)), renumbered
         base = new_base(workspace, table, key, values, Unsigned(Action.FOUND, unproven=list(table.app.columns)))
@@ -443,10 +443,15 @@ class Matcher:
         return match or {id_column: self._new_id(workspace, row_id, is_taken=bool(same_id)), token_column: new_token}
 
     def _load_unmatched(self, workspace: Workspace, key: Values) -> StoreRow | None:
-        """Return the store's row with a key, unless a row of the file has been matched with it already."""
-        encoded = self._table.encode_key(key)
-        is_matched = base_rows.get(workspace.tx, (self._table.no, encoded)) is not None
-        return None if is_matched else store_rows.load(workspace.tx, self._table, encoded)
+        """Return the store's row with a key, unless a row of the file has been matched with it under any key."""
+        if self._is_matched(workspace, key):
+            return None
+        stored = store_rows.load(workspace.tx, self._table, self._table.encode_key(key))
+        renumbered = key_changes.load_renumbered(workspace, self._table, stored)
+        return None if renumbered and self._is_matched(workspace, renumbered.values) else stored
+
+    def _is_matched(self, workspace: Workspace, key: Values) -> bool:
+        return base_rows.get(workspace.tx, (self._table.no, self._table.encode_key(key))) is not None
 
     def _is_certain_match(self, own: Values, content_token: int, stored: StoreRow) -> bool:
         """Return whether a stored row with the same id is this row: it is equal, began equal, or is the tree's root."""
@@ -532,9 +537,11 @@ class Matcher:
         }
         candidates = []
         for known in () if self._store_is_empty else table.keys_like(workspace.tx, key):
-            stored = store_rows.load(workspace.tx, table, table.encode_key(known))
-            # The same key under another parent with the same id is another row.
-            if not stored or any(references.decode(ref, stored.values) not in (None, parents[ref]) for ref in parents):
+            if (stored := self._load_unmatched(workspace, known)) is None:
+                continue
+            # The same key under another parent with the same id is another row, even if it has moved with that parent.
+            current = key_changes.load_renumbered(workspace, table, stored) or stored
+            if any(references.decode(ref, current.values) not in (None, parents[ref]) for ref in parents):
                 continue
             if self._is_equal(own, stored):
                 return known
@@ -645,7 +652,7 @@ class Matcher:
             names = unique.names if isinstance(unique, Rule) else unique.columns or ()
             for found in tx.execute(f"{sql} LIMIT {_MAX_CANDIDATES}", [own[name] for name in names]).fetchall():
                 key = dict(zip(table.key_names, found, strict=True))
-                if base_rows.get(tx, (table.no, cbor.encode(key))) is None:  # no other row of the file has matched it
+                if not self._is_matched(workspace, key):
                     return None if unique in table.app.merges and self._needs_merging(workspace, own, key) else key
         return None
 
