@@ -76,7 +76,10 @@ def _pending_live_positions(context: Context, tx: Tx, after: int) -> list[int]:
     site_no = context.sites.find(tx, context.site)
     if site_no is None:
         return []
-    newest = offers.newest_of(tx, site_no, after, LIVE_WAITING + 1)
+    # A migration's results stay behind the edits that they convert, or a peer could replace them as holding no edit.
+    migrations = (each for site, each in schema_records.version_changes(tx) if site == context.site and each.migrated)
+    migrated_ms = max((each.until_ms for each in migrations), default=0)
+    newest = offers.newest_of(tx, site_no, after, LIVE_WAITING + 1, after_ms=migrated_ms)
     return sorted(newest if len(newest) <= LIVE_WAITING else newest[:LIVE_EVENTS])
 
 

@@ -244,12 +244,12 @@ def _origin(position: int, stored: Sequence[Any]) -> tuple[int, int, Hlc]:
     return site_no, table_no, Hlc(from_sql(physical), from_sql(logical))
 
 
-def newest_of(tx: Tx, site_no: int, after: int, limit: int) -> list[int]:
-    """Return up to `limit` positions of a site's latest events, newest first, stopping at `after`."""
+def newest_of(tx: Tx, site_no: int, after: int, limit: int, *, after_ms: int = -1) -> list[int]:
+    """Return up to `limit` positions of a site's latest events, newest first, stopping at `after` or `after_ms`."""
     rows = tx.execute(
-        "SELECT position FROM meshnode_log WHERE site_no = ?"
+        "SELECT position FROM meshnode_log WHERE site_no = ? AND physical > ?"
         " ORDER BY physical DESC, logical DESC, id_prefix DESC LIMIT ?",
-        (site_no, limit),
+        (site_no, after_ms, limit),
     )
     return [row[0] for row in takewhile(lambda row: row[0] > after, rows)]
 

@@ -19,6 +19,7 @@ from meshnode.engine.apply.commit import commit_events
 from meshnode.engine.core.signature_verification import verify_untrusted
 from meshnode.engine.delivery import inbox, outbox, staging
 from meshnode.engine.delivery.peer_filter import PeerFilter
+from meshnode.engine.schema.publishing import publish
 from meshnode.errors import CloseCode, ProtocolError
 from meshnode.features.replication.peer_status import PeerState, peer_views, read_mesh
 from meshnode.features.replication.sync_status import sync_states
@@ -36,6 +37,7 @@ from meshnode.limits import (
 from meshnode.model.ack_ranges import was_sent
 from meshnode.model.event import Event, author_event
 from meshnode.model.hlc import Hlc, tick
+from meshnode.model.schema_records import VersionChange
 from meshnode.model.scope import Scope
 from meshnode.store.delivery import ack_history, outbound_stream, resend_queue
 from meshnode.store.log import event_log, watermarks
@@ -214,6 +216,19 @@ def test_waiting_live_events_are_sent_in_order_as_frames_settle(node: Node) -> N
             went.extend(frame.events)
         frames = stream.advance(room=0, settle=len(frames))
     assert went == waiting
+
+
+def test_a_migration_does_not_overtake_the_edits_that_it_converted(node: Node) -> None:
+    write_many(node, BEHIND)
+    stream = past_records(node)
+    stream.advance(settle=len(stream.in_flight))
+    before = node.context.clock
+    converted = node.write("converted", "value")
+    change = VersionChange(1, None, before, migrated=True, until_ms=converted.hlc.physical)
+    assert node.context.transact(lambda tx: publish(node.context, tx, change))
+    node.time.now_ms = node.context.clock.physical + 1
+    typed = node.write("typed", "value")
+    assert [each.events for each in stream.advance(room=2) if isinstance(each, Live)] == [[typed.data]]
 
 
 def test_a_live_event_does_not_overtake_a_record(node: Node) -> None:
