@@ -174,8 +174,9 @@ def _was_also_given(state: State, device: Device, links: set[Link]) -> bool:
     shown = {(table, key_of(row)) for table, rows in state.rows.items() for row in rows}
     hidden = (each for each in state.open_conflicts(device) if each.kind in ("id", "unique", "orphan"))
     clashes = (each for each in hidden if each.kind != "orphan" or (each.table, tuple(each.key.values())) in shown)
-    tags = {(each.theirs if each.shown == "ours" else each.ours).value.get("tag") for each in clashes}
-    return any(link._replace(parent=tag) in state.mesh.history.written_links for link in links for tag in tags - {None})
+    rows = ((each.table, (each.theirs if each.shown == "ours" else each.ours).value | each.key) for each in clashes)
+    tags = {row.get("tag") or placeholder_tag(table, row) for table, row in rows}
+    return any(link._replace(parent=tag) in state.mesh.history.written_links for link in links for tag in tags)
 
 
 def _forked_tags(state: State) -> set[str]:
