@@ -171,8 +171,18 @@ class RevertPlan:
         action, cells, obstacle = write
         if reason := obstacle or self._obstacle(key_bytes, past, cells):
             return step.skipped(reason)
+        if cells is None:
+            current = {**current, **self._values_in_missing_columns(past)}
         changes = cell_changes(list(current if cells is None else cells), current, cells or {})
         return step._replace(cells=cells, view=replace(step.view, action=action, changes=changes))
+
+    def _values_in_missing_columns(self, past: PastRow) -> Values:
+        """Return a row's current values in the columns that only other devices have. A delete removes those too."""
+        table = self.history.table
+        values = merge_events(None, ((event.rank, event.columns) for _, event in past.events)).values
+        known = {*table.columns, *table.aliases, *table.key_names}
+        missing = {name: value for name, value in values.items() if name not in known}
+        return large_values.load_available(self.history.tx, missing)
 
     def _plan_write(self, key_bytes: bytes, state: RowState, current: Values, past: PastRow) -> _Write | None:
         """Return the write that turns the current row into the past one, or None if they are equal."""

@@ -1,4 +1,4 @@
-"""A delete conflicts with an edit that its file could not show, because it lacks the column."""
+"""A delete does not silently lose a value that its file could not show, because it lacks the column."""
 
 import asyncio
 
@@ -42,3 +42,18 @@ def test_a_delete_conflicts_only_with_the_edits_that_its_file_never_showed(chang
             assert sorted(each.key["id"] for each in listed) == ["cleared", "edited"]
 
     assert play(script, "migrations", schema=OneMigration(f"ALTER TABLE t0 {change}")).findings == []
+
+
+@pytest.mark.slow
+def test_a_revert_reports_the_values_that_it_deletes_in_columns_of_a_newer_version():
+    async def script(mesh):
+        a, b = mesh.members
+        before_ms = mesh.now_ms
+        await act(mesh, a, "sync", "migrate")
+        await mesh.execute(a, "INSERT INTO t0 (id, extra) VALUES ('k', 700)")
+        await act(mesh, a, "sync")
+        (row,) = (await b.node.preview_revert("t0", {"id": "k"}, to_ms=before_ms)).rows
+        assert row.action == "delete"
+        assert ("extra", 700) in [(each.column, each.old) for each in row.changes]
+
+    assert play(script, "migrations", schema=OneMigration("ALTER TABLE t0 ADD extra")).findings == []
