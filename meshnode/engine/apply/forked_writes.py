@@ -95,15 +95,29 @@ class _Fork:
 
     def _first_to_hide(self, write: Write, other_copy: RowHeads, column: str) -> Write | None:
         """Return the other copy's first write that includes this one unseen, or None if the value is not lost."""
-        if write.claims is None or any(write.adds_nothing_to(each, column) for each in self._row.heads(column)):
+        if write.claims is None or any(_stands_for(each, write, column) for each in self._row.heads(column)):
             return None
         oldest_first = reversed(other_copy.history(column))
         hider = next((each for each in oldest_first if _includes_as_own(each, write, column)), None)
-        if hider is None or write.agrees_with(hider, column):
+        if hider is None or _stands_for(hider, write, column):
             return None
         # A peer has really seen the value if it includes the write, and does not merely repeat the false claim.
         by_peers = (each.included(column) for each in self._row.history(column) if each.site != write.site)
         return None if any(write.rank in each and hider.rank not in each for each in by_peers) else hider
+
+
+def _stands_for(other: Write, write: Write, column: str) -> bool:
+    """Return whether `other` leaves nothing of a write to list. Only values can tell, since its claims may be false."""
+    if other is write or column not in write.cells:
+        return True
+    # Two equal increments both count.
+    return write.agrees_with(other, column) and not (_is_increment(write, column) and _is_increment(other, column))
+
+
+def _is_increment(write: Write, column: str) -> bool:
+    claim = write.claim(column)
+    is_edit = claim is not None and claim.parents is not None and not claim.is_write_back
+    return is_edit and isinstance(write.cells[column], int | float)
 
 
 def _includes_as_own(later: Write, write: Write, column: str) -> bool:

@@ -11,8 +11,10 @@ from support.mesh_context import TestTime
 from support.records import site_key
 
 from meshnode.engine.apply.local_changes import View
+from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core import ancestry_periods
 from meshnode.engine.delivery.incarnation import resume
+from meshnode.engine.schema import merge_rules
 from meshnode.model.tokens import lost_name, parent_name
 from meshnode.store.log import event_log
 
@@ -84,6 +86,21 @@ def test_a_foreign_key_keeps_the_cell_that_names_its_parent(fork):
         device.write({"a": value, parent: bytes([value])})
     kept.take(lost.log())
     assert event_log.parse(kept.log()[-1]).columns == {lost_name("a"): 0, lost_name(parent): b"\0"}
+
+
+@pytest.mark.parametrize(
+    ("rule", "there", "here", "listed"),
+    [("sum", 3, 5, {3, 5}), ("sum", 1, 1, {1}), ("text", "x", "y", {"x", "y"}), ("text", "x", "x", set())],
+)
+def test_an_edit_under_a_merge_rule_is_a_conflict(fork, rule, there, here, listed):
+    lost, kept, peer = fork
+    for device in fork:
+        device.run(merge_rules.declare, "main", "t", {"c": rule})
+    lost.write({"c": there})
+    kept.write({"c": here})
+    losers_after_sync(*fork)
+    conflicts = peer.read(lambda tx: list(conflict_store.read_all(tx)))  # unlisted until a node has tried to merge
+    assert {side.value for each in conflicts for side in (each.ours, each.theirs)} == listed
 
 
 def test_other_columns_and_equal_values_are_no_conflict(fork):
