@@ -16,7 +16,7 @@ from meshnode.engine.delivery.outbox import claimable, stream_of
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.engine.members.membership import load_introduction
 from meshnode.errors import MembershipError, StoreError, UsageError
-from meshnode.features.bundles import content
+from meshnode.features.bundles import content, rollback_probes
 from meshnode.features.bundles.bundle_format import SCHEMA_SITE, Bundle, BundleRequests, encode_bundle_frame, seal
 from meshnode.features.bundles.decoder import FEATURES
 from meshnode.features.bundles.peer_cursors import BundleStart, received_positions, start_for, start_for_all
@@ -64,7 +64,7 @@ class ExportPlan:
 
     head: Bundle
     introduce: tuple[bytes, ...]  # the records that prove this device's membership
-    asks: tuple[BundleRequests, ...]  # our history requests, and the table definitions
+    asks: tuple[BundleRequests, ...]  # our history requests and probes, and the table definitions
     epoch: bytes
     start: BundleStart
     last: int  # the last log position included
@@ -117,6 +117,7 @@ def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Ex
         received = {each: received_positions(context, tx, each) for each in recipients[:FRONTIER_SITES]}
         to_no = ANY if to is None else context.sites.number(tx, to)
         answers = _answered_request_ids(context, tx, recipients)
+        asks = _open_requests(context, tx, recipients) + rollback_probes.frames_for(tx, recipients)
         return ExportPlan(
             head=Bundle(
                 tag=mesh_tag(context.mesh_id),
@@ -130,7 +131,7 @@ def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Ex
                 holds={each: state for each, state in received.items() if state is not None},
             ),
             introduce=_introduction(context, tx),
-            asks=_with_schema_records(context, tx, offered, _open_requests(context, tx, recipients)),
+            asks=_with_schema_records(context, tx, offered, asks),
             epoch=context.env.random_bytes(EPOCH_BYTES),
             start=start,
             last=context.next_position - 1,

@@ -16,7 +16,7 @@ from meshnode.engine.apply.forked_writes import keep_hidden_values
 from meshnode.engine.core.ancestry_periods import note_old_member
 from meshnode.engine.core.completeness import read_completeness
 from meshnode.engine.core.context import Context
-from meshnode.engine.core.missed_events import asks_for_own_events, request_history, request_if_resumed, request_site
+from meshnode.engine.core.missed_events import asks_for_own_events, request_history, request_if_resumed
 from meshnode.engine.core.signature_verification import VerificationResult, verify_untrusted
 from meshnode.engine.delivery.outbox import stream_of
 from meshnode.engine.delivery.relay_watermarks import (
@@ -28,8 +28,9 @@ from meshnode.engine.delivery.relay_watermarks import (
 from meshnode.engine.members.membership import accept_introduction_untrusted, add_records
 from meshnode.engine.members.schema_ingest import add_schema_records_untrusted
 from meshnode.errors import BundleError, BusyError, MembershipError, ProtocolError
+from meshnode.features.bundles import rollback_probes
 from meshnode.features.bundles.bundle_format import Bundle, BundleRequests
-from meshnode.features.bundles.peer_cursors import apply_report, has_reached_any, record_requests
+from meshnode.features.bundles.peer_cursors import apply_report, has_reached_any, record_requests, request_lost_events
 from meshnode.limits import FRONTIER_SITES
 from meshnode.model.authorization import RETIRED_HERE
 from meshnode.model.formatting import pluralize
@@ -37,10 +38,10 @@ from meshnode.model.hlc import Hlc, beyond_skew
 from meshnode.model.scope import parse_scope_untrusted
 from meshnode.model.site import mesh_tag, short_text
 from meshnode.model.verdict import Verdict
-from meshnode.store.delivery import bundles, frontier, inbound, peer_watermarks, peers
+from meshnode.store.delivery import frontier, inbound, peer_watermarks, peers
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.delivery.peers import PeerRow
-from meshnode.store.log import relay_positions
+from meshnode.store.log import event_log, relay_positions
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frame_decoder import decode_control_untrusted
 from meshnode.wire.frames import FEATURE_COVERING, Answered, BatchFrame, Open, Records, Request, WatermarkEntry
@@ -116,6 +117,8 @@ def begin_untrusted(
         # Each bundle has its own epoch, so this one was imported before, at least in part.
         if received is not None and received.epoch == opened.epoch:
             return ImportStart(received.next, gap=False, membership_changed=generation != context.generation)
+        if rollback_probes.show_loss_untrusted(context, tx, asks):
+            request_lost_events(context, tx, stream)
         # The bundle may continue from a point that this device has not reached, as after a restore.
         gap = head.after is not None and not has_reached_any(context, tx, head.site, head.after)
         if gap:
@@ -187,7 +190,7 @@ def _commit(
     """Apply a frame's content. The outcome is not `settled` if any item was rejected and must be sent again."""
     outcome, content = IngestOutcome(), frame.content
     if isinstance(content, BatchFrame):
-        first = context.next_position
+        first, newest = context.next_position, event_log.newest(tx, stream.no)
         results = commit_events(
             context,
             tx,
@@ -199,6 +202,8 @@ def _commit(
         )
         relay_positions.record(tx, first, stream_of=None)
         keep_hidden_values(context, tx, first)
+        if newest is not None and newest != event_log.newest(tx, stream.no):
+            rollback_probes.add(tx, stream.peer, newest, content.epoch, first)
         frontier.merge(tx, context.site, content.clock)
         outcome.verdicts.update(each.text() for each in results)
         outcome.settled = not any(each.verdict is Verdict.REJECTED for each in results)
@@ -253,11 +258,7 @@ def apply_watermarks_untrusted(context: Context, peer: bytes, reported: Sequence
             future = pluralize(len(reported) - len(claims), "watermark")
             context.record_notice(tx, "skew", peer, f"its bundle has {future} in the future")
         if own_ahead_untrusted(context, tx, claims) is not None:
-            # The writer has events by this device that we lack, so we were restored from an old copy.
-            request_site(context, tx, stream.no, context.site)
-            bundles.mark_exported(tx, context.next_position - 1)
-            text = "the peer's bundle shows that this device is missing some of its own events; requested them"
-            context.record_notice(tx, "rolled-back", peer, text)
+            request_lost_events(context, tx, stream)
         return apply_relay_watermarks_untrusted(context, tx, stream, claims, context.policy.scope)
 
     return context.transact(work)

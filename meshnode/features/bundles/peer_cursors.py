@@ -17,6 +17,7 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import request_site
 from meshnode.engine.delivery.outbox import stream_of
 from meshnode.errors import CorruptStateError
+from meshnode.features.bundles import rollback_probes
 from meshnode.limits import BUNDLE_CURSORS, REQUESTS_PER_PEER
 from meshnode.store.delivery import backfills, bundles, inbound, outbound_stream, resend_queue
 from meshnode.store.delivery.outbound_stream import EVENTS_RESENT, RECORDS_RESENT, Stream
@@ -115,12 +116,18 @@ def apply_report(context: Context, tx: Tx, stream: Stream, reported: Inbound | N
     if reported is None or written is None:
         bundles.reset_peer(tx, stream, context.env.wall_ms())
         if reported is not None:
-            request_site(context, tx, stream.no, context.site)
-            bundles.mark_exported(tx, context.next_position - 1)
-            text = "the peer has a bundle that this copy of the device did not write; requested the missing events"
-            context.record_notice(tx, "rolled-back", stream.peer, text)
+            request_lost_events(context, tx, stream)
     elif (reported.next - 1, reported.digest) == (written.last_no, written.digest):
         bundles.mark_received(tx, stream, written)
+        rollback_probes.acknowledge(tx, stream.peer, written.cursor)
+
+
+def request_lost_events(context: Context, tx: Tx, stream: Stream) -> None:
+    """Request this site's own events from a peer whose bundle shows that this store was set back."""
+    request_site(context, tx, stream.no, context.site)
+    bundles.mark_exported(tx, context.next_position - 1)
+    text = "the peer's bundle shows that this device is missing some of its own events; requested them"
+    context.record_notice(tx, "rolled-back", stream.peer, text)
 
 
 def record_requests(tx: Tx, stream: Stream, asked: Iterable[Request]) -> bool:

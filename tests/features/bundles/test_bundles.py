@@ -12,6 +12,7 @@ from support.records import founding, retirement, role, site_key, vouch
 
 from meshnode.engine.core.missed_events import request_everything
 from meshnode.errors import MembershipError, UsageError
+from meshnode.features.bundles.bundle_format import PROBE_SITE
 from meshnode.features.bundles.peer_cursors import start_for
 from meshnode.features.retention import eviction
 from meshnode.limits import BUNDLES_KEPT, SKEW_MS
@@ -214,6 +215,52 @@ def test_a_restored_sender_starts_over(tmp_path: Path, file: Path) -> None:
     carry(right, left, file)
     assert left.events() == right.events()
     assert left.rows() == {"n1": "Milk", "n2": "lost here", "n3": "at the position of n2"}
+
+
+@pytest.mark.parametrize("by_connection", [False, True], ids=["lost after a bundle", "lost after a connection"])
+def test_a_copied_back_sender_that_writes_first_gets_its_lost_events(
+    tmp_path: Path, file: Path, by_connection: bool
+) -> None:
+    left, right = mesh(tmp_path, 2)
+    wire = Wire(left, right)
+    left.write("n1", "Milk")
+    wire.settle()
+    backup = left.backup()
+    left.time.now_ms += 5
+    left.write("n2", "lost here")
+    if by_connection:
+        wire.settle()
+    else:
+        carry(left, right, file)
+    wire.cut()
+    left.lose(backup)
+    for key in ("n3", "n4"):
+        left.time.now_ms += 5
+        left.write(key, "later")
+        carry(left, right, file)
+    for _ in range(2):
+        carry(right, left, file)
+        carry(left, right, file)
+    assert left.events() == right.events()
+    last = export(right, left, file)
+    assert last.events == 0
+    assert PROBE_SITE not in [each.site for each in last.plan.asks]
+
+
+def test_a_compacted_event_is_not_taken_for_a_lost_one(tmp_path: Path, file: Path) -> None:
+    left, right = mesh(tmp_path, 2)
+    for title in ("Milk", "Bread"):
+        left.write("n1", title)
+        carry(left, right, file)
+    carry(right, left, file)
+    sweep = eviction.compaction(left.context, "main", "notes")
+    while sweep.step():
+        pass
+    sweep.finish()
+    assert len(left.events()) == 1
+    carry(right, left, file)
+    carry(left, right, file)
+    assert export(right, left, file).events == 0
 
 
 def test_events_acknowledged_on_a_connection_are_omitted(tmp_path: Path, file: Path) -> None:

@@ -1,0 +1,76 @@
+"""Let a device that syncs by bundle notice that its store was set back (profile §8.12).
+
+Watermarks reveal lost events only until the device writes again, since its new events have higher clocks. So when a
+bundle brings newer events by its writer, the reader keeps the clock of the one that was newest until then. It repeats
+this *probe* in its bundles until one is acknowledged. A device that has never had the event requests its own history.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from meshnode.engine.core.context import Context
+from meshnode.errors import ProtocolError
+from meshnode.features.bundles.bundle_format import PROBE_SITE, BundleRequests
+from meshnode.limits import REQUESTS_PER_PEER
+from meshnode.model.hlc import CLOCK_BYTES, Hlc, clock_bytes, hlc_of_rank
+from meshnode.store.log import event_log, own_events
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+from meshnode.wire.frames import EPOCH_BYTES
+
+_KEPT: Final = 64  # probes for one peer
+_STORED: Final = struct.Struct(f">{CLOCK_BYTES}s{EPOCH_BYTES}sQ")
+
+
+class _Probe(NamedTuple):
+    clock: bytes
+    epoch: bytes  # of the bundle that brought newer events
+    position: int  # where the log continued with that bundle
+
+
+def add(tx: Tx, peer: bytes, newest: Hlc, epoch: bytes, position: int) -> None:
+    """Keep the clock of the peer's `newest` event before the bundle `epoch`, unless that bundle has a probe already."""
+    probes = _load(tx, peer)
+    if all(each.epoch != epoch for each in probes):
+        _store(tx, peer, [*probes, _Probe(clock_bytes(newest, peer), epoch, position)][-_KEPT:])
+
+
+def acknowledge(tx: Tx, peer: bytes, cursor: int) -> None:
+    """Drop the probes that the peer has read, in a bundle that covered the log up to `cursor`."""
+    if probes := _load(tx, peer):
+        _store(tx, peer, [each for each in probes if each.position > cursor])
+
+
+def frames_for(tx: Tx, recipients: Iterable[bytes]) -> tuple[BundleRequests, ...]:
+    """Return the frame with the recipients' probes, if they have any."""
+    by_recipient = (b"".join(each.clock for each in _load(tx, peer)) for peer in recipients)
+    entries = tuple(filter(None, by_recipient))[:REQUESTS_PER_PEER]
+    return (BundleRequests(PROBE_SITE, entries),) if entries else ()
+
+
+def show_loss_untrusted(context: Context, tx: Tx, asks: Iterable[BundleRequests]) -> bool:
+    """Return whether a bundle's probes name an event of this site that this store has never had."""
+    entries = next((each.requests for each in asks if each.site == PROBE_SITE), ())
+    if any(len(each) % CLOCK_BYTES or len(each) > _KEPT * CLOCK_BYTES for each in entries):
+        raise ProtocolError(f"a list of probes must consist of at most {_KEPT} clocks of {CLOCK_BYTES} bytes")
+    clocks = (each[at : at + CLOCK_BYTES] for each in entries for at in range(0, len(each), CLOCK_BYTES))
+    own = (hlc_of_rank(each) for each in clocks if each.endswith(context.site))
+    site_no, removed_up_to = context.sites.number(tx, context.site), own_events.removed_up_to(tx)
+    return any(each > removed_up_to and not event_log.has_clock(tx, site_no, each) for each in own)
+
+
+def _load(tx: Tx, peer: bytes) -> list[_Probe]:
+    packed = meta.read(tx, _meta_key(peer))
+    is_valid = isinstance(packed, bytes) and len(packed) % _STORED.size == 0
+    return [_Probe(*each) for each in _STORED.iter_unpack(packed)] if is_valid else []
+
+
+def _store(tx: Tx, peer: bytes, probes: Iterable[_Probe]) -> None:
+    meta.write(tx, _meta_key(peer), b"".join(_STORED.pack(*each) for each in probes))
+
+
+def _meta_key(peer: bytes) -> str:
+    return f"rollback_probes_{peer.hex()}"
