@@ -1,7 +1,7 @@
 """Saving by reinserting, changing a key, counting ids and moving rows all work while another device writes."""
 
 import pytest
-from support.working_copies import adopted, agreed, sync
+from support.working_copies import adopted, agreed, open_conflicts, sync, with_profile
 
 from meshnode.features.adoption.sync import id_clashes
 
@@ -267,6 +267,19 @@ def test_moves_that_make_a_cycle_are_a_conflict(first, places, tmp_path):
     members[2].resolve(*members[2].conflicts(), first=first)
     assert agreed(members, PLACES) == places
     assert kinds(*members) == []
+
+
+@pytest.mark.parametrize("opposite", [False, True])
+def test_two_decisions_about_a_cycle_conflict_only_if_they_differ(opposite, tmp_path):
+    members = a, b = with_profile(tmp_path, FOLDERS, None, TREE)
+    a.do("UPDATE f SET up = 'z' WHERE id = 'x'")
+    b.do("UPDATE f SET up = 'x' WHERE id = 'y'")
+    sync(*members)
+    a.resolve(*a.conflicts(), first=not opposite)
+    b.time.now_ms += 1_000
+    b.resolve(*b.conflicts(), first=True)
+    assert agreed(members, PLACES) == [("x", "top"), ("y", "x")]
+    assert [len(open_conflicts(each)) for each in members] == ([2, 2] if opposite else [0, 0])
 
 
 def test_the_conflict_ends_when_the_application_breaks_the_cycle(tmp_path):

@@ -63,15 +63,22 @@ def _record_new_cycles(
 
 
 def undo_move(workspace: Workspace, conflict: FileConflict, *, first: bool) -> list[LocalChange]:
-    """Return the change that gives one side's row its former parent, unless the cycle has ended.
+    """Return the changes that give one side's row its former parent, unless the cycle has ended.
 
     `first` selects the row of the conflict's first side, which is the later move.
     """
     table, detail = workspace.tables[conflict.row[0]], conflict.detail
-    key = conflict.row[1] if first else detail.rival or b""  # `rival` is the second side's row
+    keys = conflict.row[1], detail.rival or b""  # `rival` is the second side's row
+    key, kept_key = keys if first else keys[::-1]
     if _cycle_through(workspace, (table.no, key)) is None:
         return []
-    return [table.change(key_of(key), detail.undo[0 if first else 1])]
+    cells = detail.undo[0 if first else 1]
+    changes = [table.change(key_of(key), cells)]
+    # Write the other move again, or an opposite decision on another device would undo it too, without a conflict.
+    kept = store_rows.load(workspace.tx, table, kept_key)
+    if kept is not None and kept.whole:
+        changes.append(table.change(kept.values, {name: kept.values.get(name) for name in cells}))
+    return changes
 
 
 class _Parents:
