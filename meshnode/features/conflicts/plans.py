@@ -260,6 +260,7 @@ class Plan:
         # A row that outlived a delete needs no restoring, but that delete may still have removed its children.
         kept = (entry for entry, choice in self._picks if entry.kind is Kind.DELETE and choice is entry.write)
         deletes += [(entry.row, entry.delete.rank) for entry in kept]
+        deletes = [(row, each) for row, rank in deletes for each in family.repeated_deletes(row, rank)]
         children = dict.fromkeys(child for each in deletes for child in family.deleted_with(*each))
         waiting = [row for row in children if row not in self.changes and self._is_gone(workspace, row)]
         # A child with two parents may have to wait for the second.

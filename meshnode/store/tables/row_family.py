@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
+from itertools import takewhile
 from typing import Any, Final
 
 from meshnode.codec import cbor
@@ -94,6 +95,12 @@ class RowFamily:
             found.update((child, None) for child, _ in children)
             todo += children
         return list(found)[1:]
+
+    def repeated_deletes(self, row: RowId, delete: Rank) -> list[Rank]:
+        """Return a delete and its author's directly preceding ones. Signing a lost value deletes a row again."""
+        earlier = (event for _, event in reversed(event_log.of_row(self._tx, *row)) if event.rank < delete)
+        repeated = takewhile(lambda event: event.columns is None and event.site == delete[SITE_OF_RANK], earlier)
+        return [delete, *(event.rank for event in repeated)]
 
     def with_deleted_relatives(self, rows: Iterable[RowId]) -> set[RowId]:
         """Return these rows, their deleted ancestors, and the descendants that were deleted with any of those."""

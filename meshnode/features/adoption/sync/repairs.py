@@ -27,6 +27,7 @@ from itertools import pairwise
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.core.ancestry_periods import derives_conflict_with
 from meshnode.errors import UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference, Rule, Values, differing
@@ -271,7 +272,11 @@ class Repairs:
         if stored.newest(cells)[SITE_OF_RANK] == workspace.context.site and self._can_repair(row, None):
             changes = [table.change(base.values, part) for part in limits.payloads(cells, len(row[1]))]
             view = FileView(workspace, row, stored, base.values, changes)
-            for name in differing(cells, stored.values, without_internal(cells)):
+            # A cell that a delete has cleared has no value to lose, and the view makes it conflict with that delete.
+            delete = stored.state.tombstone
+            is_shared = delete is not None and derives_conflict_with(workspace.context, workspace.tx, delete)
+            cleared = stored.state.cleared(cells) if is_shared else []
+            for name in differing(cells, stored.values, [n for n in without_internal(cells) if n not in cleared]):
                 ours = Version.local(workspace.context.site, workspace.now_ms, cells[name])
                 view.add_conflict(name, ours, Version(stored.newest([name]), stored.values.get(name)))
             self._changes[row] = view.changes()
