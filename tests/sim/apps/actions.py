@@ -292,12 +292,18 @@ async def release(mesh: Mesh, device: Device, _chance: Chance) -> None:
     device = next((each for each in mesh.members if not each.is_adopted), device)
     await device.start()
     if not device.is_adopted:
-        await device.adopt()
-        mesh.did(device, "adopts again")
+        await _adopt_again(mesh, device)
     elif await _is_current(device):
         await device.node.release_file()
         device.is_adopted = False
+        mesh.history.at_release[device.name] = mesh.rows(device)
         mesh.did(device, "releases")
+
+
+async def _adopt_again(mesh: Mesh, device: Device) -> None:
+    await device.adopt()
+    mesh.history.at_release.pop(device.name, None)
+    mesh.did(device, "adopts again")
 
 
 async def _is_current(device: Device) -> bool:
@@ -388,8 +394,7 @@ async def heal(mesh: Mesh) -> None:
     for device in mesh.members:
         await device.node.set_config({"blob_quota_mib": 0})
         if not device.is_adopted:
-            await device.adopt()
-            mesh.did(device, "adopts again")
+            await _adopt_again(mesh, device)
         while mesh.has("migrations") and await mesh.migrate(device):
             pass
     await _attach_again(mesh)

@@ -64,6 +64,7 @@ class History:
         self.written_links: set[Link] = set()
         self.ambiguous_tags: set[str | None] = {None}  # REPLACE gives a row another tag, and some rows have none
         self.broken_rules: set[str] = set()  # the tables in which a user has put two rows side by side
+        self.at_release: dict[str, Rows] = {}  # the rows with which each file was released, until it is adopted again
         self._schema = schema
         self._issued: dict[Any, int] = {}
         self._edited_tags: dict[tuple[Cell, Any], str] = {}  # the tag of the row in which a user set a cell to a value
@@ -119,7 +120,9 @@ class History:
             name for name in rules if rules[name].repeats(after[name]) - rules[name].repeats(before[name])
         }
         for table in self._schema.tables:
-            earlier = {row["id"]: row for row in before[table]}
+            # Without triggers, using an id again leaves the same file as a REPLACE of the row that had it.
+            released = self.at_release.get(device, {}).get(table, [])
+            earlier = {row["id"]: row for row in (*released, *before[table])}
             for row in after[table]:
                 was = earlier.get(row["id"], row)
                 if was["tag"] != row["tag"]:
