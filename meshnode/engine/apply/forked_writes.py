@@ -101,9 +101,12 @@ class _Fork:
         hider = next((each for each in oldest_first if _includes_as_own(each, write, column)), None)
         if hider is None or _stands_for(hider, write, column):
             return None
+        by_peers = [each for each in self._row.history(column) if each.site != write.site]
+        if hider.is_mergeable(column):  # a merge would apply a peer's edit without the write that it builds on
+            by_peers = [each for each in by_peers if not each.is_mergeable(column)]
         # A peer has really seen the value if it includes the write, and does not merely repeat the false claim.
-        by_peers = (each.included(column) for each in self._row.history(column) if each.site != write.site)
-        return None if any(write.rank in each and hider.rank not in each for each in by_peers) else hider
+        seen = (each.included(column) for each in by_peers)
+        return None if any(write.rank in each and hider.rank not in each for each in seen) else hider
 
 
 def _stands_for(other: Write, write: Write, column: str) -> bool:

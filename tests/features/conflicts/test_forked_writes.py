@@ -103,6 +103,17 @@ def test_an_edit_under_a_merge_rule_is_a_conflict(fork, rule, there, here, liste
     assert {side.value for each in conflicts for side in (each.ours, each.theirs)} == listed
 
 
+def test_an_edit_that_a_peer_has_only_added_to_is_kept(fork):
+    lost, kept, peer = fork
+    for device in fork:
+        device.run(merge_rules.declare, "main", "t", {"c": "sum"})
+    peer.take(lost.write({"c": 1}))
+    peer.write({"c": 101})
+    kept.write({"c": 10})
+    kept.take(peer.log())
+    assert event_log.parse(kept.log()[-1]).columns == {lost_name("c"): 1}
+
+
 def test_other_columns_and_equal_values_are_no_conflict(fork):
     lost, kept, _ = fork
     lost.write({"a": 1, "c": 5})
