@@ -35,6 +35,11 @@ def parent_name(columns: Sequence[str]) -> str:
     return ",".join(columns) + _PARENT
 
 
+def before_token(key_bytes: bytes) -> bytes:
+    """Return the start of an encoded key that is equal for the rows with one plain key. The token is encoded last."""
+    return key_bytes.rsplit(_TOKEN.encode(), 1)[0]
+
+
 def lost_name(column: str) -> str:
     """Return the name of the cell for a write that a later one beat before it was signed (profile §27.1).
 

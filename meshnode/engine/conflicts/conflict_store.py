@@ -170,6 +170,12 @@ def open_deletes(tx: Queryable) -> list[Conflict]:
     return _select(tx, "watched = 1 AND status = 'open' AND column_name IS NULL")
 
 
+def rows_against_deletes(tx: Queryable) -> list[tuple[int, bytes]]:
+    """Return the table number and key of each row with a derived conflict between a write and a delete."""
+    sql = "SELECT DISTINCT table_no, key FROM meshnode_conflicts WHERE derived = 1 AND column_name IS NULL"
+    return list(tx.execute(sql))
+
+
 def watched_rows(tx: Queryable) -> Iterator[tuple[int, bytes]]:
     """Yield the table number and key of each row with a watched conflict that is not derived."""
     yield from tx.execute("SELECT DISTINCT table_no, key FROM meshnode_conflicts WHERE watched = 1 AND NOT derived")

@@ -12,6 +12,7 @@ This module does not load the engine.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -20,10 +21,11 @@ from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file_conflicts import FileConflict
 from meshnode.model.conflict import Status, same_value
-from meshnode.model.tokens import without_internal
+from meshnode.model.event import encode_key
+from meshnode.model.tokens import before_token, is_internal, without_internal
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
-from meshnode.store.tables import row_states, whole_rows
+from meshnode.store.tables import queries, row_states, token_keys, whole_rows
 from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.value_lookup import lookup_side
@@ -40,7 +42,29 @@ def all_repeated(tx: Tx) -> set[bytes]:
             repeated |= of_engine
         elif each.is_incomplete_row and each.status is Status.OPEN and _is_part_of_edit(tx, each.row):
             repeated.add(each.id)
+    deleted = {row: (row[0], before_token(row[1])) for row in conflict_store.rows_against_deletes(tx)}
+    counts = Counter(deleted.values())
+    for row in (row for row, key in deleted.items() if counts[key] > 1):
+        for conflict in conflict_store.derived(tx, *row):
+            repeated.update(copy.id for copy in copies_in_deleted_rows(tx, conflict))
     return repeated
+
+
+def copies_in_deleted_rows(tx: Tx, conflict: Conflict) -> Iterator[Conflict]:
+    """Yield the open conflicts that repeat an edit which lost to a delete, in younger rows with the same plain key.
+
+    A file shows one row for each key, so the same edit and delete reach two only if they were merged.
+    """
+    key = queries.key_of(conflict.key_bytes)
+    token_column = next(filter(is_internal, key), None)
+    if token_column is None or conflict.column is not None or not conflict.watched or _is_edit_later(conflict):
+        return
+    values, authors = _values(tx, conflict), (conflict.ours.site, conflict.theirs.site)
+    for token, _ in token_keys.rows_with_key(tx, conflict.table_no, without_internal(key)):
+        if values and (other := encode_key({**key, token_column: token})) > conflict.key_bytes:
+            for each in _open_derived(tx, (conflict.table_no, other), None):
+                if (each.ours.site, each.theirs.site) == authors and same_value(_values(tx, each), values):
+                    yield each
 
 
 def copies_in(tx: Tx, duplicate: RowId, conflict: Conflict) -> list[Conflict]:

@@ -89,10 +89,12 @@ def _for_duplicates(tx: Tx, pick: Pick) -> Iterator[Pick]:
     record, choice = pick.entry.record, pick.choice
     if not isinstance(record, Conflict):
         return
+    copies = list(repeated_conflicts.copies_in_deleted_rows(tx, record))
     for _, duplicate in base_rows.linked(tx, *pick.entry.row, Role.DUPLICATE):
-        for copy in repeated_conflicts.copies_in(tx, duplicate, record):
-            side = copy.ours if choice is record.ours else copy.theirs
-            yield Pick(Entry.of(copy), choice if isinstance(choice, dict) else side)
+        copies += repeated_conflicts.copies_in(tx, duplicate, record)
+    for copy in copies:
+        side = copy.ours if choice is record.ours else copy.theirs
+        yield Pick(Entry.of(copy), choice if isinstance(choice, dict) else side)
 
 
 class Plan:

@@ -203,3 +203,21 @@ def test_a_file_that_is_put_back_twice_lists_its_old_value_once():
         assert len(await a.node.conflicts()) == 1
 
     assert play(script, schema=TEXT_KEYS).findings == []
+
+
+@pytest.mark.parametrize(("prefer", "values"), [("a", ["edited"]), ("b", [])])
+def test_an_edit_against_the_delete_of_two_merged_rows_is_one_conflict(prefer, values):
+    async def script(mesh):
+        a, b = mesh.members
+        mesh.cut(a)
+        for device in (a, b):
+            await mesh.execute(device, "INSERT INTO t0 (id, u) VALUES (1, 'x')")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(a, "UPDATE t0 SET a = 'edited'")
+        await mesh.execute(b, DELETE)
+        await a.node.resolve_conflict((await only_conflict(mesh)).id, prefer=prefer)
+        await act(mesh, a, "sync")
+        assert await a.node.conflicts() == await b.node.conflicts() == []
+        assert [row["a"] for row in mesh.rows(b)["t0"]] == values
+
+    assert play(script).findings == []
