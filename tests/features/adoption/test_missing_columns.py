@@ -55,3 +55,18 @@ def test_a_value_that_a_missed_rename_has_hidden_is_unseen(deleter, tmp_path):
     (joined if deleter == "joined" else migrated).do("DELETE FROM t")
     sync(*members)
     assert len(open_conflicts(old)) == 1
+
+
+def test_a_deleted_row_is_not_offered_with_a_replaced_value_under_a_former_name(tmp_path):
+    editor, deleter, late = members = with_profile(tmp_path, SHOP, None, "INSERT INTO t VALUES ('k', 'a', 5)", count=3)
+    rename = "ALTER TABLE t RENAME price TO cost"
+    migrate(editor, rename)
+    deleter.do("DELETE FROM t")
+    deleter.settle()
+    editor.time.now_ms += 60_000
+    editor.do("UPDATE t SET cost = 6")
+    sync(*members)
+    migrate(late, rename)
+    sync(*members)
+    (conflict,) = (each for each in late.conflicts() if each.active)
+    assert conflict.detail.first.value == {"id": "k", "name": "a", "cost": 6}

@@ -229,7 +229,9 @@ def _hidden_side(workspace: Workspace, row: RowId, base: BaseRow, stored: StoreR
         names = {*table.cells, *stored.state.columns}  # the edit may be to a column that the file no longer has
         known = {name: each for name, each in logged.items() if name in names and type(each) is not LargeValue}
         known.update(store_rows.carry_over(workspace.tx, table, stored, workspace.bindings[table.no].renamed))
-        values = {**values, **known, **stored.values}
+        # The base may predate a rename, and have a value that has since been replaced under the new name.
+        replaced = {old for new, old in workspace.former_names(table).items() if new in known and old not in names}
+        values = {name: each for name, each in {**values, **known, **stored.values}.items() if name not in replaced}
     if base.hidden is Hidden.UNIQUE and base.rival is not None:  # the write that first gave it the unique value
         rank = unique_choices.claim_rank(workspace, row, stored)
     else:  # its latest write, counting only the unique columns if it clashes with another row
