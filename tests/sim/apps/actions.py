@@ -373,6 +373,8 @@ async def revert(mesh: Mesh, device: Device, chance: Chance) -> None:
             for each in (each for each in listed if each.id not in still_open):  # a write through the API decides
                 for value in mesh.history.in_conflict(each):
                     value.rejected = True
+                unread = (side for side in (each.ours, each.theirs) if not side.kept)
+                mesh.history.rejected_unread.update((each.id, side.site) for side in unread)
             if len(report.rows) == 1 and not is_shown:  # the user named this row, and only the report shows it
                 mesh.history.replace(device.name, mesh.history.among({c.column: c.old for c in report.rows[0].changes}))
             elif len(report.rows) == 1:  # the report also shows the values that wait for a migration
