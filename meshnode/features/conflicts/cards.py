@@ -155,7 +155,7 @@ class Card:
         if len(entries) > _SENTENCES:
             yield f"The same cause led to {pluralize(len(entries) - _SENTENCES, 'more conflict')}."
         if kind is Kind.CELL and self._causes.is_missing(row):
-            yield f"The {self._noun} has since been deleted or hidden."
+            yield f"The {self._noun} has since been deleted, hidden or given another key."
         if kind is Kind.INVALID and self._causes.is_missing(row):
             earlier = "" if self._has_valid_version() else ", and no earlier version of it is available"
             yield f"Your application does not show it{earlier}."

@@ -31,7 +31,7 @@ from meshnode.features.adoption.sync import base_rows, key_changes, repairs, sto
 from meshnode.features.adoption.sync.base_rows import BaseRow, Role
 from meshnode.features.adoption.sync.bindings import BoundTable, read_binding
 from meshnode.features.adoption.sync.workspace import Workspace, mesh_schema
-from meshnode.features.conflicts import resolution, versions
+from meshnode.features.conflicts import moved_cells, resolution, versions
 from meshnode.features.conflicts.causes import Causes, Entry, Kind
 from meshnode.model.conflict import Side, Status
 from meshnode.model.event import Event
@@ -106,6 +106,7 @@ class Plan:
         picks = [*picks, *(each for pick in picks for each in _for_duplicates(scope.causes.tx, pick))]
         self._scope, self._tx, self._picks = scope, scope.causes.tx, picks
         self._ordered: list[LocalChange] = []  # the order of a key change has a meaning
+        self._moved: dict[RowId, RowId] = {}  # the present key of each picked row that has got another
         skipped = scope.causes.family.skipped
         for pick in picks:
             self._add(self._changes_for(pick))
@@ -126,7 +127,7 @@ class Plan:
 
     @property
     def deleted(self) -> list[RowId]:
-        return [row for row, changes in self.changes.items() if changes[-1].columns is None]
+        return [row for row, changes in self.changes.items() if changes[-1].columns is None and row not in self._moved]
 
     @property
     def orphaned(self) -> list[RowId]:
@@ -142,7 +143,7 @@ class Plan:
             if workspace is None or entry.row not in self.changes or not is_value:
                 continue
             table = workspace.tables[entry.row[0]]
-            if problem := table.checks.problem(self._planned_values(workspace, entry.row)):
+            if problem := table.checks.problem(self._planned_values(workspace, self._present(entry.row))):
                 raise UsageError(f"table {table.text!r} refuses this value: {problem}")
             # A value that is meant to end a clash on a unique index must not start another.
             if entry.kind is Kind.UNIQUE and (rivals := self.rivals(entry.row)):
@@ -150,7 +151,7 @@ class Plan:
 
     def rivals(self, row: RowId) -> list[RowId]:
         """Return the other shown rows that would clash with this row's planned values on a unique index."""
-        workspace = self._scope.workspace
+        workspace, row = self._scope.workspace, self._present(row)
         if workspace is None or row not in self.changes or self.changes[row][-1].columns is None:
             return []
         claims = workspace.tables[row[0]].checks.claims(self._planned_values(workspace, row))
@@ -217,6 +218,9 @@ class Plan:
             raise UsageError(f"conflict {record.id.hex()} is already closed")
         if workspace is None and needs_file(context, self._tx, entry, own_value=isinstance(choice, dict)):
             raise UsageError(file_problem or "the row has just changed: try again")
+        if workspace is not None and (moved := moved_cells.find_row(workspace, self._scope.causes, entry)):
+            self._moved[entry.row] = moved
+            return moved_cells.write_choice(workspace, entry, choice, moved)
         if isinstance(record, Conflict):  # between two events; the other kinds are recorded by an adopted file
             cells = resolution.chosen_cells(context, self._tx, record, choice)
             if workspace is None:
@@ -232,7 +236,8 @@ class Plan:
         """Raise UsageError if the file must be migrated before it can take the chosen side."""
         (entry, choice), workspace = pick, self._scope.workspace
         if workspace is not None and isinstance(choice, Side) and entry.kind in (Kind.CELL, Kind.DELETE):
-            ranks = {name: choice.rank for each in self.changes.get(entry.row, ()) for name in each.columns or ()}
+            changes = self.changes.get(self._present(entry.row), ())
+            ranks = {name: choice.rank for each in changes for name in each.columns or ()}
             repairs.require_migrated(workspace, workspace.tables[entry.row[0]], ranks)
 
     def _check_column(self, pick: Pick) -> None:
@@ -313,6 +318,9 @@ class Plan:
         for change in self.changes[row]:
             values.update(change.columns or {})
         return values
+
+    def _present(self, row: RowId) -> RowId:
+        return self._moved.get(row, row)
 
     def _row_of(self, change: LocalChange) -> RowId:
         tables = self._scope.context.tables

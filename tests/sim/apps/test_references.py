@@ -122,3 +122,26 @@ def test_a_reused_id_in_a_released_file_is_the_same_as_a_replaced_row(rewrite):
         assert tags(mesh, "t1") == ["v5"]
 
     assert play(script, schema=Schema(TABLES, [])).findings == []
+
+
+@pytest.mark.parametrize("preferred", ["ours", "theirs"])
+def test_a_chosen_value_follows_its_row_to_a_new_key_without_ancestry(preferred):
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(a, "UPDATE t0 SET a = 'v2', b = 'v3'")
+        await mesh.execute(b, "UPDATE t0 SET a = 'v4', b = 'v5'")
+        await act(mesh, a, "sync")
+        await mesh.execute(a, "UPDATE t0 SET id = 2")
+        await act(mesh, a, "sync")
+        for conflict in await a.node.conflicts():
+            async with mesh.deciding(a):
+                await a.node.resolve_conflict(conflict.id, prefer=getattr(conflict, preferred).site)
+            mesh.history.replace("a", mesh.history.in_conflict(conflict) - mesh.view(a).keys())
+        await act(mesh, a, "sync")
+        expected = (2, "v2", "v3") if preferred == "ours" else (2, "v4", "v5")
+        assert [(row["id"], row["a"], row["b"]) for row in mesh.rows(b)["t0"]] == [expected]
+        assert await a.node.conflicts() == []
+
+    assert play(script, "upgrade").findings == []
