@@ -131,7 +131,7 @@ def _is_derived_too(tx: Tx, conflict: FileConflict) -> bool:
     # Choosing an edit over a delete brings back the rest of the row from the log.
     logged = whole_rows.undeleted(whole_rows.history(tx, *row))
     values = second if first is None else first
-    return any(_has_cells({**logged, **cells}, values) for cells in edits)
+    return any(_has_cells(cells, values) or _has_cells({**logged, **cells}, values) for cells in edits)
 
 
 def _is_part_of_edit(tx: Tx, row: RowId) -> bool:
