@@ -97,16 +97,20 @@ def close(tx: Tx, conflict: FileConflict, *, wants_row: bool) -> None:
 
 
 def keep_former_values(workspace: Workspace, row: RowId, chosen: Rank, cells: Values) -> None:
-    """Add a conflict where a chosen row has one value under a column's former name, and another under its new one.
+    """Add a conflict for each chosen value under a column's former name that is not written under the new one.
 
+    That is so if the choice has another value under the new name, or only other members have recognized the rename.
     `cells` is the version of the row that the user chose, and `chosen` is its rank.
     """
-    columns = workspace.tables[row[0]].app.columns
-    for name, former in workspace.former_names(workspace.tables[row[0]]).items():
-        if former in columns or not {name, former} <= cells.keys() or same_value(cells[name], cells[former]):
+    table = workspace.tables[row[0]]
+    followed, stored = workspace.former_names(table), store_rows.load(workspace.tx, table, row[1])
+    current = stored.values if stored else {}
+    for name, former in (dict(workspace.reported_renames(table)) | followed).items():
+        if former in table.app.columns or former not in cells:
             continue
-        if not _was_carried_over(workspace.tx, row, name, former, cells[former]):
-            old, new = Version(chosen, cells[former]), Version(chosen, cells[name])
+        shown = cells.get(name, cells[former] if name in followed else current.get(name))
+        if not (same_value(shown, cells[former]) or _was_carried_over(workspace.tx, row, name, former, cells[former])):
+            old, new = Version(chosen, cells[former]), Version(chosen, shown)
             file_conflicts.keep_value(workspace.tx, row, name, old, new, workspace.now_ms)
 
 

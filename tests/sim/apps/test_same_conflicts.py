@@ -221,3 +221,35 @@ def test_an_edit_against_the_delete_of_two_merged_rows_is_one_conflict(prefer, v
         assert [row["a"] for row in mesh.rows(b)["t0"]] == values
 
     assert play(script).findings == []
+
+
+def test_a_released_file_adds_no_conflict_for_its_insert_that_lost_to_a_delete():
+    async def script(mesh):
+        a, b = mesh.members
+        mesh.cut(a)
+        await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v1')")
+        await act(mesh, a, "release")
+        for statement in ("INSERT INTO t0 (id, b) VALUES ('k', 'v2')", DELETE):
+            await mesh.execute(b, statement)
+            await asyncio.sleep(1)
+        await mesh.connect(mesh.members)
+        await asyncio.sleep(30)
+        await act(mesh, a, "release")
+        await only_conflict(mesh)
+
+    assert play(script, schema=TEXT_KEYS).findings == []
+
+
+def test_a_chosen_value_is_kept_if_only_another_device_has_recognized_its_rename():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v1'), ('other', 'v2')")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(b, f"{EDIT} WHERE id = 'k'")
+        await mesh.execute(a, f"{DELETE} WHERE id = 'k'")
+        await act(mesh, a, "sync")
+        await a.stop()
+        await mesh.execute(a, OTHER_EDIT)  # so that the rename seems to convert every value
+        await mesh.migrate(a)
+
+    assert play(script, "migrations", schema=RENAMING).findings == []

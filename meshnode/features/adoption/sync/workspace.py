@@ -120,16 +120,20 @@ class Workspace:
             }
         return self._defaults[table.no]
 
-    def missed_renames(self, table: BoundTable) -> dict[str, str]:
-        """Map columns to the former names that members report, if this file is not known to have had those names."""
+    def reported_renames(self, table: BoundTable) -> list[tuple[str, str]]:
+        """Return the file's columns for which a member reports a former name, each with that name."""
         definitions = self.mesh.table(table.schema, table.name).by_site.values()
-        binding = self.bindings[table.no]
-        return {
-            column.name: column.renamed_from
+        return [
+            (column.name, column.renamed_from)
             for definition in definitions
             for column in definition.columns
-            if column.renamed_from and column.name in table.app.columns and not binding.has_had(column.renamed_from)
-        }
+            if column.renamed_from and column.name in table.app.columns
+        ]
+
+    def missed_renames(self, table: BoundTable) -> dict[str, str]:
+        """Map columns to the former names that members report, if this file is not known to have had those names."""
+        binding = self.bindings[table.no]
+        return {name: former for name, former in self.reported_renames(table) if not binding.has_had(former)}
 
     def former_names(self, table: BoundTable) -> dict[str, str]:
         """Return the renames that a value follows if a user has chosen it."""
