@@ -5,6 +5,8 @@ The conflict stays under the old key, where the row counts as deleted. Restoring
 
 from __future__ import annotations
 
+from typing import Any
+
 from meshnode.api.views.common import Values
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.conflicts.conflict_store import Conflict
@@ -36,6 +38,7 @@ def find_row(workspace: Workspace, causes: Causes, entry: Entry) -> RowId | None
 def write_choice(workspace: Workspace, entry: Entry, choice: Side | Values, moved: RowId) -> list[LocalChange]:
     """Return the changes that write the chosen cell to the row `moved`. Raises UsageError."""
     assert entry.column is not None
+    cells: dict[str, Any] | None
     if isinstance(entry.record, Conflict):
         cells = chosen_cells(workspace.context, workspace.tx, entry.record, choice)
     else:
