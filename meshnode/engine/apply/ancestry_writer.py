@@ -278,6 +278,9 @@ class AncestryWriter:
             is_unknown = column not in row.table.columns and view.sees_conflicts
             if is_unknown or row.table.merge_rules.get(column or "") is MergeRule.LATEST:
                 seen[column] += heads.heads(column)
+        if change.columns is None and (evicted := [each for each in heads.writes if not each.is_logged]):
+            # The row's state does not tell which evicted writes set only the key, or only a parent cell.
+            seen.setdefault(KEY_ONLY, _seen_writes(heads, KEY_ONLY, view)).extend(evicted)
         claims = {column: self._claim(row, heads, column, writes) for column, writes in seen.items()}
         for name, sides in self._inferred_sides(row, view):
             claim = claims.get(name) or self._claim(row, heads, name, [])

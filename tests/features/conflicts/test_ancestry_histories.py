@@ -14,9 +14,11 @@ from meshnode.engine.apply.local_changes import LocalChange, View
 from meshnode.engine.core import ancestry_periods
 from meshnode.engine.delivery.incarnation import resume
 from meshnode.engine.schema.registry import TableSpec
+from meshnode.features.retention import eviction
 from meshnode.limits import PAYLOAD_COLUMNS
 from meshnode.model import ancestry
 from meshnode.model.event import ANCESTRY_CELL
+from meshnode.model.hlc import Hlc
 
 
 @pytest.fixture
@@ -149,3 +151,16 @@ def test_a_write_stays_replaced_if_its_successor_is_included_without_its_ancestr
     for at, value in ((50, 3), (51, 4)):
         a.take([a.event(2, at, KEY, {"a": value, ANCESTRY_CELL: only_own_writes})])
         assert (a.shown(), a.losers()) == ({"a": value, "b": 9}, set())
+
+
+def test_a_delete_includes_an_evicted_write_that_set_no_column(devices):
+    a, b, *_ = devices
+    b.take([*a.write({"a": 1}), *a.write({})])
+    b.time.now_ms += 10
+    sweep = eviction.evict(b.engine.context, "main", "t", Hlc(b.time.now_ms - 1, 0), everything=True)
+    while sweep.step():
+        pass
+    sweep.finish()
+    b.write(None)
+    a.take(b.log())
+    assert (a.get(KEY), a.conflicts()) == (None, [])
