@@ -219,3 +219,17 @@ def test_a_conversion_that_arrives_before_the_edit_that_it_converted_is_kept(tmp
     absent.do("UPDATE t SET price = 900 WHERE id = 1")
     sync(absent, converter)
     assert contested(members) >= {700, 900}
+
+
+def test_a_row_that_waits_through_two_migrations_follows_its_deleted_parent(tmp_path):
+    schema = "CREATE TABLE t (id TEXT PRIMARY KEY, price, parent REFERENCES t ON DELETE SET NULL)"
+    a, b = members = with_profile(tmp_path, schema, None, "INSERT INTO t VALUES ('p', NULL, NULL), ('c', 2, NULL)")
+    b.do("UPDATE t SET parent = 'p' WHERE id = 'c'")
+    b.settle()
+    a.do("DELETE FROM t WHERE id = 'p'")
+    migrate(a, CENTS)
+    migrate(a, CENTS, 2)
+    b.receive(a)
+    migrate(b, CENTS, stopped=True)
+    migrate(b, CENTS, 2)
+    assert agreed(members, "SELECT * FROM t") == [("c", 20_000, None)]

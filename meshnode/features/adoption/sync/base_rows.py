@@ -55,6 +55,7 @@ class Unsigned(msgspec.Struct, array_like=True):
     postponed: list[str] = []  # those of them that an earlier migration changed, and the latest did not
     nulls: list[str] = []  # cells of a found row that the mesh left null, which the file may not have seen
     new_key: bytes | None = None  # for a delete that was a key change: the row that continues this one
+    was_postponed: bool = False  # an earlier part of this change was postponed, so checkouts have run without the row
 
 
 class Role(IntEnum):

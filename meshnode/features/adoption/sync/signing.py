@@ -573,7 +573,7 @@ class _RowSigner:
         if unsigned.action is Action.INSERT and rank and written_ms(rank) > self._at_ms:
             return False  # a later insert of the key wins, and so does the parent that it meant
         # If the row has waited to be signed, a checkout rather than the application may have removed its parent.
-        return parent is not None or not unsigned.postponed
+        return parent is not None or not (unsigned.postponed or unsigned.was_postponed)
 
     def _parent_cells(self, reference: Reference, parent: BaseRow | None, row: Values, known: Values | None) -> Values:
         """Return the cells to sign so that a foreign key of `row` means `parent` on every device.
