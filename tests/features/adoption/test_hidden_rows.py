@@ -219,3 +219,12 @@ def test_a_row_that_only_the_file_rejects_does_not_stop_the_others(tmp_path):
     b.do("DELETE FROM t WHERE id IS NULL")
     b.resolve(*b.conflicts(), first=True)
     assert agreed([a, b], "SELECT id FROM t ORDER BY 1") == [("x",), ("y",)]
+
+
+def test_an_orphans_conflict_names_the_last_delete_of_a_partly_deleted_parent(tmp_path):
+    a, b, c = three = adopted(tmp_path, TAGS, "INSERT INTO tag VALUES (1, 'work', 'red')", count=3)
+    b.do("DELETE FROM tag"), b.settle()
+    c.do("UPDATE tag SET color = 'blue'; INSERT INTO pin VALUES (1, 'top')"), sync(b, c)
+    a.do("DELETE FROM tag"), sync(*three)
+    causes = [each.detail.second for device in three for each in device.conflicts() if each.detail.kind == "orphan"]
+    assert causes == [causes[0]] * 3

@@ -194,12 +194,10 @@ class _Region:
         """Yield the claims of a row whose children may need another verdict."""
         old, new = self.rows[row].old, self._new_base(row)
         had, has = ({*base.claims, *base.aliases} if base else set() for base in (old, new))
-        if old is None and new is None:  # no base lists its claims
-            changed = self._key_claims(row)
-        elif self._concerns_all_children(row):
-            changed = had | has
-        else:  # only the values that it has gained or lost
-            changed = had ^ has
+        changed = had | has if self._concerns_all_children(row) else had ^ has
+        # An orphan's conflict names the last delete or write of its parent, whose base may list no claims.
+        if new is None or (row in self._changes and new.hidden not in (Hidden.NO, Hidden.DUPLICATE)):
+            changed |= self._key_claims(row)
         return ((row[0], claim) for claim in changed)
 
     def _concerns_all_children(self, row: RowId) -> bool:
@@ -218,10 +216,7 @@ class _Region:
         return self.verdicts[row].base if row in self.verdicts else None
 
     def _key_claims(self, row: RowId) -> set[bytes]:
-        """Return the encoded primary key of a row that has no base before or after the change, to find its children.
-
-        It was inserted and deleted between checkouts, or deleted again. Its orphans' conflicts name the last delete.
-        """
+        """Return the encoded primary key of a row, to find its children."""
         table = self._workspace.tables[row[0]].app
         if not any(each.parent == table.name for each in self._references):
             return set()  # no foreign key refers to the table
