@@ -10,6 +10,7 @@ from bisect import bisect_right
 from typing import Final
 
 from meshnode.model.hlc import ZERO, Hlc
+from meshnode.store.log import removed_ranges
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
@@ -47,8 +48,13 @@ def removed_up_to(tx: Tx) -> Hlc:
 
 def note_removed(tx: Tx, up_to: Hlc) -> None:
     """Record that this site's events up to a clock may have left the log."""
-    if up_to > removed_up_to(tx):
-        meta.write_hlc(tx, _REMOVED, up_to)
+    meta.write_hlc(tx, _REMOVED, max(up_to, removed_up_to(tx)))
+
+
+def note_unrecorded_removals(tx: Tx, clock: Hlc) -> None:
+    """Allow for events that an earlier release has removed without recording their clocks."""
+    if meta.read_hlc(tx, _REMOVED) is None and removed_ranges.any_recorded(tx):
+        note_removed(tx, clock)
 
 
 def forget_removed_above(tx: Tx, limit: Hlc) -> None:

@@ -138,11 +138,15 @@ def test_events_that_return_latest_first_are_no_conflict(fork):
     assert kept.conflicts() == []
 
 
-def test_a_compacted_event_that_returns_is_no_conflict(fork):
+@pytest.mark.parametrize("is_upgraded", [False, True], ids=["compacted", "compacted before an upgrade"])
+def test_a_compacted_event_that_returns_is_no_conflict(fork, is_upgraded):
     _, kept, _ = fork
     replaced = kept.write({"a": 1})
     kept.write({"a": 2})
     kept.compact()
+    if is_upgraded:
+        kept.sql("DELETE FROM meshnode_meta WHERE name = 'own_removed'")
+        kept.run(ancestry_periods.announce)
     assert replaced[0].data not in kept.log()
     kept.take(replaced)
     assert (replaced[0].data in kept.log(), kept.conflicts()) == (True, [])
