@@ -40,6 +40,7 @@ from meshnode.engine.delivery.catch_up import CatchUp
 from meshnode.engine.delivery.offer_planner import OfferPlanner
 from meshnode.engine.delivery.peer_cache import PeerCaches
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
+from meshnode.errors import CorruptStateError
 from meshnode.limits import BATCH_EVENTS, LIVE_BACKLOG, LIVE_EVENTS, LIVE_WAITING
 from meshnode.store.delivery import backfills, frontier, offers, outbound_stream, resend_queue
 from meshnode.store.delivery.outbound_stream import Items, Outbound, StagedRow, Stream
@@ -76,8 +77,12 @@ def _pending_live_positions(context: Context, tx: Tx, after: int) -> list[int]:
     site_no = context.sites.find(tx, context.site)
     if site_no is None:
         return []
+    try:
+        versions = schema_records.version_changes(tx)
+    except CorruptStateError:  # the events still go out, in order
+        return []
     # A migration's results stay behind the edits that they convert, or a peer could replace them as holding no edit.
-    migrations = (each for site, each in schema_records.version_changes(tx) if site == context.site and each.migrated)
+    migrations = (each for site, each in versions if site == context.site and each.migrated)
     migrated_ms = max((each.until_ms for each in migrations), default=0)
     newest = offers.newest_of(tx, site_no, after, LIVE_WAITING + 1, after_ms=migrated_ms)
     return sorted(newest if len(newest) <= LIVE_WAITING else newest[:LIVE_EVENTS])

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import may_write, require_table
 from meshnode.engine.core.context import Context
+from meshnode.errors import CorruptStateError
 from meshnode.features.tables.reinserts import marking_inserts
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import pending_rows
@@ -19,8 +20,12 @@ from meshnode.store.tables import pending_rows
 def changes_to_import(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> list[LocalChange]:
     """Return the changes to sign for the imported rows of one table."""
     entry, _ = require_table(context, tx, changes[0].schema, changes[0].table)
+    try:
+        is_adopted = pending_rows.is_adopted_anywhere(tx, entry)
+    except CorruptStateError:  # a damaged definition must not stop writes to a table that no file here has
+        is_adopted = False
     # A device that may not write is told so, whatever the rows are.
-    if pending_rows.is_adopted_anywhere(tx, entry) and may_write(context):
+    if is_adopted and may_write(context):
         from meshnode.features.history.table_history import TableHistory  # slow to import
         from meshnode.features.table_files.adopted_rows import AdoptedRows
 

@@ -231,6 +231,17 @@ def test_a_migration_does_not_overtake_the_edits_that_it_converted(node: Node) -
     assert [each.events for each in stream.advance(room=2) if isinstance(each, Live)] == [[typed.data]]
 
 
+def test_a_damaged_version_record_does_not_stop_the_backlog(node: Node) -> None:
+    change = VersionChange(1, None, node.context.clock, migrated=True)
+    assert node.context.transact(lambda tx: publish(node.context, tx, change))
+    write_many(node, BEHIND)
+    stream = past_records(node)
+    stream.advance(settle=len(stream.in_flight))
+    node.query("UPDATE meshnode_schema_records SET record = x'00'")
+    node.write("typed", "value")
+    assert {type(each) for each in stream.advance(settle=len(stream.in_flight))} == {BatchFrame}
+
+
 def test_a_live_event_does_not_overtake_a_record(node: Node) -> None:
     write_many(node, BEHIND)
     stream = past_records(node)
