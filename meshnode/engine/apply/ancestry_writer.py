@@ -224,8 +224,7 @@ class AncestryWriter:
         if earlier.claims:
             _include_earlier(claims, earlier)
         self._unmerged[row_id] = _EarlierChanges({**earlier.claims, **claims}, columns is None)
-        # Say nothing if the default says it all. Even a default claim must be stated if it is about a column that an
-        # upsert does not write, because it ends a conflict there.
+        # Default claims need no cell, except about a column that an upsert does not write: that one ends a conflict.
         is_default = countOf(claims.values(), self._default) == len(claims) and not (change.lost or self._is_explicit)
         covers_claims = columns is None or (not is_annotation and claims.keys() <= written.keys())
         if is_default and covers_claims:

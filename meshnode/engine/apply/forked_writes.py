@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from meshnode.engine.apply.local_changes import UNSEEN, LocalChange, View
-from meshnode.engine.apply.local_writes import write_captured
+from meshnode.engine.apply.local_writes import is_writer, write_captured
 from meshnode.engine.conflicts.derivation import id_of
 from meshnode.engine.core.ancestry_periods import periods, resumed_at, writes_ancestry
 from meshnode.engine.core.context import Context
@@ -73,6 +73,7 @@ class _Fork:
         return all(self._repeats_replaced_value(head, column) for column, head in clash.heads.items())
 
     def _repeats_replaced_value(self, head: Write, column: str) -> bool:
+        """Return whether this copy signed `head` as a lost value, and every other write of that value is replaced."""
         if head.kind is not Kind.ANNOTATION or head not in self._here.history(column):
             return False
         sources = [each for each in self._row.history(column) if each is not head and each.agrees_with(head, column)]
@@ -188,11 +189,9 @@ def _sign_or_report(context: Context, tx: Tx, entry: TableEntry, change: LocalCh
 
     Other writes pause while this site's events return. These do not, because compaction could remove the values.
     """
-    now_ms = context.env.wall_ms()
-    is_writer = context.key is not None and context.membership.judge(context.site, context.next_hlc(now_ms)) is None
     names_fit = all(fits_reference(lost_name(name)) for name in change.lost or ())
-    if is_writer and names_fit and writes_ancestry(context, tx):
-        write_captured(context, tx, [(now_ms, change)])
+    if is_writer(context) and names_fit and writes_ancestry(context, tx):
+        write_captured(context, tx, [(context.env.wall_ms(), change)])
     else:
         sample = f"two copies of this device wrote row {key_text(change.key)}: `meshnode history` shows both values"
         context.record_notice(tx, "conflicts-dropped", None, sample, table=entry.text)

@@ -117,8 +117,13 @@ def require_table(context: Context, tx: Tx, schema: str, name: str) -> tuple[Tab
 
 
 def may_write(context: Context) -> bool:
-    """Return whether this device can sign events now: it has its key, is not paused, and its role allows writing."""
-    if context.key is None or context.env.writes_paused():
+    """Return whether this device can sign events now: it is a writer, and is not paused."""
+    return not context.env.writes_paused() and is_writer(context)
+
+
+def is_writer(context: Context) -> bool:
+    """Return whether this device has its key, and a role that allows writing."""
+    if context.key is None:
         return False
     # `judge` returns the reason for refusing a write, or None.
     return context.membership.judge(context.site, context.next_hlc(context.env.wall_ms())) is None

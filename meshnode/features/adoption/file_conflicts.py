@@ -188,7 +188,7 @@ def active_beside_derived(tx: Tx) -> list[FileConflict]:
 
 
 def open_in_changed_rows(tx: Tx, change: int) -> list[FileConflict]:
-    """Return the open conflicts of the rows in which one of either ledger has changed after a sequence number."""
+    """Return the open conflicts of the rows in which any conflict has changed after a sequence number."""
     rows = tx.execute(
         "SELECT table_no, key FROM meshnode_conflicts WHERE change > ?"
         " UNION ALL SELECT table_no, key FROM meshnode_file_conflicts WHERE change > ?",

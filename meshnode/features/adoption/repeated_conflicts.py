@@ -42,6 +42,7 @@ def all_repeated(tx: Tx) -> set[bytes]:
             repeated |= of_engine
         elif each.is_incomplete_row and each.status is Status.OPEN and _is_part_of_edit(tx, each.row):
             repeated.add(each.id)
+    # A deleted row has no `duplicate` conflict to find it by, so look for rows that share a plain key.
     deleted = {row: (row[0], before_token(row[1])) for row in conflict_store.rows_against_deletes(tx)}
     counts = Counter(deleted.values())
     for row in (row for row, key in deleted.items() if counts[key] > 1):

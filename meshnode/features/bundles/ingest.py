@@ -117,7 +117,7 @@ def begin_untrusted(
         # Each bundle has its own epoch, so this one was imported before, at least in part.
         if received is not None and received.epoch == opened.epoch:
             return ImportStart(received.next, gap=False, membership_changed=generation != context.generation)
-        if rollback_probes.show_loss_untrusted(context, tx, asks):
+        if rollback_probes.detect_rollback_untrusted(context, tx, asks):
             request_lost_events(context, tx, stream)
         # The bundle may continue from a point that this device has not reached, as after a restore.
         gap = head.after is not None and not has_reached_any(context, tx, head.site, head.after)

@@ -51,7 +51,7 @@ def frames_for(tx: Tx, recipients: Iterable[bytes]) -> tuple[BundleRequests, ...
     return (BundleRequests(PROBE_SITE, entries),) if entries else ()
 
 
-def show_loss_untrusted(context: Context, tx: Tx, asks: Iterable[BundleRequests]) -> bool:
+def detect_rollback_untrusted(context: Context, tx: Tx, asks: Iterable[BundleRequests]) -> bool:
     """Return whether a bundle's probes name an event of this site that this store has never had."""
     entries = next((each.requests for each in asks if each.site == PROBE_SITE), ())
     if any(len(each) % CLOCK_BYTES or len(each) > _KEPT * CLOCK_BYTES for each in entries):

@@ -215,14 +215,12 @@ class TableService:
     async def _write_changes(self, table: str, changes: Sequence[LocalChange], prepare: Prepare) -> Receipt:
         def write(engine: Engine) -> Receipt:
             context = engine.context
-            return context.transact(
-                lambda tx: receipt_of(
-                    context,
-                    self._runtime.files,
-                    [table],
-                    write_changes(context, tx, list(prepare(context, tx, changes))),
-                )
-            )
+
+            def work(tx: Tx) -> Receipt:
+                events = write_changes(context, tx, list(prepare(context, tx, changes)))
+                return receipt_of(context, self._runtime.files, [table], events)
+
+            return context.transact(work)
 
         return await self._runtime.write(write, rows_of={(each.schema, each.table) for each in changes})
 

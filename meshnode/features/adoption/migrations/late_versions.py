@@ -106,8 +106,9 @@ def _updated_in_turn(workspace: Workspace, table: BoundTable, key: bytes, column
     if len(writes) < 3:  # the original value and two conversions
         return False
     (first_rank, first_result), (_, second_result) = writes[-2:]
+    lost = lost_name(column)
     later = (each.columns or {} for each in events if each.rank > rank)
-    if any(same_value(cells.get(lost_name(column), ...), first_result) for cells in later):
+    if any(lost in cells and same_value(cells[lost], first_result) for cells in later):
         return False  # its conflict is recorded already
     return first_rank == rank and not same_value(first_result, second_result)
 
