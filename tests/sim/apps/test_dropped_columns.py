@@ -57,3 +57,21 @@ def test_a_revert_reports_the_values_that_it_deletes_in_columns_of_a_newer_versi
         assert ("extra", 700) in [(each.column, each.old) for each in row.changes]
 
     assert play(script, "migrations", schema=OneMigration("ALTER TABLE t0 ADD extra")).findings == []
+
+
+@pytest.mark.slow
+def test_a_delete_conflicts_with_an_edit_to_null_or_the_default_in_a_column_of_a_newer_version():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(b, "INSERT INTO t0 (id) VALUES ('untouched'), ('cleared'), ('reset')")
+        await act(mesh, a, "sync", "migrate")
+        await mesh.execute(a, "UPDATE t0 SET extra = 700 WHERE id = 'reset'")
+        await a.flush()
+        await mesh.execute(a, "UPDATE t0 SET extra = iif(id = 'reset', 3, NULL) WHERE id <> 'untouched'")
+        await act(mesh, a, "sync")
+        await mesh.execute(b, "DELETE FROM t0")
+        await act(mesh, a, "sync")
+        for device in (a, b):
+            assert sorted(each.key["id"] for each in await device.node.conflicts()) == ["cleared", "reset"]
+
+    assert play(script, "migrations", schema=OneMigration("ALTER TABLE t0 ADD extra DEFAULT 3")).findings == []

@@ -26,7 +26,7 @@ from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.migrations.conversions import Conversions
 from meshnode.features.adoption.migrations.versions import Order
 from meshnode.features.adoption.sync import dropped_cells, limits
-from meshnode.features.adoption.sync.store_rows import StoreRow
+from meshnode.features.adoption.sync.store_rows import StoreRow, written_ms
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import PAYLOAD_COLUMNS
 from meshnode.model.blobs import fits_reference
@@ -236,8 +236,10 @@ class FileView:
         }
         provenance, edits = workspace.provenance(table), {}
         for name, (rank, value) in last_writes.items():
-            if value is None or same_value(value, defaults[name]):
-                continue
+            is_default = same_value(value, defaults[name])
+            is_inserted = written_ms(rank) <= written_ms(min(events[0].rank, self._stored.newest([])))
+            if (is_inserted and (is_default or value is None)) or (is_default and provenance.came_with_migration(rank)):
+                continue  # the cell's initial value
             if provenance.order(rank) is Order.OLDER:  # the column was dropped before this file's first version
                 is_edit, is_renamed = rank != events[0].rank, name in workspace.former_names(table).values()
                 if not (is_edit or is_renamed) or not self._awaits_migration(name, rank, value):
