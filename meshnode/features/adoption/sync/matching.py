@@ -426,7 +426,8 @@ class Matcher:
         unmatched = []
         for token, _ in same_id:
             key = {id_column: row_id, token_column: token}
-            if stored := self._load_unmatched(workspace, key):
+            if found := self._load_unmatched(workspace, key):
+                stored, _ = found
                 if self._is_certain_match(own, content_token, stored):
                     return key
                 unmatched.append(key)
@@ -442,13 +443,15 @@ class Matcher:
                 return {id_column: row_id, token_column: new_token}  # a checkout handles the clash
         return match or {id_column: self._new_id(workspace, row_id, is_taken=bool(same_id)), token_column: new_token}
 
-    def _load_unmatched(self, workspace: Workspace, key: Values) -> StoreRow | None:
-        """Return the store's row with a key, unless a row of the file has been matched with it under any key."""
+    def _load_unmatched(self, workspace: Workspace, key: Values) -> tuple[StoreRow, StoreRow] | None:
+        """Return the store's row under a key and under its present one, unless a row of the file matches either."""
         if self._is_matched(workspace, key):
             return None
         stored = store_rows.load(workspace.tx, self._table, self._table.encode_key(key))
         renumbered = key_changes.load_renumbered(workspace, self._table, stored)
-        return None if renumbered and self._is_matched(workspace, renumbered.values) else stored
+        if stored is None or (renumbered and self._is_matched(workspace, renumbered.values)):
+            return None
+        return stored, renumbered or stored
 
     def _is_matched(self, workspace: Workspace, key: Values) -> bool:
         return base_rows.get(workspace.tx, (self._table.no, self._table.encode_key(key))) is not None
@@ -537,10 +540,10 @@ class Matcher:
         }
         candidates = []
         for known in () if self._store_is_empty else table.keys_like(workspace.tx, key):
-            if (stored := self._load_unmatched(workspace, known)) is None:
+            if (found := self._load_unmatched(workspace, known)) is None:
                 continue
+            stored, current = found
             # The same key under another parent with the same id is another row, even if it has moved with that parent.
-            current = key_changes.load_renumbered(workspace, table, stored) or stored
             if any(references.decode(ref, current.values) not in (None, parents[ref]) for ref in parents):
                 continue
             if self._is_equal(own, stored):
