@@ -171,6 +171,7 @@ def _sign_row(
         view = FileView(workspace, target, stored, base.values, changes, base.seen_dropped)
         for column, ours, theirs in outcome.losers.conflicts:
             view.add_conflict(column, Version.local(workspace.context.site, at_ms, ours), theirs, unsigned.written)
+        view.keep_delete_conflicts(unsigned.unproven)
         changes = view.changes(unsigned.written if unsigned.action is Action.UPDATE else (), outcome.uncertain)
     elif outcome.uncertain:
         changes = [replace(each, view=View(uncertain=outcome.uncertain)) for each in changes]

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from meshnode.engine.apply.local_changes import LocalChange, View, starting_from
 from meshnode.engine.apply.local_writes import may_write
+from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.ancestry_periods import derives_conflict_with
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Values, differing, same_value
@@ -79,6 +80,23 @@ class FileView:
             # Our row is restored over a delete. Later writes remove cells from the shared conflict, so a resolved
             # record here keeps the whole restored row.
             file_conflicts.keep_value(tx, self._row, column, ours, theirs, now_ms, status=Status.RESOLVED)
+
+    def keep_delete_conflicts(self, migrated: Collection[str]) -> None:
+        """Keep listing, on this device, a conflict with a delete whose last cells a migration overwrites.
+
+        Those writes end the shared conflict, although no user has decided that the row should stay.
+        """
+        tx, state = self._workspace.tx, self._stored.state
+        if not migrated or state.tombstone is None:
+            return
+        written = (name for each in self._changes for name in each.columns or () if name in migrated)
+        replaced = {(name, state.columns.get(name)) for name in written}
+        # Keeping the row must not write values from before a migration, so that side has only the key.
+        key = {name: self._stored.values[name] for name in self._table.app.key_names}
+        for each in conflict_store.derived(tx, *self._row):
+            if each.status is Status.OPEN and each.cells and each.cells.items() <= replaced:
+                ours, theirs = (Version(side.rank, key if side.is_write else None) for side in (each.ours, each.theirs))
+                file_conflicts.keep_value(tx, self._row, None, ours, theirs, self._workspace.now_ms)
 
     def changes(self, edited: Collection[str] = (), uncertain: Collection[str] = ()) -> list[LocalChange]:
         """Return the changes to sign. A user changed the `edited` columns, and perhaps the `uncertain` ones."""
