@@ -19,6 +19,7 @@ from meshnode.engine.core.ancestry_periods import writes_ancestry
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.adoption.sync.limits import payloads
+from meshnode.features.adoption.sync.workspace import log_sums
 from meshnode.features.tables.reinserts import insert_over
 from meshnode.merge.rows import RowState
 from meshnode.model.blobs import fits_reference
@@ -29,8 +30,9 @@ from meshnode.model.tokens import lost_name, parent_name
 from meshnode.store.blobs import large_values
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import deleted_values, queries, row_states, whole_rows
+from meshnode.store.tables import queries, row_states, whole_rows
 from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.deleted_values import DeletedValues
 from meshnode.store.tables.value_lookup import load_side, lookup_values
 
 Choice: TypeAlias = Side | dict[str, Cell]
@@ -132,7 +134,8 @@ def changes_for(context: Context, tx: Tx, conflict: Conflict, wanted: dict[str, 
         # The row may have been inserted again, and then only undoing the delete brings its cleared cells back.
         undoes_delete = conflict.column is None and state.cleared(row)
         if incomplete or not state.exists or undoes_delete:
-            _check_restorable(tx, entry, conflict, state, lacks_columns=bool(table.columns.keys() - row.keys()))
+            values = DeletedValues(tx, entry, log_sums(context, tx))
+            _check_restorable(values, conflict, state, lacks_columns=bool(table.columns.keys() - row.keys()))
             parts = payloads(row, len(conflict.key_bytes))  # the row may not fit in one event
             first, *rest = (LocalChange(entry.schema, entry.name, key, part) for part in parts)
             return [*insert_over(context, table, state, first), *rest]
@@ -142,10 +145,10 @@ def changes_for(context: Context, tx: Tx, conflict: Conflict, wanted: dict[str, 
     return [LocalChange(entry.schema, entry.name, key, wanted)]
 
 
-def _check_restorable(tx: Tx, entry: TableEntry, conflict: Conflict, state: RowState, *, lacks_columns: bool) -> None:
+def _check_restorable(values: DeletedValues, conflict: Conflict, state: RowState, *, lacks_columns: bool) -> None:
     """Raise UsageError if this device may lack some of the deleted row's values."""
     key, tombstone = conflict.key_bytes, state.tombstone
-    if tombstone is not None and not deleted_values.are_known(tx, entry, key, tombstone, lacks_columns=lacks_columns):
+    if tombstone is not None and not values.are_known(key, tombstone, lacks_columns=lacks_columns):
         raise UsageError(
             "this device may lack some of the deleted row's values: try again after `meshnode wait`, resolve the "
             "conflict on the device that edited it or deleted it, or write the row directly"

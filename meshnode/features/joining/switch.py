@@ -39,6 +39,7 @@ _MESH_KEYS: Final = (
     "sent_covering_*",
     "cut_summed_to_*",
     "deletes_complete_to_*",
+    "erased_writes_*",
     "former_horizon_*",
     "iroh_record_*",
     "blob_peer_*",

@@ -26,6 +26,7 @@ from meshnode.model.tokens import without_internal
 from meshnode.model.verdict import Verdict
 from meshnode.store.delivery import policies
 from meshnode.store.log import event_log, relay_positions
+from meshnode.store.log.history_gaps import LogSums
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
@@ -173,7 +174,7 @@ class DeletedRows:
         table = open_replicated_table(self._tx, entry)
         if isinstance(table, str):
             return None
-        return _Table(table.no, entry, without_internal(table.columns), DeletedValues(self._tx, entry))
+        return _Table(table.no, entry, without_internal(table.columns), DeletedValues(self._tx, entry, LogSums()))
 
     def _last_events(self, table: _Table, row: DeletedRow) -> list[Event]:
         """Return the events below the delete that restoring the row reads, newest first."""

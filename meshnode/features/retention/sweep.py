@@ -29,7 +29,7 @@ from meshnode.model.origin_keys import is_forged
 from meshnode.model.schema_records import AuthorSum
 from meshnode.store.blobs import references, waiting_rows
 from meshnode.store.delivery import outbound_stream, resend_queue
-from meshnode.store.log import clock_bounds, event_log, history_gaps, removed_ranges, replay_bounds
+from meshnode.store.log import clock_bounds, erased_writes, event_log, history_gaps, removed_ranges, replay_bounds
 from meshnode.store.log.history_gaps import Gap
 from meshnode.store.log.row_index import FIRST, RowIndex, RowIndexEntry
 from meshnode.store.sqlite.database import Tx
@@ -58,6 +58,7 @@ class _Removal(NamedTuple):
     hlc: Hlc
     size: int
     gap: Gap
+    fingerprint: bytes | None  # None unless its row still needs the event
 
 
 class Sweep:
@@ -183,7 +184,8 @@ class Sweep:
                 references.release(tx, place.position, unneeded_blobs)
             if self._should_remove(event, RowFacts(needed, only_in_log)):
                 gap = self._gap(event, final_state, needed=needed)
-                removals[place.position] = _Removal(event.site, event.hlc, len(data), gap)
+                fingerprint = erased_writes.fingerprint(event) if erased_writes.is_own_eviction(gap) else None
+                removals[place.position] = _Removal(event.site, event.hlc, len(data), gap, fingerprint)
         removed = self._remove_events(tx, entry, removals)
         return len(places) == BATCH_EVENTS, len(removed), sum(each.size for each in removed)
 
@@ -264,7 +266,7 @@ class Sweep:
         # Keep events that a peer rejected: its watermark for the author cannot advance until they are resent.
         positions = sorted(chosen.keys() - resend_queue.pending_among(tx, list(chosen)))
         if positions:
-            self._record_gaps(tx, entry, [chosen[position].gap for position in positions])
+            self._record_gaps(tx, entry, {position: chosen[position] for position in positions})
         clocks = [(chosen[position].site, chosen[position].hlc) for position in positions]
         event_log.remove(tx, positions)
         removed_ranges.record(tx, positions, self._why)
@@ -275,13 +277,16 @@ class Sweep:
             self._context.cache(PeerCaches).forget(stream.key)
         return [chosen[position] for position in positions]
 
-    def _record_gaps(self, tx: Tx, entry: TableEntry, gaps: Sequence[Gap]) -> None:
+    def _record_gaps(self, tx: Tx, entry: TableEntry, removals: Mapping[int, _Removal]) -> None:
         """Record the periods of history that a batch of removals makes incomplete, merged into one for each reason.
 
         Before the sweep's first removal, also announce to the members that this device is dropping history.
         """
         if self._expected is None:
             self._expected = self._announce(self._context, tx, entry)
+        if erased := {at: each.fingerprint for at, each in removals.items() if each.fingerprint is not None}:
+            erased_writes.record(tx, entry, erased)
+        gaps = [each.gap for each in removals.values()]
         for reason in {gap.reason for gap in gaps}:
             alike = [gap for gap in gaps if gap.reason == reason]
             until_ms = max(gap.until_ms for gap in alike)

@@ -20,9 +20,9 @@ from typing import Final
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc, Rank, clock_bytes, hlc_of_rank
-from meshnode.store.log import event_log, history_gaps, watermarks
+from meshnode.store.log import erased_writes, event_log, history_gaps, watermarks
 from meshnode.store.log.gaps import has_declined_history
-from meshnode.store.log.history_gaps import Gap
+from meshnode.store.log.history_gaps import Gap, LogSums
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry
@@ -31,26 +31,20 @@ from meshnode.store.tables import fetched_rows
 _COMPLETE_TO: Final = "deletes_complete_to_{}_{}"  # meta key, per table number and deleter: a clock
 
 
-def are_known(tx: Tx, entry: TableEntry, key: bytes, tombstone: Rank, *, lacks_columns: bool) -> bool:
-    """Return whether a deleted row can be restored whole. `lacks_columns` says that no value was found for some."""
-    return DeletedValues(tx, entry).are_known(key, tombstone, lacks_columns=lacks_columns)
-
-
 class DeletedValues:
-    """Judges rows of one table in one snapshot. Each gap is checked once, because that may read the whole log."""
+    """Judges rows of one table in one snapshot. Checking a gap may read the whole log, unless `sums` has done so."""
 
-    def __init__(self, tx: Tx, entry: TableEntry) -> None:
+    def __init__(self, tx: Tx, entry: TableEntry, sums: LogSums) -> None:
         assert entry.no is not None
         self._tx = tx
         self._entry = entry
         self._table_no = entry.no
         self._gaps = history_gaps.of_table(tx, entry)
-        self._is_open = cache(lambda gap: not history_gaps.is_closed(tx, entry, gap))
+        self._is_open = cache(lambda gap: gap.expected is None or not sums.holds(tx, self._table_no, gap.expected))
 
     def may_have_erased(self, key: bytes) -> bool:
         """Return whether this device may have evicted values that a row had when it was deleted."""
-        # A gap without a site was caused by this device.
-        gaps = [gap for gap in self._gaps if gap.reason == history_gaps.EVICTED_ALL and not gap.site]
+        gaps = [gap for gap in self._gaps_of(key) if erased_writes.is_own_eviction(gap)]
         events = event_log.of_row(self._tx, self._table_no, key) if gaps else []
         # A row that was deleted and inserted again has no values from before that delete.
         former_row = events[: len(events) - len(_since_insert(events))]
@@ -69,7 +63,7 @@ class DeletedValues:
         events = _since_insert(event_log.of_row(tx, self._table_no, key))
         # Take the first of the row's deletes, and the gaps in history that can affect the row as it was then.
         delete = min((event.rank for _, event in events if event.columns is None), default=tombstone)
-        gaps = [gap for gap in self._gaps if hlc_of_rank(delete).physical <= gap.exact_from_ms]
+        gaps = [gap for gap in self._gaps_of(key) if hlc_of_rank(delete).physical <= gap.exact_from_ms]
         catch_up_reasons = [history_gaps.ARRIVING]
         if has_declined_history(tx):
             catch_up_reasons.append(history_gaps.NOT_SENT)
@@ -87,6 +81,14 @@ class DeletedValues:
         elif not any(event.rank < delete for _, event in events) or not _arrived_in_order(tx, self._table_no, delete):
             return False
         return not any(map(self._is_open, gaps))
+
+    def _gaps_of(self, key: bytes) -> list[Gap]:
+        """Return the table's gaps, without this device's full eviction if the row lacks nothing because of it."""
+        return [
+            gap
+            for gap in self._gaps
+            if not erased_writes.is_own_eviction(gap) or erased_writes.may_lack(self._tx, self._table_no, key)
+        ]
 
     def _may_be_outdated(self, gaps: Sequence[Gap], events: Sequence[tuple[int, Event]], delete: Rank) -> bool:
         """Return whether a member may have dropped a write that came between the row's logged writes and its delete."""

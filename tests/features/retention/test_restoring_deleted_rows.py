@@ -1,7 +1,9 @@
 """A deleted row of an adopted file comes back whole or not at all, whatever history was dropped."""
 
+from contextlib import suppress
+
 import pytest
-from support.working_copies import adopted, agreed, migrate, sync
+from support.working_copies import adopted, agreed, migrate, open_conflicts, sync, with_profile
 
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.engine.delivery.relay_watermarks import apply_relay_watermarks_untrusted
@@ -272,6 +274,22 @@ def test_a_row_that_was_deleted_before_a_column_was_renamed_keeps_that_value(tmp
     assert agreed([a, b], "SELECT * FROM p WHERE id = 1") == [PARENT]
 
 
+@pytest.mark.parametrize("keep", [True, False])
+@pytest.mark.parametrize("first", [0, 1], ids=["deleter", "restorer"])
+def test_a_migration_that_rewrites_all_of_a_restored_row_leaves_the_choice_to_the_user(tmp_path, first, keep):
+    schema = "CREATE TABLE p (id TEXT PRIMARY KEY, price); CREATE TABLE c (id TEXT PRIMARY KEY, p REFERENCES p)"
+    a, b = both = with_profile(tmp_path, schema, None, "INSERT INTO p VALUES ('k', 1), ('l', 2)")
+    write(a, "DELETE FROM p WHERE id = 'k'")
+    write(b, "INSERT INTO c VALUES ('c', 'k')")
+    sync(a, b)
+    for device in (both[first], both[not first]):
+        migrate(device, "UPDATE p SET price = price * 100")
+        sync(a, b)
+    (conflict,) = open_conflicts(a, b)
+    both[first].resolve(conflict, first=keep == (both[first] is b))  # its own side is the first
+    assert agreed(both, "SELECT price FROM p WHERE id = 'k'") == [(100,)] * keep
+
+
 # --- Fetching the values from members
 
 
@@ -358,3 +376,62 @@ def test_without_proof_a_row_comes_back_once_every_member_has_answered(tmp_path,
     store(c, a, *wanted(c), LastValues(sources=members))
     (restore if is_kept else assert_refused)(c)
     assert c.query("SELECT note FROM p") == [("later",)] * is_kept
+
+
+# --- After `evict --all`
+
+
+@pytest.mark.parametrize("is_recorded", [True, False], ids=["this release", "earlier release"])
+def test_a_full_eviction_blocks_only_the_rows_that_it_may_have_erased(tmp_path, is_recorded):
+    a, b = family(tmp_path)
+    evict(a, everything=True)
+    if not is_recorded:
+        a.bench.sql("DELETE FROM meshnode_meta WHERE name GLOB 'erased_writes_*'")
+    write(a, "INSERT INTO p (id) VALUES (3)")
+    sync(a, b)
+    evict(a, everything=True)
+    write(a, "INSERT INTO p (id, name) VALUES (4, 'new'); UPDATE p SET name = 'edit' WHERE id = 1")
+    sync(a, b)
+    write(b, "INSERT INTO c VALUES ('erased', 1, 'child'), ('new', 4, 'child')")
+    write(a, "DELETE FROM p")
+    sync(a, b)
+    for conflict in a.conflicts():
+        with suppress(UsageError):
+            a.resolve(conflict, first=True)
+    assert a.query("SELECT id, name FROM p") == [(4, "new")] * is_recorded
+
+
+def test_a_device_that_has_fetched_its_erased_writes_counts_as_having_answered(tmp_path):
+    a, b = family(tmp_path)
+    evict(a, everything=True)
+    b.transact(lambda _, tx: history_gaps.record_loss(tx, b.time.now_ms))
+    write(b, ADD_CHILD)
+    write(a, "DELETE FROM p")
+    sync(a, b)
+    others = tuple(a.bench.engine.context.membership.by_site.keys() - {a.bench.key.site})
+    store(a, b, *wanted(a), LastValues(sources=others))
+    assert_refused(a)
+    fetch(a, b)
+    restore(a)
+    assert agreed([a, b], "SELECT * FROM p") == [PARENT]
+
+
+def test_restoring_many_rows_checks_a_gap_in_the_log_once(tmp_path):
+    a, b = family(tmp_path)
+    write(a, "INSERT INTO c (id, p) VALUES (1, 1), (2, 1), (3, 1), (4, 1)")
+    sync(a, b)
+    write(b, ADD_CHILD)
+    write(a, "DELETE FROM p")
+    sync(a, b)
+    statements = []
+
+    def record_closed_gap(context, tx):
+        entry = context.tables.named(tx, "main", "c")
+        expected = tuple(history_gaps.sums_after(tx, entry.no, 0))[:1]
+        history_gaps.record(tx, entry, Gap(history_gaps.OPTED_IN, a.time.now_ms, expected=expected))
+        tx.execute("SELECT 1").connection.set_trace_callback(statements.append)
+
+    a.transact(record_closed_gap)
+    restore(a)
+    assert a.query("SELECT count(*) FROM c") == [(5,)]
+    assert sum("sum(id_prefix" in each and "position > 0 " in each for each in statements) == 1

@@ -51,13 +51,14 @@ from meshnode.features.adoption.sync.signing import create_row
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.views import FileView
 from meshnode.features.adoption.sync.visibility import UNFIT, Verdict
-from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.features.adoption.sync.workspace import Workspace, log_sums
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import without_internal
 from meshnode.store.log import event_log, watermarks
-from meshnode.store.tables import deleted_values, token_keys, whole_rows
+from meshnode.store.tables import token_keys, whole_rows
+from meshnode.store.tables.deleted_values import DeletedValues
 from meshnode.store.tables.pending_rows import RowId, by_table
 from meshnode.store.tables.value_lookup import load_side
 
@@ -493,7 +494,8 @@ def restore_row(
     lacks_columns = not has_whole_base and bool(table.app.columns.keys() - values.keys())
     entry = workspace.context.tables.numbered(tx, table.no)
     tombstone = stored.state.tombstone
-    if tombstone is not None and not deleted_values.are_known(tx, entry, key, tombstone, lacks_columns=lacks_columns):
+    deleted_values = DeletedValues(tx, entry, log_sums(workspace.context, tx))
+    if tombstone is not None and not deleted_values.are_known(key, tombstone, lacks_columns=lacks_columns):
         raise MissingValuesError(
             f"this device may lack some values of the deleted row in table {table.app.name!r}: run `meshnode wait` to "
             "fetch them, or resolve the conflict on a device that has the row's history. If members run an older "

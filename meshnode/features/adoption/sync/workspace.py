@@ -37,6 +37,11 @@ class _SumsCache(Cache):
         self.sums = history_gaps.LogSums()
 
 
+def log_sums(context: Context, tx: Tx) -> history_gaps.LogSums:
+    """Return the writer's cached checksums of the log, or new ones if this transaction has invalidated them."""
+    return history_gaps.LogSums() if tx.log_touched else context.cache(_SumsCache).sums
+
+
 def mesh_schema(context: Context, tx: Tx) -> MeshSchema:
     """Return what the members have published, reading it again only if that has changed."""
     cache = context.cache(_MeshCache)
@@ -97,7 +102,7 @@ class Workspace:
         A member publishes a cut when it compacts, but also when it sends any one peer only the current rows.
         """
         if table.no not in self._open_cuts:
-            sums = history_gaps.LogSums() if self.tx.log_touched else self.context.cache(_SumsCache).sums
+            sums = log_sums(self.context, self.tx)
             cuts = self.cuts(table)
             self._open_cuts[table.no] = [cut for cut in cuts if not sums.holds(self.tx, table.no, cut.authors)]
         return self._open_cuts[table.no]
