@@ -70,7 +70,7 @@ def test_a_delete_conflicts_with_an_edit_to_null_or_the_default_in_a_column_of_a
         await mesh.execute(a, "UPDATE t0 SET extra = iif(id = 'reset', 3, NULL) WHERE id <> 'untouched'")
         await act(mesh, a, "sync")
         await mesh.execute(b, "DELETE FROM t0")
-        await act(mesh, a, "sync")
+        await act(mesh, b, "sync", "migrate", "sync")
         for device in (a, b):
             assert sorted(each.key["id"] for each in await device.node.conflicts()) == ["cleared", "reset"]
 
