@@ -15,7 +15,7 @@ combines the two edits, or else the event says that it has not seen the other va
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -42,6 +42,7 @@ from meshnode.features.tables.where import Condition
 from meshnode.merge.rows import RowState
 from meshnode.model.conflict import SITE_OF_RANK, same_value
 from meshnode.model.event import Event, Scalar
+from meshnode.model.schema_records import MergeRule
 from meshnode.model.tokens import without_internal
 from meshnode.runtime.files import Files
 from meshnode.store.sqlite.database import Tx
@@ -275,13 +276,7 @@ class _Plan:
                 f"the base of this write to table {write.table!r} has another key; leave it out to copy a row"
             )
         rule_columns = table.destination.merged_columns
-        columns = {}
-        for name, value in write.columns.items():
-            is_edited = name not in change.key and not (name in base and _same(base[name], value))
-            # Under a merge rule, an edit counts even if the cell has that value: two devices may each have added 1.
-            has_rule = name in rule_columns and name in base
-            if is_edited and (before.row is None or _differs(before.row, name, value, write) or has_rule):
-                columns[name] = value
+        columns = _edited_columns(write, change.key, before.row, rule_columns)
         if not columns:
             return []
         stale: dict[str, Scalar] = {}  # the value that the caller saw, for each column that has changed since
@@ -296,15 +291,8 @@ class _Plan:
             change = replace(change, key=queries.key_of(stored.key_bytes))  # with the deleted row's token
         else:
             with_rule = [name for name in columns if name in rule_columns and name in base]
-            conflicts = conflict_store.derived(self._tx, row_id[0], stored.key_bytes) if with_rule and stored else []
-            in_conflict = {each.column for each in conflicts}
-            for name in with_rule:
-                # An unwritten cell that reads as the base's value, through the field's default, is unchanged.
-                current = before.row.columns.get(name) if _differs(before.row, name, base[name], write) else base[name]
-                edit = CellEdit(base[name], columns[name], current, columns)
-                stale |= self._rule_edits.apply(
-                    row_id, name, table.destination.merge_rules[name], edit, is_forked=name in in_conflict
-                )
+            rules = {name: table.destination.merge_rules[name] for name in with_rule}
+            stale = self._apply_rules(write, rules, row_id, stored, before.row, columns)
             self._rows[row_id] = before.with_columns(columns)
         if stored is not None and stored.row is not None:
             overwritten = [name for name in columns if name in stale or name not in with_rule]  # not merged by a rule
@@ -315,6 +303,27 @@ class _Plan:
         # The base shows only the winners, so the edit ends no conflict.
         change = replace(change, columns=columns, view=View(stale, edits=None))
         return _with_defaults(change, table.destination, before.row, write)
+
+    def _apply_rules(
+        self,
+        write: RequestedWrite,
+        rules: Mapping[str, MergeRule],
+        row_id: RowId,
+        stored: queries.StoredRow | None,
+        planned: queries.Row,
+        columns: dict[str, Scalar],
+    ) -> dict[str, Scalar]:
+        """Merge the edits in `columns` with the `planned` row, in place. Return the cells that remain stale."""
+        base = write.base or {}
+        conflicts = conflict_store.derived(self._tx, row_id[0], stored.key_bytes) if rules and stored else []
+        in_conflict = {each.column for each in conflicts}
+        stale: dict[str, Scalar] = {}
+        for name, rule in rules.items():
+            # An unwritten cell that reads as the base's value, through the field's default, is unchanged.
+            current = planned.columns.get(name) if _differs(planned, name, base[name], write) else base[name]
+            edit = CellEdit(base[name], columns[name], current, columns)
+            stale |= self._rule_edits.apply(row_id, name, rule, edit, is_forked=name in in_conflict)
+        return stale
 
     def _collect_unseen(
         self,
@@ -359,6 +368,21 @@ class _Plan:
             _, destination = require_table(self._context, self._tx, schema, name)
             self._tables[schema, name] = (destination, queries.Table(self._tx, schema, name))
         return self._tables[schema, name]
+
+
+def _edited_columns(
+    write: RequestedWrite, key: Container[str], current: queries.Row | None, rule_columns: Container[str]
+) -> dict[str, Scalar]:
+    """Return the columns that the caller changed from the write's base, except those that have that value already."""
+    base = write.base or {}
+    columns = {}
+    for name, value in write.columns.items():
+        is_edited = name not in key and not (name in base and _same(base[name], value))
+        # Under a merge rule, an edit counts even if the cell has that value: two devices may each have added 1.
+        has_rule = name in rule_columns and name in base
+        if is_edited and (current is None or _differs(current, name, value, write) or has_rule):
+            columns[name] = value
+    return columns
 
 
 def _with_defaults(
