@@ -132,9 +132,9 @@ def _includes_as_own(later: Write, write: Write, column: str) -> bool:
 
 def keep_hidden_values(context: Context, tx: Tx, first: int) -> None:
     """Sign the values that a fork hides, in the rows of this site's events that arrived from position `first` on."""
-    returned = ReturnedPositions(tx)
-    if first not in returned:  # the usual case: none of the events is this site's
+    if not own_events.any_returned_from(tx, first):
         return
+    returned = ReturnedPositions(tx)
     removed_up_to = own_events.removed_up_to(tx)
     new_by_row: dict[tuple[int, bytes], set[Rank]] = {}
     for table_no, event in event_log.of_site_from(tx, context.sites.number(tx, context.site), first):

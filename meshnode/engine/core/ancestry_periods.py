@@ -22,7 +22,7 @@ from meshnode.model.ancestry import NODE_FILE, Periods, Reading, reading
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.hlc import U64_MAX, ZERO, Hlc, Rank, clock_bytes, hlc_of_rank
 from meshnode.model.schema_records import VersionChange
-from meshnode.store.log import event_log, own_events, schema_records
+from meshnode.store.log import event_log, schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
@@ -67,7 +67,6 @@ def announce(context: Context, tx: Tx) -> None:
     latest, membership = periods(context, tx).latest, context.membership
     if context.site not in membership.by_site or membership.retired(context.site) is not None:
         return  # only an active member announces
-    own_events.note_unrecorded_removals(tx, context.clock)
     old_sites = old_members(context, tx)
     own_period = latest.get(context.site)
     announced_old_sites = set(own_period.waits_for) if own_period else set()

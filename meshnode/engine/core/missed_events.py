@@ -70,6 +70,14 @@ def request_site(context: Context, tx: Tx, peer_no: int, site: bytes) -> None:
     _request_once(tx, peer_no, _site_request(context, site))
 
 
+def request_lost_events(context: Context, tx: Tx, stream: Stream) -> None:
+    """Report that a peer has shown this store to be set back, and request this site's own events from it."""
+    request_site(context, tx, stream.no, context.site)
+    bundles.mark_exported(tx, context.next_position - 1)
+    text = "this device is missing some of its own writes; requested them from the peer"
+    context.record_notice(tx, "rolled-back", stream.peer, text)
+
+
 def request_if_resumed(context: Context, tx: Tx, peer_no: int, *, met: bool) -> None:
     """After `identity resume`, ask a new peer for the events that another copy of this site may have written.
 

@@ -8,7 +8,7 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import (
     request_everything,
     request_if_resumed,
-    request_site,
+    request_lost_events,
     resend_skipped_records,
 )
 from meshnode.engine.delivery import catch_up_receiver
@@ -21,7 +21,7 @@ from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, FRONTIER_SITES
 from meshnode.model.hlc import ZERO, Hlc, future_limit
 from meshnode.model.scope import Scope
 from meshnode.store.blobs import holders
-from meshnode.store.delivery import bundles, frontier, inbound, outbound_stream, peers
+from meshnode.store.delivery import frontier, inbound, outbound_stream, peers
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import event_log, history_gaps, notices
 from meshnode.store.log.history_gaps import Gap
@@ -115,13 +115,9 @@ def request_own_history(context: Context, peer: bytes, path: str, *, everything:
     """
     with context.transaction() as tx:
         stream = stream_of(context, tx, peer, path)
-        request_site(context, tx, stream.no, context.site)
+        request_lost_events(context, tx, stream)
         if everything:
             request_everything(context, tx, stream.no)
-        bundles.mark_exported(tx, context.next_position - 1)
-        context.record_notice(
-            tx, "rolled-back", peer, "this device is missing some of its own writes; requested them from the peer"
-        )
         return inbound.requests(tx, stream)
 
 

@@ -16,7 +16,12 @@ from meshnode.engine.apply.forked_writes import keep_hidden_values
 from meshnode.engine.core.ancestry_periods import note_old_member
 from meshnode.engine.core.completeness import read_completeness
 from meshnode.engine.core.context import Context
-from meshnode.engine.core.missed_events import asks_for_own_events, request_history, request_if_resumed
+from meshnode.engine.core.missed_events import (
+    asks_for_own_events,
+    request_history,
+    request_if_resumed,
+    request_lost_events,
+)
 from meshnode.engine.core.signature_verification import VerificationResult, verify_untrusted
 from meshnode.engine.delivery.outbox import stream_of
 from meshnode.engine.delivery.relay_watermarks import (
@@ -30,7 +35,7 @@ from meshnode.engine.members.schema_ingest import add_schema_records_untrusted
 from meshnode.errors import BundleError, BusyError, MembershipError, ProtocolError
 from meshnode.features.bundles import rollback_probes
 from meshnode.features.bundles.bundle_format import Bundle, BundleRequests
-from meshnode.features.bundles.peer_cursors import apply_report, has_reached_any, record_requests, request_lost_events
+from meshnode.features.bundles.peer_cursors import apply_report, has_reached_any, record_requests
 from meshnode.limits import FRONTIER_SITES
 from meshnode.model.authorization import RETIRED_HERE
 from meshnode.model.formatting import pluralize

@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from meshnode.engine.core.context import Context
-from meshnode.engine.core.missed_events import request_site
+from meshnode.engine.core.missed_events import request_lost_events
 from meshnode.engine.delivery.outbox import stream_of
 from meshnode.errors import CorruptStateError
 from meshnode.features.bundles import rollback_probes
@@ -120,14 +120,6 @@ def apply_report(context: Context, tx: Tx, stream: Stream, reported: Inbound | N
     elif (reported.next - 1, reported.digest) == (written.last_no, written.digest):
         bundles.mark_received(tx, stream, written)
         rollback_probes.acknowledge(tx, stream.peer, written.cursor)
-
-
-def request_lost_events(context: Context, tx: Tx, stream: Stream) -> None:
-    """Request this site's own events from a peer whose bundle shows that this store was set back."""
-    request_site(context, tx, stream.no, context.site)
-    bundles.mark_exported(tx, context.next_position - 1)
-    text = "the peer's bundle shows that this device is missing some of its own events; requested them"
-    context.record_notice(tx, "rolled-back", stream.peer, text)
 
 
 def record_requests(tx: Tx, stream: Stream, asked: Iterable[Request]) -> bool:

@@ -10,7 +10,6 @@ from bisect import bisect_right
 from typing import Final
 
 from meshnode.model.hlc import ZERO, Hlc
-from meshnode.store.log import removed_ranges
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
@@ -41,6 +40,12 @@ class ReturnedPositions:
         meta.write(self._tx, _RETURNED, b"".join(map(_POSITION.pack, self._bounds[-2 * _KEPT_RANGES :])))
 
 
+def any_returned_from(tx: Tx, first: int) -> bool:
+    """Return whether a peer has returned any of this site's events at or after a log position."""
+    sql = "SELECT 1 FROM meshnode_meta WHERE name = ? AND substr(value, ?) > ?"  # compares the last range's end
+    return tx.execute(sql, (_RETURNED, -_POSITION.size, _POSITION.pack(first))).fetchone() is not None
+
+
 def removed_up_to(tx: Tx) -> Hlc:
     """Return the clock above which none of this site's events has left the log."""
     return meta.read_hlc(tx, _REMOVED) or ZERO
@@ -49,12 +54,6 @@ def removed_up_to(tx: Tx) -> Hlc:
 def note_removed(tx: Tx, up_to: Hlc) -> None:
     """Record that this site's events up to a clock may have left the log."""
     meta.write_hlc(tx, _REMOVED, max(up_to, removed_up_to(tx)))
-
-
-def note_unrecorded_removals(tx: Tx, clock: Hlc) -> None:
-    """Allow for events that an earlier release has removed without recording their clocks."""
-    if meta.read_hlc(tx, _REMOVED) is None and removed_ranges.any_recorded(tx):
-        note_removed(tx, clock)
 
 
 def forget_removed_above(tx: Tx, limit: Hlc) -> None:

@@ -676,6 +676,10 @@ CREATE TABLE meshnode_old_members (   -- sites that may run a release without an
 ) WITHOUT ROWID;
 INSERT INTO meshnode_old_members SELECT site FROM meshnode_keyring;
 
+-- Earlier formats did not record the clocks of this site's removed events, so assume the latest (own_events.py).
+INSERT OR IGNORE INTO meshnode_meta (name, value)
+SELECT 'own_removed', value FROM meshnode_meta WHERE name = 'clock' AND EXISTS (SELECT 1 FROM meshnode_removed);
+
 -- 1 while the conflict follows from ancestry. Neither side need be this node's then.
 ALTER TABLE meshnode_conflicts ADD COLUMN derived INTEGER NOT NULL DEFAULT 0;
 -- In a derived conflict with a delete, a CBOR map from each written column to the rank of its event
