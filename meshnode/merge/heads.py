@@ -208,7 +208,8 @@ class RowHeads:
     def _indirect_successors(self, column: str, kept: Container[Write]) -> Iterator[Write]:
         """Yield the replaced writes without which one that is `kept` would be a head of the column again.
 
-        There are some only if inclusion is not transitive, as when a restored device's range covers a lost write.
+        There are some only after a fork (profile §27.7): a write then includes a lost one by the same author, but not
+        the writes that the lost one had replaced.
         """
         history, heads = self.history(column), self.heads(column)
         for write in (each for each in history if each in kept and each not in heads):

@@ -20,6 +20,7 @@ MAX_ORIGINS: Final = 256
 MAX_SQL_BYTES: Final = 64 * 1024  # for one run-time table
 MAX_REVISION: Final = 2**63 - 1
 CHECKSUM_MASK: Final = 2**48 - 1
+PAUSES_TABLE: Final = (":meshnode", "pauses")  # the pseudo table whose history cut lists its signer's pauses
 _TYPE: Final = re.compile(r"[A-Za-z][A-Za-z0-9_ ]{0,63}(?:\([0-9]{1,9}(?:, ?[0-9]{1,9})?\))?\Z")
 _CONSTRAINTS: Final = frozenset(
     ("AS", "CHECK", "COLLATE", "CONSTRAINT", "DEFAULT", "GENERATED", "NOT", "NULL", "PRIMARY", "REFERENCES", "UNIQUE")
@@ -157,6 +158,17 @@ class AuthorSum(msgspec.Struct, frozen=True, array_like=True):
     checksum: int | None  # None if the signer lost events that it could not count
 
 
+class Pause(NamedTuple):
+    """Two clocks between which a site's store has never had an event of its own (profile §27.8)."""
+
+    after: Hlc
+    before: Hlc
+
+    @property
+    def length_ms(self) -> int:
+        return self.before.physical - self.after.physical
+
+
 class HistoryCut(msgspec.Struct, frozen=True):
     """Says that the signer may send a table without some of these events. It replaces its earlier cuts of the table."""
 
@@ -167,6 +179,7 @@ class HistoryCut(msgspec.Struct, frozen=True):
     erased_ms: int = 0  # up to this time, so may events that rows depend on
     raw: bool = False  # the table's class at the signer is `raw`
     issued: Hlc = ZERO
+    pauses: tuple[Pause, ...] | msgspec.UnsetType = msgspec.UNSET  # only in the cut of PAUSES_TABLE
 
 
 SchemaBody: TypeAlias = TableDefinition | VersionChange | HistoryCut

@@ -25,6 +25,7 @@ from meshnode.engine.apply.materialize import Materializer
 from meshnode.engine.apply.validation import APPLIED, EventValidator
 from meshnode.engine.apply.watermark_tracker import Signer, Target, WatermarkTracker
 from meshnode.engine.conflicts.detection import ConflictDetector
+from meshnode.engine.core import own_pauses
 from meshnode.engine.core.completeness import StreamCompleteness
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import (
@@ -104,6 +105,7 @@ class IngestBatch:
         self._tx = tx
         self._peer = peer
         self._stage = stage
+        self._is_newly_signed = peer is None and author_stream
         self._watermarks = WatermarkTracker(context, tx, completeness or StreamCompleteness())
         self._validator = EventValidator(context, tx, scope, author, self._watermarks, local=peer is None)
         self._counts_changesets = bool(tx.adopted) and not captured
@@ -116,7 +118,6 @@ class IngestBatch:
         self._held_bytes: Counter[tuple[int, int]] = Counter()
         self._receipts: list[bytes] = []  # ids of the dropped events of forgotten rows, so they are not fetched again
         self._clock = context.clock
-        self._first_position = context.next_position
 
     def run(self, checked: Sequence[VerificationResult]) -> list[ValidationResult]:
         """Validate all events, then write the results."""
@@ -273,6 +274,8 @@ class IngestBatch:
         """Store everything that the batch has collected in memory."""
         self._context.clock = self._clock
         if self._log:
+            if self._is_newly_signed:
+                own_pauses.note_signed(self._context, self._tx, sorted([each[-1].hlc for each in self._log]))
             event_log.append(self._tx, self._log)
         if self._held:
             held.add_held(self._tx, {group: (n, self._held_bytes[group]) for group, n in self._held.items()})
@@ -280,7 +283,7 @@ class IngestBatch:
             held.save_receipts(self._tx, self._receipts)
         if self._peer is not None:
             # If the peer sent back this device's own events, conflict detection must not treat them as new writes.
-            self._validator.record_own_returned(self._first_position)
+            self._validator.record_own_returned()
         self.rows.write(self._validator.now_ms, self._log)
         self._watermarks.write()
         self._validator.finish()

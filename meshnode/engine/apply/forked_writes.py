@@ -9,26 +9,29 @@ By default, a write includes all its author's earlier writes of the period. That
 wrong clock dates the writes of both copies in the new period.
 
 Only this device can tell, when a peer returns B: it signed C while B was not in its log. It then signs B's value again
-as a lost value, which changes no cell and which every device lists as a conflict.
+as a lost value, which changes no cell and which every device lists as a conflict. Until then, the pause that it
+has published between A and C keeps the peers from compacting B (`engine/core/own_pauses.py`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from meshnode.engine.apply.local_changes import UNSEEN, LocalChange, View
 from meshnode.engine.apply.local_writes import is_writer, write_captured
 from meshnode.engine.conflicts.derivation import id_of
+from meshnode.engine.core import own_pauses
 from meshnode.engine.core.ancestry_periods import periods, resumed_at, writes_ancestry
 from meshnode.engine.core.context import Context
 from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.merge.heads import Clash, Kind, RowHeads, Write
-from meshnode.model.ancestry import reading_of
+from meshnode.model.ancestry import reading, reading_of
 from meshnode.model.blobs import fits_reference
 from meshnode.model.formatting import key_text
 from meshnode.model.hlc import Hlc, Rank, hlc_of_rank
+from meshnode.model.schema_records import Pause
 from meshnode.model.tokens import lost_name, parent_name
-from meshnode.store.log import event_log, own_events
+from meshnode.store.log import event_log, own_events, pauses
 from meshnode.store.log.own_events import ReturnedPositions
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -40,10 +43,13 @@ from meshnode.store.tables.value_lookup import lookup_values
 class _Fork:
     """One row's history, in which this site's writes are divided between the two copies.
 
-    `returned` are the other copy's writes, and `new` those of them that this store has never had before.
+    `returned` are the other copy's writes, and `new` those of them that have just arrived. If
+    later writes of this copy may have been compacted, each of the latter comes with the pause in which it lies.
     """
 
-    def __init__(self, row: RowHeads, site: bytes, returned: set[Rank], new: set[Rank], resumed_at: Hlc | None) -> None:
+    def __init__(
+        self, row: RowHeads, site: bytes, returned: set[Rank], new: Mapping[Rank, Pause | None], resumed_at: Hlc | None
+    ) -> None:
         self._row = row
         self._returned = returned
         self._new = new
@@ -95,19 +101,27 @@ class _Fork:
         return shown if shown is not None and shown.cells.get(column) is not None else None
 
     def _first_to_hide(self, write: Write, other_copy: RowHeads, column: str) -> Write | None:
-        """Return the other copy's first write that includes this one unseen, or None if the value is not lost."""
+        """Return the first write that includes this one unseen, or None if the value is not lost."""
         if write.claims is None or any(_stands_for(each, write, column) for each in self._row.heads(column)):
             return None
-        oldest_first = reversed(other_copy.history(column))
-        hider = next((each for each in oldest_first if _includes_as_own(each, write, column)), None)
+        by_peers = [each for each in self._row.history(column) if each.site != write.site]
+        hiders = [each for each in other_copy.history(column) if _includes_as_own(each, write, column)]
+        hiders += [each for each in by_peers if self._repeats_false_claim(each, write, column)]
+        hider = min(hiders, key=lambda each: each.rank, default=None)
         if hider is None or _stands_for(hider, write, column):
             return None
-        by_peers = [each for each in self._row.history(column) if each.site != write.site]
         if hider.is_mergeable(column):  # a merge would apply a peer's edit without the write that it builds on
             by_peers = [each for each in by_peers if not each.is_mergeable(column)]
         # A peer has really seen the value if it includes the write, and does not merely repeat the false claim.
-        seen = (each.included(column) for each in by_peers)
+        seen = (each.included(column) for each in by_peers if each not in hiders)
         return None if any(write.rank in each and hider.rank not in each for each in seen) else hider
+
+    def _repeats_false_claim(self, by_peer: Write, write: Write, column: str) -> bool:
+        """Return whether a peer includes a lost write in one range with this copy's, which may have left the log."""
+        pause = self._new.get(write.rank)
+        if pause is None:
+            return False
+        return by_peer.included(column).start_of_range(write.site, reading(pause.before)) < reading_of(write.rank)
 
 
 def _stands_for(other: Write, write: Write, column: str) -> bool:
@@ -132,14 +146,23 @@ def _includes_as_own(later: Write, write: Write, column: str) -> bool:
 
 def keep_hidden_values(context: Context, tx: Tx, first: int) -> None:
     """Sign the values that a fork hides, in the rows of this site's events that arrived from position `first` on."""
-    if not own_events.any_returned_from(tx, first):
+    site_no = context.sites.find(tx, context.site)
+    events = [] if site_no is None else event_log.of_site_from(tx, site_no, first)
+    if not events:
         return
-    returned = ReturnedPositions(tx)
-    removed_up_to = own_events.removed_up_to(tx)
-    new_by_row: dict[tuple[int, bytes], set[Rank]] = {}
-    for table_no, event in event_log.of_site_from(tx, context.sites.number(tx, context.site), first):
-        if event.hlc > removed_up_to:
-            new_by_row.setdefault((table_no, event.key_bytes), set()).add(event.rank)
+    returned, removed_up_to = ReturnedPositions(tx), own_events.removed_up_to(tx)
+    published = pauses.of_site(tx, context.site)
+    new_by_row: dict[tuple[int, bytes], dict[Rank, Pause | None]] = {}
+    start = first  # ranges also cover other sites' events, so that they merge
+    for position, table_no, event in events:
+        # Among the removed events, only a pause tells a lost one from one that this store has had before.
+        pause = pauses.containing(published, event.hlc) if event.hlc <= removed_up_to else None
+        if pause is not None or event.hlc > removed_up_to:
+            new_by_row.setdefault((table_no, event.key_bytes), {})[event.rank] = pause
+            returned.append(start, position + 1)
+        start = position + 1
+    returned.save()
+    own_pauses.note_returned(context, tx, (event.hlc for _, _, event in events))
     for (table_no, key), new in new_by_row.items():
         entry = context.tables.numbered(tx, table_no)
         try:
@@ -152,7 +175,12 @@ def keep_hidden_values(context: Context, tx: Tx, first: int) -> None:
 
 
 def _changes_for_row(
-    context: Context, tx: Tx, entry: TableEntry, key: bytes, new: set[Rank], returned: ReturnedPositions
+    context: Context,
+    tx: Tx,
+    entry: TableEntry,
+    key: bytes,
+    new: Mapping[Rank, Pause | None],
+    returned: ReturnedPositions,
 ) -> Iterator[LocalChange]:
     """Yield the changes that list a row's hidden values."""
     table = context.destination(tx, entry)
@@ -161,10 +189,12 @@ def _changes_for_row(
     logged = event_log.of_row(tx, table.no, key, annotations=True)
     own_positions = {event.rank: position for position, event in logged if event.site == context.site}
     returned_ranks = {rank for rank, position in own_positions.items() if position in returned}
-    if len(returned_ranks) == len(own_positions):  # this copy has not written the row
+    if len(returned_ranks) == len(own_positions) and not any(new.values()):  # this copy has not written the row
         return
     reader = HeadReader(tx, context.sites, table, periods(context, tx))
     row = RowHeads(reader.write_of(event) for _, event in logged if table.takes(event))
+    if not row.writes:  # its key does not fit the table
+        return
     fork = _Fork(row, context.site, returned_ranks, new, resumed_at(tx))
     columns = sorted(each for each in row.columns if each in table.listed_columns)
     outdated = frozenset(id_of(entry, key, each) for each in row.clashes(columns) if fork.is_outdated(each))

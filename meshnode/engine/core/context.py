@@ -25,7 +25,7 @@ from meshnode.engine.core.writer_state import (
     SchemaState,
     Snapshot,
 )
-from meshnode.model.hlc import Hlc
+from meshnode.model.hlc import Hlc, tick
 from meshnode.model.membership import Membership
 from meshnode.model.site import SiteKey
 from meshnode.store.blobs import references, waiting_rows
@@ -87,6 +87,7 @@ class Context:
         self._restartable = False  # inside `transact`, which can retry the job
         with self.transaction():  # loads the state
             pass
+        self.opened_at = tick(self.clock, env.wall_ms())  # above every event that an earlier process has signed
         if self._hooks.keep_manifest and key is not None and env.manifests is not None:
             empty = Manifest(mesh_id=self.mesh_id, founder=self.founder)
             self._manifest = ManifestKeeper(db, env.sqlite, key, env.manifests, empty, self.clock.physical)

@@ -117,7 +117,7 @@ def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Ex
         received = {each: received_positions(context, tx, each) for each in recipients[:FRONTIER_SITES]}
         to_no = ANY if to is None else context.sites.number(tx, to)
         answers = _answered_request_ids(context, tx, recipients)
-        asks = _open_requests(context, tx, recipients) + rollback_probes.frames_for(tx, recipients)
+        asks = _open_requests(context, tx, recipients) + _probes(context, tx, recipients)
         return ExportPlan(
             head=Bundle(
                 tag=mesh_tag(context.mesh_id),
@@ -161,6 +161,14 @@ def _open_requests(context: Context, tx: Tx, recipients: Sequence[bytes]) -> tup
         BundleRequests(each, inbound.requests(tx, stream_of(context, tx, each, BUNDLE_PATH))) for each in recipients
     ]
     return tuple(each for each in asked if each.requests)
+
+
+def _probes(context: Context, tx: Tx, recipients: Sequence[bytes]) -> tuple[BundleRequests, ...]:
+    """Return the rollback probes. A recipient whose request this bundle answers gets all its own events anyway."""
+    probed = (each for each in recipients if not _answered_request_ids(context, tx, [each]))
+    starts = {each: start_for(context, tx, each) for each in probed}
+    cursors = {peer: (start.cursor, start.record_cursor) for peer, start in starts.items()}
+    return rollback_probes.frames_for(context, tx, cursors)
 
 
 def _with_schema_records(

@@ -3,12 +3,15 @@
 Watermarks reveal lost events only until the device writes again, since its new events have higher clocks. So when a
 bundle brings newer events by its writer, the reader keeps the clock of the one that was newest until then. It repeats
 this *probe* in its bundles until one is acknowledged. A device that has never had the event requests its own history.
+
+That covers any rollback, but only between two devices. If either the lost or the new events came through a third, the
+author's published pauses reveal the lost ones (`store/log/pauses.py`), whose clocks are then sent as probes too.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from meshnode.engine.core.context import Context
@@ -16,7 +19,8 @@ from meshnode.errors import ProtocolError
 from meshnode.features.bundles.bundle_format import PROBE_SITE, BundleRequests
 from meshnode.limits import REQUESTS_PER_PEER
 from meshnode.model.hlc import CLOCK_BYTES, Hlc, clock_bytes, hlc_of_rank
-from meshnode.store.log import event_log, own_events
+from meshnode.model.schema_records import PAUSES_TABLE
+from meshnode.store.log import event_log, own_events, pauses, schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import EPOCH_BYTES
@@ -44,11 +48,26 @@ def acknowledge(tx: Tx, peer: bytes, cursor: int) -> None:
         _store(tx, peer, [each for each in probes if each.position > cursor])
 
 
-def frames_for(tx: Tx, recipients: Iterable[bytes]) -> tuple[BundleRequests, ...]:
-    """Return the frame with the recipients' probes, if they have any."""
-    by_recipient = (b"".join(each.clock for each in _load(tx, peer)) for peer in recipients)
-    entries = tuple(filter(None, by_recipient))[:REQUESTS_PER_PEER]
-    return (BundleRequests(PROBE_SITE, entries),) if entries else ()
+def frames_for(context: Context, tx: Tx, cursors: Mapping[bytes, tuple[int, int]]) -> tuple[BundleRequests, ...]:
+    """Return the frame with the recipients' probes, if any. `cursors` has the positions that each has acknowledged."""
+    entries = []
+    for peer, acknowledged in cursors.items():
+        clocks = [*(each.clock for each in _load(tx, peer)), *_lost_clocks(context, tx, peer, *acknowledged)]
+        if clocks:
+            entries.append(b"".join(clocks[-_KEPT:]))
+    return (BundleRequests(PROBE_SITE, tuple(entries[:REQUESTS_PER_PEER])),) if entries else ()
+
+
+def _lost_clocks(context: Context, tx: Tx, peer: bytes, cursor: int, record_cursor: int) -> Iterator[bytes]:
+    """Yield the clocks of events in a peer's pauses, unless it has acknowledged a bundle that had these probes.
+
+    They must end even if the pause does not, because the peer may refuse the event, as it does below a horizon.
+    """
+    for _, hlc in pauses.with_lost_events(tx, context.sites, peer):
+        new_subjects = (each[1:4] for each in schema_records.subjects(tx, record_cursor))
+        position = event_log.position_up_to(tx, context.sites.number(tx, peer), hlc) or 0
+        if position > cursor or (peer, *PAUSES_TABLE) in new_subjects:
+            yield clock_bytes(hlc, peer)
 
 
 def detect_rollback_untrusted(context: Context, tx: Tx, asks: Iterable[BundleRequests]) -> bool:
@@ -59,7 +78,9 @@ def detect_rollback_untrusted(context: Context, tx: Tx, asks: Iterable[BundleReq
     clocks = (each[at : at + CLOCK_BYTES] for each in entries for at in range(0, len(each), CLOCK_BYTES))
     own = (hlc_of_rank(each) for each in clocks if each.endswith(context.site))
     site_no, removed_up_to = context.sites.number(tx, context.site), own_events.removed_up_to(tx)
-    return any(each > removed_up_to and not event_log.has_clock(tx, site_no, each) for each in own)
+    published = pauses.of_site(tx, context.site)
+    never_removed = (each for each in own if each > removed_up_to or pauses.containing(published, each))
+    return any(not event_log.has_clock(tx, site_no, each) for each in never_removed)
 
 
 def _load(tx: Tx, peer: bytes) -> list[_Probe]:

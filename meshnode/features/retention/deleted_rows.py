@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
 from meshnode.engine.apply.commit import commit_events
+from meshnode.engine.apply.forked_writes import keep_hidden_values
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerifiedEvent, verify_untrusted
 from meshnode.engine.delivery.peer_filter import TableFilter
@@ -157,6 +158,7 @@ class DeletedRows:
                 event_log.append(tx, [(position, site_no, table.no, event_log.APPLIED, each.event)])
                 context.newest.observe(site_no, max(each.event.hlc, context.newest.get(tx, site_no) or each.event.hlc))
         relay_positions.record(tx, first, stream_of=None)
+        keep_hidden_values(context, tx, first)
         return all(each.verdict in (Verdict.APPLIED, Verdict.DUPLICATE, Verdict.BELOW_HORIZON) for each in results)
 
     def _table(self, row: DeletedRow) -> _Table | None:

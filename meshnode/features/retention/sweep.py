@@ -26,10 +26,10 @@ from meshnode.model.ancestry import decode_untrusted
 from meshnode.model.event import Event
 from meshnode.model.hlc import CLOCK_BYTES, ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.model.origin_keys import is_forged
-from meshnode.model.schema_records import AuthorSum
+from meshnode.model.schema_records import AuthorSum, Pause
 from meshnode.store.blobs import references, waiting_rows
 from meshnode.store.delivery import outbound_stream, resend_queue
-from meshnode.store.log import clock_bounds, erased_writes, event_log, history_gaps, removed_ranges, replay_bounds
+from meshnode.store.log import clock_bounds, erased_writes, event_log, history_gaps, pauses, removed_ranges, replay_bounds
 from meshnode.store.log.history_gaps import Gap
 from meshnode.store.log.row_index import FIRST, RowIndex, RowIndexEntry
 from meshnode.store.sqlite.database import Tx
@@ -91,6 +91,7 @@ class Sweep:
         self._until_ms = until_ms  # the horizon of an eviction
         self._before_ms = before_ms
         self._conflicts: ConflictNeeds | None = None
+        self._lost_in: dict[bytes, list[Pause]] | None = None  # by author, the pauses that have lost events
         self._row_index = RowIndex(context.env.random_bytes(_NAME_BYTES).hex())
         self._has_index = False
         self._indexed_to: int | None = 0  # None once grouping is complete
@@ -173,7 +174,7 @@ class Sweep:
                 unmerged = self._waiting_events(tx, key) if key in waiting else []
                 self._row_filters[key] = (
                     RowFilter(filters, key, state, unmerged),
-                    content.events(key) | self._unmerged_edits(tx, entry, key),
+                    content.events(key) | self._unmerged_edits(tx, entry, key) | self._forked_events(tx, key),
                 )
             row_filter, needed_by_members = self._row_filters[key]
             needed, unneeded_blobs, final_state = row_filter.examine(event, heads)
@@ -240,6 +241,19 @@ class Sweep:
         claims = (claim for each in edits if each.ancestry for claim in decode_untrusted(each.ancestry).values())
         parents = {clock for claim in claims for clock in claim.parents or ()}
         return {each.rank for each in edits} | {each.rank for each in events if each.rank[:CLOCK_BYTES] in parents}
+
+    def _forked_events(self, tx: Tx, key: bytes) -> set[Rank]:
+        """Return all events of a row if an author has lost one, and may have overwritten it unseen (profile §27.8)."""
+        if self._lost_in is None:  # read once, because the indexed events arrived after their authors' pauses
+            self._lost_in = {}
+            for site in (each.site for each in self._context.membership.members() if each.cutoff is None):
+                for pause, _ in pauses.with_lost_events(tx, self._context.sites, site):
+                    self._lost_in.setdefault(site, []).append(pause)
+        if not self._lost_in:
+            return set()
+        events = [each for _, each in event_log.of_row(tx, self._table_no, key, annotations=True)]
+        is_forked = any(pauses.containing(self._lost_in.get(each.site, ()), each.hlc) for each in events)
+        return {each.rank for each in events} if is_forked else set()
 
     def _record_if_future_dated(self, event: Event, limit: Hlc) -> None:
         """Remember the row of an event above `limit`, so that it and the row's earlier events stay."""

@@ -6,6 +6,7 @@ from collections.abc import Callable, Container
 from typing import Final
 
 from meshnode.model.policy import Policy, TableClass
+from meshnode.model.schema_records import PAUSES_TABLE
 from meshnode.model.tokens import plain_name
 from meshnode.store.delivery import resend_queue
 from meshnode.store.delivery.outbound_stream import Stream
@@ -47,7 +48,7 @@ class SchemaFilter:
         """
         if signer not in self._signers:
             return False
-        if schema is None or table is None:
+        if schema is None or table is None or (schema, table) == PAUSES_TABLE:
             return True
         return self._in_scope(schema, table) and replicates(self._tx, self._policy, schema, table, raw=bool(raw))
 

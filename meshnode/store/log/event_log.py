@@ -104,10 +104,11 @@ def of_row(tx: Tx, table_no: int, key_bytes: bytes, *, annotations: bool = False
     return sorted(wanted, key=lambda each: each[1].rank)
 
 
-def of_site_from(tx: Tx, site_no: int, first: int) -> list[tuple[int, Event]]:
-    """Return the table number and event of each of a site's applied events, from a position near the log's end on."""
-    sql = "SELECT table_no, event FROM meshnode_log NOT INDEXED WHERE position >= ? AND site_no = ? AND state = ?"
-    return [(table_no, parse(unpack(stored))) for table_no, stored in tx.execute(sql, (first, site_no, APPLIED))]
+def of_site_from(tx: Tx, site_no: int, first: int) -> list[tuple[int, int, Event]]:
+    """Return the position, table number and event of each of a site's events, from a position near the log's end on."""
+    sql = "SELECT position, table_no, event FROM meshnode_log NOT INDEXED WHERE position >= ? AND site_no = ?"
+    found = tx.execute(f"{sql} ORDER BY position", (first, site_no))
+    return [(position, table_no, parse(unpack(stored))) for position, table_no, stored in found]
 
 
 def later_of_row(tx: Tx, table_no: int, key_bytes: bytes, rank: Rank, before: int) -> Iterator[tuple[int, Event]]:

@@ -1,6 +1,6 @@
-"""Tell this site's events that the store signed from those that a peer returned (profile §27.7).
+"""Tell this site's events that the store signed from those that another copy of it did (profile §27.7).
 
-A returned event is either one that the store had removed, or one that another copy of the store signed.
+An event that a peer returns can be either, because the store may have removed it.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _KEPT_RANGES: Final = 4_096
 
 
 class ReturnedPositions:
-    """The ranges of the log in which this site's events came from a peer."""
+    """The ranges of the log in which this site's events are another copy's, which a peer has returned."""
 
     def __init__(self, tx: Tx) -> None:
         self._tx = tx
@@ -32,18 +32,14 @@ class ReturnedPositions:
         return bisect_right(self._bounds, position) % 2 == 1
 
     def append(self, first: int, end: int) -> None:
-        """Store the range `[first, end)`, which follows all others."""
+        """Add the range `[first, end)`, which follows all others."""
         if self._bounds[-1:] == [first]:
             self._bounds[-1] = end
         else:
             self._bounds += first, end
+
+    def save(self) -> None:
         meta.write(self._tx, _RETURNED, b"".join(map(_POSITION.pack, self._bounds[-2 * _KEPT_RANGES :])))
-
-
-def any_returned_from(tx: Tx, first: int) -> bool:
-    """Return whether a peer has returned any of this site's events at or after a log position."""
-    sql = "SELECT 1 FROM meshnode_meta WHERE name = ? AND substr(value, ?) > ?"  # compares the last range's end
-    return tx.execute(sql, (_RETURNED, -_POSITION.size, _POSITION.pack(first))).fetchone() is not None
 
 
 def removed_up_to(tx: Tx) -> Hlc:

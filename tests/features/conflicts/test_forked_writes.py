@@ -8,6 +8,7 @@ import pytest
 from support.ancestry import Device
 from support.engines import PLAIN, members
 from support.mesh_context import TestTime
+from support.older_formats import BACK_TO_FORMAT_11
 from support.records import site_key
 
 from meshnode.engine.apply.local_changes import View
@@ -42,6 +43,10 @@ def fork(tmp_path):
         yield lost, kept, peer
 
 
+def losers(device):
+    return device.listed_values() - set(device.shown().values())
+
+
 def losers_after_sync(lost, kept, peer):
     peer.take(lost.log())
     for event in peer.log():
@@ -50,7 +55,7 @@ def losers_after_sync(lost, kept, peer):
     peer.take(kept.log())
     assert {each.id for each in kept.conflicts()} == {each.id for each in peer.conflicts()}
     assert kept.shown() == peer.shown()
-    return peer.listed_values() - set(peer.shown().values())
+    return losers(peer)
 
 
 @pytest.mark.parametrize("write", [{"a": 9}, None], ids=["edit", "delete"])
@@ -146,10 +151,102 @@ def test_a_compacted_event_that_returns_is_no_conflict(fork, is_upgraded):
     kept.compact()
     if is_upgraded:
         kept.sql("DELETE FROM meshnode_meta WHERE name = 'own_removed'")
-        kept.run(ancestry_periods.announce)
+        for statement in (*BACK_TO_FORMAT_11, "UPDATE meshnode_meta SET value = 11 WHERE name = 'format'"):
+            kept.sql(statement)
+        kept.reopen()
     assert replaced[0].data not in kept.log()
     kept.take(replaced)
     assert (replaced[0].data in kept.log(), kept.conflicts()) == (True, [])
+
+
+def restart(device):
+    device.time.now_ms += 1_000
+    device.reopen()
+
+
+def stay_idle(device):
+    """Let time pass without a restart, as when a virtual machine is reverted together with its memory."""
+    device.time.now_ms += 2 * 3_600_000
+
+
+def send(sender, recipient):
+    recipient.learn(sender)
+    recipient.take(sender.log())
+
+
+@pytest.mark.parametrize("set_back", [restart, stay_idle])
+@pytest.mark.parametrize("writers", ["kept kept", "kept peer", "kept peer kept"])
+@pytest.mark.parametrize("compacted", ["kept", "peer"])
+def test_a_hidden_value_survives_compaction(fork, compacted, writers, set_back):
+    lost, kept, peer = fork
+    devices = {"kept": kept, "peer": peer}
+    peer.take(lost.write({"a": 1}))
+    set_back(kept)
+    for value, name in enumerate(writers.split(), 2):
+        # The peer's write stays in the log for its other cell.
+        kept.take(devices[name].write({"a": value, "c" if name == "peer" else "b": value}))
+        send(kept, peer)
+    kept.take(peer.write({"b": 0}))
+    devices[compacted].compact()
+    send(peer, kept)
+    send(kept, peer)
+    assert losers(kept) == losers(peer) == {1}
+
+
+def test_a_peer_compacts_lost_events_once_their_author_has_them(fork):
+    lost, kept, peer = fork
+    events = [lost.write({"a": value})[0] for value in (1, 2)]
+    peer.take(events)
+    restart(kept)
+    kept.write({"a": 3})
+    for event in events:
+        send(kept, peer)
+        peer.compact()
+        assert event.data in peer.log()
+        kept.take([event])
+    send(kept, peer)
+    for device in (kept, peer):
+        device.compact()
+        assert {each.data for each in events}.isdisjoint(device.log())
+        device.take(events)
+        assert losers(device) == {2}
+
+
+def test_many_short_restarts_do_not_displace_the_pause_of_a_fork(fork):
+    lost, kept, peer = fork
+    peer.take(lost.write({"a": -3}))
+    kept.time.now_ms += 60_000
+    for value in range(70):
+        restart(kept)
+        kept.write({"a": value})
+    replaced = kept.log()
+    send(kept, peer)
+    for device in (kept, peer):
+        device.compact()
+    assert len(kept.log()) == 2
+    kept.take(replaced + peer.log())
+    assert losers(kept) == {-3}
+
+
+def test_a_pause_in_which_nothing_was_lost_does_not_hold_up_compaction(fork):
+    _, kept, peer = fork
+    for value in (1, 2, 3):
+        stay_idle(kept)
+        kept.write({"a": value, "b": value})
+    send(kept, peer)
+    peer.compact()
+    assert len(peer.log()) == 1
+
+
+def test_a_value_that_only_the_lost_copy_replaced_stays_replaced_after_compaction(fork):
+    lost, kept, peer = fork
+    lost.learn(peer)
+    lost.take(peer.write({"a": 1, "b": 5}))
+    peer.take(lost.write({"a": 2}))
+    peer.take(kept.write({"a": 2, "b": 6}))  # includes the lost write, but not the peer's
+    peer.compact()
+    peer.take(kept.write({"a": 3}))
+    assert losers(peer) == {5}
 
 
 def test_a_value_that_cannot_be_signed_is_reported(fork):

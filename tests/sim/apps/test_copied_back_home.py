@@ -1,0 +1,67 @@
+"""Histories in which a device's home and file are set back without its node's knowledge."""
+
+import asyncio
+import shutil
+
+import pytest
+
+from sim.apps.actions import send_bundle
+from sim.apps.scenarios import TEXT_KEYS, act, play
+
+pytestmark = pytest.mark.slow
+
+
+async def fork(mesh):
+    """Cut all connections. Then let the first device lose 'v2', which only the second has, and write 'v3' and 'v4'."""
+    a, b, *_ = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v1')")
+    await act(mesh, a, "sync")
+    for device in mesh.members[2:]:
+        mesh.cut(device)
+    await a.stop()
+    snapshot = shutil.copytree(a.folder, mesh.folder / "snapshot")
+    await a.start()
+    await mesh.execute(a, "UPDATE t0 SET a = 'v2'")
+    await asyncio.sleep(70)  # longer than the dial backoff
+    assert mesh.rows(b)["t0"][0]["a"] == "v2"
+    mesh.cut(a)
+    await a.stop()
+    shutil.rmtree(a.folder)
+    shutil.copytree(snapshot, a.folder)
+    for value in ("v3", "v4"):
+        await mesh.execute(a, f"UPDATE t0 SET a = '{value}'")
+        await a.start()
+        await a.flush()
+
+
+async def listed_values(device):
+    return [{each.ours.value, each.theirs.value} for each in await device.node.conflicts()]
+
+
+def test_a_hidden_value_survives_compaction_on_both_devices():
+    async def script(mesh):
+        a, b = mesh.members
+        await fork(mesh)
+        await send_bundle(mesh, a, b)
+        for device in (a, b):
+            await device.node.compact("t0")
+        await act(mesh, a, "sync")
+        assert await listed_values(b) == [{"v2", "v4"}]
+
+    assert play(script, schema=TEXT_KEYS).findings == []
+
+
+@pytest.mark.parametrize("route", ["ac cb ba ab ba", "ac ca ac cb bc ca ac ca"], ids=["direct", "through the relay"])
+def test_bundles_return_lost_events_after_a_third_device_has_relayed_the_new_ones(route):
+    async def script(mesh):
+        devices = dict(zip("abc", mesh.members, strict=True))
+        await fork(mesh)
+        for sender, recipient in route.split():
+            bundle = mesh.folder / "bundle"
+            async for _ in devices[sender].node.export_events(bundle, peer=recipient, force=True):
+                pass
+            async for _ in devices[recipient].node.import_events(bundle):
+                pass
+        assert await listed_values(devices["a"]) == [{"v2", "v4"}]
+
+    assert play(script, devices=3, schema=TEXT_KEYS).findings == []
