@@ -7,6 +7,7 @@ a unique value, an adopted file hides one and shows the other, its *rival*.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from functools import cached_property
 from typing import Any, Final
 
 import msgspec
@@ -21,13 +22,14 @@ from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import NotFoundError, RegistrationError, UsageError
 from meshnode.features.adoption import resolution as file_resolution
 from meshnode.features.adoption.sync import base_rows, repairs, unique_choices
+from meshnode.features.conflicts import moved_edits
 from meshnode.features.conflicts.causes import Entry, Group, Kind
 from meshnode.features.conflicts.plans import Pick, Plan, Scope, dismiss, shown_descendants
 from meshnode.features.conflicts.sides import Candidate, candidates, card_sides, clashing_columns, is_gone
 from meshnode.features.conflicts.value_display import brief
 from meshnode.model.blobs import reference_in
 from meshnode.model.conflict import Status
-from meshnode.model.formatting import pluralize, quoted
+from meshnode.model.formatting import key_text, pluralize, quoted
 from meshnode.model.tokens import without_internal
 from meshnode.store.tables import queries
 
@@ -134,12 +136,22 @@ class Card:
     def _is_open(self) -> bool:
         return any(each.record.status is Status.OPEN for each in self._group.entries)
 
+    @cached_property
+    def _new_key(self) -> str:
+        """The row's present key if the delete in its conflicts was a key change, or else an empty string."""
+        workspace, group = self._scope.workspace, self._group
+        deletes = [each for each in group.entries if each.row == group.row and each.kind is Kind.DELETE]
+        moved = moved_edits.find(workspace, self._causes, deletes) if workspace and deletes else None
+        return key_text(without_internal(queries.key_of(moved.row[1]))) if moved else ""
+
     def _title(self) -> str:
         lead, row = self._lead, self._group.row
         subject = _SUBJECTS.get(lead.kind) or f"different values for {lead.column}"
         # An orphan's card is normally about its missing parent, but here that parent is unknown.
         if self._lacks_parent:
             subject = "belongs to a missing row"
+        elif self._new_key:
+            subject = "given another key on one device, changed on another"
         elif lead.is_suspected_delete:
             subject = "may have been deleted"
         elif lead.kind is Kind.SAME_ID:
@@ -154,6 +166,8 @@ class Card:
         yield from dict.fromkeys(map(self._causes.summary, entries[:_SENTENCES]))
         if len(entries) > _SENTENCES:
             yield f"The same cause led to {pluralize(len(entries) - _SENTENCES, 'more conflict')}."
+        if self._new_key:
+            yield f"Only its old key was deleted: it now has the key {self._new_key}."
         if kind is Kind.CELL and self._causes.is_missing(row):
             yield f"The {self._noun} has since been deleted, hidden or given another key."
         if kind is Kind.INVALID and self._causes.is_missing(row):
@@ -302,15 +316,21 @@ class Card:
         owners = dict.fromkeys(f"{causes.device(side)}'s edit" for side in edits)
         affected = " and ".join(filter(None, [*owners, others]))
 
-        keep = f"{'Brings back' if gone else 'Keeps'} {self._phrase} on every device"
-        keep += f", with {affected}." if affected else "."
-        picks, sites = [Pick(each, each.write) for each in ordered], {each.write.site for each in entries}
-        yield _Option("keep", f"Keep this {self._noun}", keep, picks, sites=sites)
+        if self._new_key:
+            keep_label, delete_label = "Apply the edit", "Discard the edit"
+            keep = delete = f"Keeps {self._phrase} under its new key"
+        else:
+            keep_label, delete_label = f"Keep this {self._noun}", "Delete it"
+            keep = f"{'Brings back' if gone else 'Keeps'} {self._phrase}"
+            delete = f"Leaves {self._phrase} deleted" if gone and not self._lacks_parent else f"Deletes {self._phrase}"
 
-        delete = f"Leaves {self._phrase} deleted" if gone and not self._lacks_parent else f"Deletes {self._phrase}"
+        keep += f" on every device, with {affected}." if affected else " on every device."
+        picks, sites = [Pick(each, each.write) for each in ordered], {each.write.site for each in entries}
+        yield _Option("keep", keep_label, keep, picks, sites=sites)
+
         delete += f" on every device, and discards {affected}." if affected else " on every device."
         picks, sites = [Pick(each, each.delete) for each in ordered], {each.delete.site for each in entries}
-        yield _Option("delete", "Delete it", delete, picks, sites=sites, is_current=gone)
+        yield _Option("delete", delete_label, delete, picks, sites=sites, is_current=gone)
 
     def _for_unique(self) -> Iterator[_Option]:
         """Offer to show both rows, by giving the hidden one another value, or only one of them."""
@@ -408,7 +428,7 @@ class Card:
         lead = self._lead
         if lead.kind is Kind.CYCLE:
             return "each stays inside the other"
-        if lead.kind is Kind.CELL or not is_gone(self._causes, self._group):
+        if lead.kind is Kind.CELL or self._new_key or not is_gone(self._causes, self._group):
             return "what is shown now stays"
         # If an orphan's parent is unknown, the card is about the orphan itself, which is only hidden.
         if lead.kind in (Kind.DELETE, Kind.ORPHAN) and not self._lacks_parent:

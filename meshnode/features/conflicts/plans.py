@@ -31,7 +31,7 @@ from meshnode.features.adoption.sync import base_rows, key_changes, repairs, sto
 from meshnode.features.adoption.sync.base_rows import BaseRow, Role
 from meshnode.features.adoption.sync.bindings import BoundTable, read_binding
 from meshnode.features.adoption.sync.workspace import Workspace, mesh_schema
-from meshnode.features.conflicts import moved_cells, resolution, versions
+from meshnode.features.conflicts import moved_cells, moved_edits, resolution, versions
 from meshnode.features.conflicts.causes import Causes, Entry, Kind
 from meshnode.model.conflict import Side, Status
 from meshnode.model.event import Event
@@ -108,8 +108,11 @@ class Plan:
         self._ordered: list[LocalChange] = []  # the order of a key change has a meaning
         self._moved: dict[RowId, RowId] = {}  # the present key of each picked row that has got another
         skipped = scope.causes.family.skipped
+        if scope.workspace is not None:
+            self._add_moved_edits(scope.workspace)
         for pick in picks:
-            self._add(self._changes_for(pick))
+            if pick.entry.row not in self._moved:
+                self._add(self._changes_for(pick))
             self._check_version(pick)
             self._check_column(pick)
         if scope.workspace is not None:
@@ -172,7 +175,7 @@ class Plan:
         # Each event lists the conflicts that it settles, so that other devices close them too.
         for at, change in enumerate(changes):
             if settled := settled_ids.get(self._row_of(change)):
-                changes[at] = replace(change, view=View(settles=frozenset(settled)))
+                changes[at] = replace(change, view=replace(change.view or View(), settles=frozenset(settled)))
         if workspace is None:  # no adopted file is involved
             events = write_changes(context, tx, changes, changeset=True) if changes else []
             event = events[-1] if events else None  # a confirmation is not among them
@@ -196,7 +199,7 @@ class Plan:
             if isinstance(record, Conflict):  # between two events
                 if workspace is not None and isinstance(choice, Side):  # the file may have dropped a chosen column
                     cells = resolution.chosen_cells(context, tx, record, choice) or {}
-                    file_resolution.keep_former_values(workspace, entry.row, choice.rank, cells)
+                    file_resolution.keep_former_values(workspace, self._present(entry.row), choice.rank, cells)
                 resolution.mark_resolved(tx, record, choice)
                 if entry.row not in self.changes and not settled_ids[entry.row]:
                     confirmations += resolution.confirmation(context, tx, record)
@@ -208,6 +211,19 @@ class Plan:
                 settled_ids[entry.row] |= repeated_conflicts.repeated_by(tx, record)
                 file_resolution.close(tx, record, wants_row=choice is not entry.sides[1])
         return settled_ids, confirmations
+
+    def _add_moved_edits(self, workspace: Workspace) -> None:
+        """Add the changes for the picks between an edit and a key change. Those of one row are made together."""
+        by_row = defaultdict(list)
+        for pick in self._picks:
+            if pick.entry.kind is Kind.DELETE and pick.entry.is_undecided:
+                by_row[pick.entry.row].append(pick)
+        for row, picks in by_row.items():
+            entries = [entry for entry, _ in picks]
+            moved = moved_edits.find(workspace, self._scope.causes, entries)
+            if moved is not None and moved.row not in self.changes:
+                self._moved[row] = moved.row
+                self._add(moved.decide(entries, [entry for entry, choice in picks if choice is entry.write]))
 
     def _changes_for(self, pick: Pick) -> list[LocalChange]:
         """Return the writes for one pick. A choice between origins needs none, since it changes no row."""
@@ -266,7 +282,7 @@ class Plan:
         deletes = [(row, rank) for row in self.restored if (rank := self._tombstone(row))]
         # A row that outlived a delete needs no restoring, but that delete may still have removed its children.
         kept = (entry for entry, choice in self._picks if entry.kind is Kind.DELETE and choice is entry.write)
-        deletes += [(entry.row, entry.delete.rank) for entry in kept]
+        deletes += [(entry.row, entry.delete.rank) for entry in kept if entry.row not in self._moved]
         deletes = [(row, each) for row, rank in deletes for each in family.repeated_deletes(row, rank)]
         children = dict.fromkeys(child for each in deletes for child in family.deleted_with(*each))
         waiting = [row for row in children if row not in self.changes and self._is_gone(workspace, row)]

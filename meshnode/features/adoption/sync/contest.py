@@ -26,7 +26,7 @@ from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.migrations.conversions import Conversions
 from meshnode.features.adoption.migrations.doubts import Doubt
 from meshnode.features.adoption.migrations.versions import Order
-from meshnode.features.adoption.sync import base_rows
+from meshnode.features.adoption.sync import base_rows, key_changes
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Role, Unsigned
 from meshnode.features.adoption.sync.bindings import Binding, BoundTable
 from meshnode.features.adoption.sync.initial_values import is_initial
@@ -79,6 +79,7 @@ class Contest:
     def __init__(
         self, workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow, at_ms: int, losers: Losers
     ) -> None:
+        self._workspace = workspace
         self._tx, self._context, self._site = workspace.tx, workspace.context, workspace.context.site
         self._row = row
         self._base = base
@@ -133,7 +134,8 @@ class Contest:
         is_user_edit = action is Action.UPDATE and not self._latest.issuperset(unsigned.written)
         if action is Action.FOUND or is_user_edit:  # a row found at adoption has no date, so it always loses
             self._losers.conflicts.append((None, row, Version(tombstone, None)))
-            return is_user_edit and written_ms(tombstone) <= self._at_ms and not self._has_deleted_children()
+            is_later_edit = is_user_edit and written_ms(tombstone) <= self._at_ms
+            return is_later_edit and not self._has_deleted_children() and not self._has_new_key()
         # A row that a migration inserted stays deleted, if the deleter had run that migration too.
         is_seed = action is Action.INSERT and bool(unsigned.unproven)
         is_deleted_seed = is_seed and self._provenance.order(tombstone) in (Order.SAME, Order.NEWER)
@@ -236,6 +238,10 @@ class Contest:
         """Record a conflict between the file's value and the store's."""
         theirs = self._stored.values.get(name, self._defaults.get(name))
         self._losers.conflicts.append((name, value, Version(rank, theirs)))
+
+    def _has_new_key(self) -> bool:
+        """Return whether the store's delete was a key change, so that bringing the row back would duplicate it."""
+        return isinstance(key_changes.trace(self._workspace, self._table, self._row[1]), bytes)
 
     def _has_deleted_children(self) -> bool:
         """Return whether the store has deleted any of the row's children.

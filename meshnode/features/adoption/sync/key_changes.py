@@ -89,21 +89,24 @@ def mark(workspace: Workspace, row: RowId, delete: LocalChange, writes: list[Loc
 # --- The other devices
 
 
-def trace(workspace: Workspace, table: BoundTable, key: bytes) -> bytes | Fate:
-    """Return the key that a deleted row has now, through any number of changes, or else what became of it."""
+def trace(workspace: Workspace, table: BoundTable, key: bytes, delete: Rank | None = None) -> bytes | Fate:
+    """Return the key that a deleted row has now, through any number of changes, or else what became of it.
+
+    `delete` is the row's delete to start from, by default its last.
+    """
     seen = set()
     while key not in seen:
         seen.add(key)
         state = row_states.get(workspace.tx, table.no, key)
         if state is None or state.tombstone is None:
             return Fate.DELETED  # it was forgotten or taken back, or never signed
-        new_key = _new_key(workspace, table, key, state.tombstone)
+        new_key = _new_key(workspace, table, key, delete or state.tombstone)
         if isinstance(new_key, Fate):
             return new_key
         new_state = row_states.get(workspace.tx, table.no, new_key)
         if new_state and new_state.exists:
             return new_key
-        key = new_key  # that key is gone too
+        key, delete = new_key, None  # that key is gone too
     return Fate.UNKNOWN  # the key changes form a circle
 
 

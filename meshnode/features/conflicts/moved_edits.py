@@ -1,0 +1,143 @@
+"""Resolve the conflicts between edits of a row and a concurrent change of its key, in an adopted file.
+
+A key change replicates as a delete and an insert, so the edits conflict with a delete. A chosen edit is written to the
+new key, because restoring the old one would make a second copy. This needs ancestry, to tell what each edit had seen.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from msgspec.structs import replace
+
+from meshnode.engine.apply.local_changes import DELETED, UNSEEN, LocalChange, View
+from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.core.ancestry_periods import derives_conflict_with, periods
+from meshnode.errors import UsageError
+from meshnode.features.adoption.file.tables import Values, same_value
+from meshnode.features.adoption.resolution import write_version
+from meshnode.features.adoption.sync import key_changes, store_rows
+from meshnode.features.adoption.sync.store_rows import StoreRow
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.features.conflicts.causes import Causes, Entry, Kind
+from meshnode.merge.heads import Kind as WriteKind
+from meshnode.merge.heads import RowHeads, Write
+from meshnode.merge.rows import RowState
+from meshnode.model.hlc import Rank
+from meshnode.model.tokens import without_internal
+from meshnode.store.blobs import large_values
+from meshnode.store.tables import queries, row_states
+from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.row_heads import HeadReader
+from meshnode.store.tables.value_lookup import lookup_values
+
+
+def find(workspace: Workspace, causes: Causes, entries: Sequence[Entry]) -> MovedRow | None:
+    """Return the shown row that takes the edits in one row's conflicts, or None if they are not about a key change."""
+    context, tx, row = workspace.context, workspace.tx, entries[0].row
+    if row[0] not in workspace.tables or not all(map(_is_signed_edit, entries)):
+        return None
+    state, replicated = row_states.get(tx, *row), context.destination(tx, context.tables.numbered(tx, row[0]))
+    if state is None or replicated is None:
+        return None
+    heads = HeadReader(tx, context.sites, replicated, periods(context, tx)).of_history(row[1], state)
+    if (found := _last_move(workspace, row, heads)) is None:
+        return None
+    move, key = found
+    new = store_rows.load(tx, workspace.tables[row[0]], key)
+    # After a later delete, the new key may belong to another row.
+    if new is None or not new.whole or causes.is_missing((row[0], key)) or (new.state.tombstone or b"") > move.rank:
+        return None
+    ranks = (move.rank, *state.ranks(), *new.state.ranks())
+    if not all(derives_conflict_with(context, tx, rank) for rank in ranks):
+        return None
+    if any(_has_inserted_separately(heads, each.write.site, move) for each in entries):
+        return None
+    return MovedRow(workspace, row, state, heads, new)
+
+
+def _is_signed_edit(entry: Entry) -> bool:
+    """Return whether a conflict is between events and a delete, so that the edited cells are known."""
+    record = entry.record
+    return entry.kind is Kind.DELETE and (record.derived if isinstance(record, Conflict) else record.is_incomplete_row)
+
+
+def _last_move(workspace: Workspace, row: RowId, heads: RowHeads) -> tuple[Write, bytes] | None:
+    """Return the delete that changed a row's key, and the present key. Return None if the old one was used again."""
+    later_writers = set()
+    for write in heads.writes:
+        if write.kind is WriteKind.UPSERT:
+            later_writers.add(write.site)
+        elif write.kind is WriteKind.DELETE:
+            if write.site in later_writers:
+                break
+            key = key_changes.trace(workspace, workspace.tables[row[0]], row[1], write.rank)
+            if isinstance(key, bytes) and key != row[1]:
+                return write, key
+    return None
+
+
+def _has_inserted_separately(heads: RowHeads, site: bytes, move: Write) -> bool:
+    """Return whether a site seems to have inserted its own row under the old key, and not edited the one that moved."""
+    upserts = [each for each in heads.writes if each.kind is not WriteKind.DELETE and each.cells]
+    own = [each for each in upserts if each.site == site]
+    for write in own:
+        for name in write.cells:
+            has_seen_other = any(each.site != site and each.rank in write.included(name) for each in upserts)
+            if has_seen_other or write.rank in move.included(name):
+                return False
+    # An edit of an unset column includes nothing either, but it shares no column with the row's first write.
+    return bool(own) and not own[-1].cells.keys().isdisjoint(upserts[-1].cells)
+
+
+class MovedRow:
+    """A row whose key has changed. `state` and `heads` are those of the `old` key."""
+
+    def __init__(self, workspace: Workspace, old: RowId, state: RowState, heads: RowHeads, new: StoreRow) -> None:
+        self._workspace = workspace
+        self._table = workspace.tables[old[0]]
+        self._old_key = queries.key_of(old[1])
+        self._state = state
+        self._heads = heads
+        self._new = new
+        self.row = (old[0], self._table.encode_key(new.values))
+
+    def decide(self, entries: Iterable[Entry], chosen: Iterable[Entry]) -> list[LocalChange]:
+        """Return the changes that end these conflicts, and apply the edits of the `chosen` ones. Raises UsageError."""
+        ranks = self._edited_cells(chosen)
+        writes = write_version(self._workspace, self.row, self._load(ranks))
+        writes = [replace(each, view=self._view(each, ranks)) for each in writes]
+        # The delete clears what is left under the old key, and must keep the other edits listed.
+        undecided = dict(self._state.columns.items() - self._edited_cells(entries).items())
+        delete = replace(self._table.change(self._old_key, None), view=View(stale=dict.fromkeys(undecided, DELETED)))
+        return key_changes.mark(self._workspace, self.row, delete, writes)
+
+    def _edited_cells(self, entries: Iterable[Entry]) -> dict[str, Rank]:
+        """Return the rank of these conflicts' latest edit in each column."""
+        remainder = without_internal(self._state.columns)
+        edits = (each.record.cells if isinstance(each.record, Conflict) else remainder for each in entries)
+        return dict(sorted(cell for each in edits for cell in each.items()))
+
+    def _load(self, ranks: Mapping[str, Rank]) -> Values:
+        """Return the edits' values, with the cells that identify their parents. Raises UsageError."""
+        tx, references = self._workspace.tx, self._table.app.references
+        parents = {each.cell: ranks[name] for each in references for name in each.columns if name in ranks}
+        cells = large_values.load_available(tx, lookup_values(tx, self._workspace.context.sites, {**ranks, **parents}))
+        if ranks.keys() - cells.keys():
+            raise UsageError("the edit is no longer in the log, or its content has not arrived: write the row directly")
+        return {**dict.fromkeys(parents), **cells}
+
+    def _view(self, change: LocalChange, ranks: Mapping[str, Rank]) -> View:
+        """Return a view that keeps as a conflict each overwritten value that its editor had not seen."""
+        former_names, unseen = self._workspace.former_names(self._table), []
+        for name in without_internal(change.columns or {}).keys() & self._new.values.keys():
+            edited = name if name in ranks else former_names[name]
+            if not self._has_seen(ranks[edited], edited, self._new.values[name]):
+                unseen.append(name)
+        return View(stale=dict.fromkeys(unseen, UNSEEN))
+
+    def _has_seen(self, rank: Rank, column: str, value: object) -> bool:
+        """Return whether an edit of the old key has knowingly replaced this value."""
+        history = [each for each in self._heads.history(column) if each.is_logged and column in each.cells]
+        seen = (each for edit in history if edit.rank == rank for each in history if each.rank in edit.included(column))
+        return any(same_value(value, large_values.load(self._workspace.tx, each.cells[column])) for each in seen)

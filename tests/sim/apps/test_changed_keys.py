@@ -1,0 +1,90 @@
+"""Resolving a conflict between an edit and a change of the row's key leaves one row, under the new key."""
+
+import asyncio
+
+import pytest
+
+from sim.apps.scenarios import SCHEMA, TEXT_KEYS, act, play
+
+pytestmark = pytest.mark.slow
+
+INSERT = "INSERT INTO t0 (id, tag, a) VALUES (1, 'v1', 'v2')"
+MOVE, EDIT = "UPDATE t0 SET id = 2", "UPDATE t0 SET a = 'v3'"
+
+
+async def write_apart(mesh, *writes, shared=INSERT):
+    await mesh.execute(mesh.members[0], shared)
+    await act(mesh, mesh.members[0], "sync")
+    for device, statement in writes:
+        mesh.cut(device)
+        await mesh.execute(device, statement)
+        await asyncio.sleep(1)
+    await act(mesh, mesh.members[0], "sync")
+
+
+async def prefer(mesh, device, winner, loser):
+    """Resolve the conflict between two devices, and sync."""
+    listed = await device.node.conflicts()
+    (conflict,) = (each for each in listed if {each.ours.name, each.theirs.name} == {winner.name, loser.name})
+    async with mesh.deciding(device):
+        await device.node.resolve_conflict(conflict.id, prefer=winner.name)
+    mesh.history.replace(device.name, mesh.history.in_conflict(conflict) - mesh.view(device).keys())
+    await act(mesh, device, "sync")
+
+
+def rows(mesh):
+    return sorted((int(row["id"]), row["tag"], row["a"], row["b"]) for row in mesh.rows(mesh.members[0])["t0"])
+
+
+@pytest.mark.parametrize(("schema", "order"), [(SCHEMA, 1), (TEXT_KEYS, -1)], ids=["edit last", "edit first"])
+def test_the_chosen_edit_goes_to_the_new_key(schema, order):
+    async def script(mesh):
+        a, b = mesh.members
+        await write_apart(mesh, *[(a, f"{MOVE}, b = 'v4'"), (b, EDIT)][::order])
+        await prefer(mesh, a, b, a)
+        assert rows(mesh) == [(2, "v1", "v3", "v4")]
+        assert await a.node.conflicts() == await b.node.conflicts() == []
+
+    assert play(script, schema=schema).findings == []
+
+
+def test_a_value_that_the_chosen_edit_had_not_seen_becomes_a_conflict():
+    async def script(mesh):
+        a, b = mesh.members
+        await write_apart(mesh, (a, MOVE), (a, "UPDATE t0 SET a = 'v4'"), (b, EDIT))
+        await b.node.resolve_conflict((await b.node.conflicts())[0].id, prefer="b")
+        await act(mesh, a, "sync")
+        assert rows(mesh) == [(2, "v1", "v3", None)]
+        assert [(each.ours.value, each.theirs.value) for each in await a.node.conflicts()] == [("v4", "v3")]
+
+    assert play(script).findings == []
+
+
+@pytest.mark.parametrize("at_once", [True, False])
+def test_the_edits_of_two_devices_are_decided_at_once_or_in_turn(at_once):
+    async def script(mesh):
+        a, b, c = mesh.members
+        await write_apart(mesh, (b, EDIT), (a, MOVE), (c, "UPDATE t0 SET b = 'v4'"))
+        if at_once:
+            (card,) = await a.node.explain_conflicts([each.id for each in await a.node.conflicts()])
+            assert [each.label for each in card.choices] == ["Apply the edit", "Discard the edit", "Dismiss"]
+            await a.node.settle_conflicts(card.conflicts, choice="keep")
+            await act(mesh, a, "sync")
+        else:
+            await prefer(mesh, a, a, b)
+            await prefer(mesh, b, c, a)
+        assert rows(mesh) == [(2, "v1", "v3" if at_once else "v2", "v4")]
+        assert await c.node.conflicts() == []
+
+    assert play(script, devices=3).findings == []
+
+
+def test_a_row_that_was_inserted_separately_under_the_old_key_stays_there():
+    async def script(mesh):
+        a, b = mesh.members
+        other = "INSERT INTO t0 (id, tag) VALUES (1, 'v3')"
+        await write_apart(mesh, (a, INSERT), (b, other), (a, MOVE), shared="SELECT 1")
+        await prefer(mesh, a, b, a)
+        assert [row[:2] for row in rows(mesh)] == [(1, "v3"), (2, "v1")]
+
+    assert play(script, schema=TEXT_KEYS).findings == []
