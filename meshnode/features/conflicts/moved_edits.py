@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from meshnode.engine.apply.local_changes import DELETED, UNSEEN, LocalChange, View
+from meshnode.engine.apply.local_changes import UNSEEN, LocalChange, View
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.ancestry_periods import derives_conflict_with, periods
 from meshnode.errors import UsageError
@@ -102,15 +102,12 @@ class MovedRow:
         self._new = new
         self.row = (old[0], self._table.encode_key(new.values))
 
-    def decide(self, entries: Iterable[Entry], chosen: Iterable[Entry]) -> list[LocalChange]:
-        """Return the changes that end these conflicts, and apply the edits of the `chosen` ones. Raises UsageError."""
+    def decide(self, chosen: Iterable[Entry]) -> list[LocalChange]:
+        """Return the changes that apply the `chosen` conflicts' edits and clear the old key. Raises UsageError."""
         ranks = self._edited_cells(chosen)
         writes = write_version(self._workspace, self.row, self._load(ranks))
         writes = [replace(each, view=self._view(each, ranks)) for each in writes]
-        # The delete clears what is left under the old key, and must keep the other edits listed.
-        undecided = dict(self._state.columns.items() - self._edited_cells(entries).items())
-        delete = replace(self._table.change(self._old_key, None), view=View(stale=dict.fromkeys(undecided, DELETED)))
-        return key_changes.mark(self._workspace, self.row, delete, writes)
+        return key_changes.mark(self._workspace, self.row, self._table.change(self._old_key, None), writes)
 
     def _edited_cells(self, entries: Iterable[Entry]) -> dict[str, Rank]:
         """Return the rank of these conflicts' latest edit in each column."""

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from meshnode.api.views.common import Values
 from meshnode.codec import cbor
-from meshnode.engine.apply.local_changes import LocalChange, View
+from meshnode.engine.apply.local_changes import DELETED, LocalChange, View
 from meshnode.engine.apply.local_writes import write_changes
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
@@ -174,8 +174,9 @@ class Plan:
         changes = [*self._ordered, *confirmations]
         # Each event lists the conflicts that it settles, so that other devices close them too.
         for at, change in enumerate(changes):
-            if settled := settled_ids.get(self._row_of(change)):
-                changes[at] = replace(change, view=replace(change.view or View(), settles=frozenset(settled)))
+            if settled := settled_ids.get(row := self._row_of(change)):
+                unseen = dict.fromkeys(self._undecided_edits(row, settled), DELETED)
+                changes[at] = replace(change, view=View(stale=unseen, settles=frozenset(settled)))
         if workspace is None:  # no adopted file is involved
             events = write_changes(context, tx, changes, changeset=True) if changes else []
             event = events[-1] if events else None  # a confirmation is not among them
@@ -185,6 +186,14 @@ class Plan:
                 if not isinstance(entry.record, Conflict) and isinstance(choice, Side):
                     file_resolution.share_choice(workspace, entry.record, prefer_first=choice is entry.sides[0])
         return event if self.changes else None
+
+    def _undecided_edits(self, row: RowId, settled: set[bytes]) -> list[str]:
+        """Return the cells that deleting a row clears, although they belong to a conflict that stays open."""
+        state = row_states.get(self._tx, *row)
+        if state is None or row not in self.changes or self.changes[row][-1].columns is not None:
+            return []
+        others = (each for each in conflict_store.derived(self._tx, *row) if each.watched and each.id not in settled)
+        return [name for each in others for name, rank in each.cells.items() if state.columns.get(name) == rank]
 
     def _close_conflicts(self) -> tuple[dict[RowId, set[bytes]], list[LocalChange]]:
         """Close the picked conflicts on this device. Return the IDs to close elsewhere by row, and the confirmations.
@@ -219,11 +228,10 @@ class Plan:
             if pick.entry.kind is Kind.DELETE and pick.entry.is_undecided:
                 by_row[pick.entry.row].append(pick)
         for row, picks in by_row.items():
-            entries = [entry for entry, _ in picks]
-            moved = moved_edits.find(workspace, self._scope.causes, entries)
+            moved = moved_edits.find(workspace, self._scope.causes, [entry for entry, _ in picks])
             if moved is not None and moved.row not in self.changes:
                 self._moved[row] = moved.row
-                self._add(moved.decide(entries, [entry for entry, choice in picks if choice is entry.write]))
+                self._add(moved.decide(entry for entry, choice in picks if choice is entry.write))
 
     def _changes_for(self, pick: Pick) -> list[LocalChange]:
         """Return the writes for one pick. A choice between origins needs none, since it changes no row."""

@@ -1,9 +1,10 @@
 """Constraints hold on every device, and a conflict can bring back each row that they hide."""
 
 import pytest
-from support.working_copies import adopted, agreed, sync
+from support.working_copies import adopted, agreed, sync, with_profile
 
 from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.conflicts import conflict_store
 
 TAGS = """CREATE TABLE tag (id INTEGER PRIMARY KEY, name TEXT UNIQUE, color);
 CREATE TABLE note (id INTEGER PRIMARY KEY, body, tag REFERENCES tag);
@@ -228,3 +229,16 @@ def test_an_orphans_conflict_names_the_last_delete_of_a_partly_deleted_parent(tm
     a.do("DELETE FROM tag"), sync(*three)
     causes = [each.detail.second for device in three for each in device.conflicts() if each.detail.kind == "orphan"]
     assert causes == [causes[0]] * 3
+
+
+def test_choosing_a_delete_over_one_edit_keeps_another_devices_later_edit_listed(tmp_path):
+    schema, rows = "CREATE TABLE t (id TEXT PRIMARY KEY, x, y)", "INSERT INTO t VALUES ('k', 1, 2)"
+    a, b, c = everyone = with_profile(tmp_path, schema, None, rows, count=3)
+    b.do("UPDATE t SET x = 3")
+    a.do("DELETE FROM t")
+    c.do("UPDATE t SET y = 4")
+    sync(*everyone)
+    a.resolve(*(each for each in a.bench.read(conflict_store.open_deletes) if "x" in each.cells), first=True)
+    assert agreed(everyone, "SELECT * FROM t") == []
+    for device in everyone:
+        assert [list(each.cells) for each in device.bench.read(conflict_store.open_deletes)] == [["y"]]
