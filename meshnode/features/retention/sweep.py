@@ -29,7 +29,15 @@ from meshnode.model.origin_keys import is_forged
 from meshnode.model.schema_records import AuthorSum, Pause
 from meshnode.store.blobs import references, waiting_rows
 from meshnode.store.delivery import outbound_stream, resend_queue
-from meshnode.store.log import clock_bounds, erased_writes, event_log, history_gaps, pauses, removed_ranges, replay_bounds
+from meshnode.store.log import (
+    clock_bounds,
+    erased_writes,
+    event_log,
+    history_gaps,
+    pauses,
+    removed_ranges,
+    replay_bounds,
+)
 from meshnode.store.log.history_gaps import Gap
 from meshnode.store.log.row_index import FIRST, RowIndex, RowIndexEntry
 from meshnode.store.sqlite.database import Tx
