@@ -10,7 +10,7 @@ from meshnode.errors import MalformedError
 from meshnode.limits import MIB, SCHEMA_BYTES_PER_SIGNER, SCHEMA_RECORDS_PER_SIGNER
 from meshnode.model.hlc import Hlc
 from meshnode.model.schema_codec import SchemaRecord, seal_schema_record
-from meshnode.model.schema_records import SchemaBody
+from meshnode.model.schema_records import PAUSES_TABLE, HistoryCut, SchemaBody
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 
@@ -26,7 +26,7 @@ def sign_and_store(context: Context, tx: Tx, body: SchemaBody, table: str) -> bo
     if context.key is None:
         return False
     try:
-        record = seal_schema_record(context.key, context.mesh_id, replace(body, issued=_next_issued(context, tx)))
+        record = seal_schema_record(context.key, context.mesh_id, replace(body, issued=_next_issued(context, tx, body)))
     except MalformedError as error:
         context.record_notice(tx, "schema-limit", None, f"not published to other devices: {error}", table=table)
         return False
@@ -44,7 +44,9 @@ def store_within_quota(context: Context, tx: Tx, record: SchemaRecord) -> bool:
     return True
 
 
-def _next_issued(context: Context, tx: Tx) -> Hlc:
+def _next_issued(context: Context, tx: Tx, body: SchemaBody) -> Hlc:
     """Return a reading above this site's earlier records. The HLC does not tick: captured writes may be older."""
-    last = schema_records.last_issued(tx, context.site)
+    # Pauses are ordered separately, or one write under a wrong clock would date every later record in the future.
+    of_pauses = isinstance(body, HistoryCut) and (body.schema, body.table) == PAUSES_TABLE
+    last = schema_records.last_issued(tx, context.site, of_pauses=of_pauses)
     return max(Hlc(last.physical, last.logical + 1), Hlc(context.env.wall_ms(), 0), context.clock)

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.policy import TableClass
+from meshnode.model.schema_records import PAUSES_TABLE
 from meshnode.store.delivery import policies
 from meshnode.store.delivery.inbound import read_inbound
 from meshnode.store.delivery.outbound_stream import (
@@ -265,12 +266,14 @@ def own_number(reads: Queryable) -> int | None:
 def records_after(reads: Queryable, stream: Stream, cursor: int, allows: Allows) -> int:
     """Count the membership and schema records after a cursor, except schema records that the peer will not get.
 
-    Those are its own, and those of tables that the policy or its scope (`allows`) excludes.
+    Those are its own, and those of tables that the policy or its scope (`allows`) excludes. Lists of pauses do not
+    count either, because they only accompany events.
     """
     count = int(reads.execute("SELECT count(*) FROM meshnode_records WHERE position > ?", (cursor,)).fetchone()[0])
-    signers = {signer for _, signer, *_ in schema_records.subjects(reads, cursor)} - {stream.peer}
-    if signers:
-        count += len(SchemaFilter(reads, policies.read(reads), allows, signers).positions(cursor))
+    subjects = [each[1:] for each in schema_records.subjects(reads, cursor) if each[2:4] != PAUSES_TABLE]
+    if signers := {signer for signer, *_ in subjects} - {stream.peer}:
+        allowed = SchemaFilter(reads, policies.read(reads), allows, signers)
+        count += sum(allowed(*each) for each in subjects)
     return count
 
 

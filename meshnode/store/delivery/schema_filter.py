@@ -52,9 +52,9 @@ class SchemaFilter:
             return True
         return self._in_scope(schema, table) and replicates(self._tx, self._policy, schema, table, raw=bool(raw))
 
-    def positions(self, after: int = 0) -> list[int]:
-        """Return the positions of the allowed schema records after a position."""
-        return [row[0] for row in schema_records.subjects(self._tx, after) if self(*row[1:])]
+    def positions(self) -> list[int]:
+        """Return the positions of the allowed schema records."""
+        return [row[0] for row in schema_records.subjects(self._tx) if self(*row[1:])]
 
 
 def resend_if_changed(tx: Tx, stream: Stream, allowed: SchemaFilter, text: str, cursor: int) -> None:

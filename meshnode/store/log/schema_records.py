@@ -13,7 +13,7 @@ from meshnode.errors import REPAIR_ADVICE, CorruptStateError, EnvelopeError
 from meshnode.model.ancestry import NODE_FILE
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.schema_codec import SchemaRecord, parse_schema_record_untrusted, split_schema_record_untrusted
-from meshnode.model.schema_records import HistoryCut, Published, TableDefinition, VersionChange
+from meshnode.model.schema_records import PAUSES_TABLE, HistoryCut, Published, TableDefinition, VersionChange
 from meshnode.store.log import records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Queryable, Tx
@@ -90,9 +90,10 @@ def is_stored(tx: Queryable, record_id: bytes) -> bool:
     return tx.execute(query, (record_id,)).fetchone() is not None
 
 
-def last_issued(tx: Queryable, signer: bytes) -> Hlc:
-    """Return the highest `issued` among a signer's records."""
-    (packed,) = tx.execute("SELECT max(issued) FROM meshnode_schema_records WHERE signer = ?", (signer,)).fetchone()
+def last_issued(tx: Queryable, signer: bytes, *, of_pauses: bool) -> Hlc:
+    """Return the `issued` of a signer's list of pauses, or else the highest among its other records."""
+    query = "SELECT max(issued) FROM meshnode_schema_records WHERE signer = ? AND (schema IS ? AND name IS ?) = ?"
+    (packed,) = tx.execute(query, (signer, *PAUSES_TABLE, of_pauses)).fetchone()
     return ZERO if packed is None else Hlc(*_CLOCK.unpack(packed))
 
 

@@ -21,14 +21,17 @@ from meshnode.model.policy import Policy, TableClass
 from meshnode.model.schema_codec import TABLE, VERSION, is_schema_record, seal_schema_record
 from meshnode.model.schema_records import (
     MAX_STEPS,
+    PAUSES_TABLE,
     ColumnDefinition,
     FileVersion,
+    HistoryCut,
+    Pause,
     SchemaBody,
     TableDefinition,
     VersionChange,
 )
 from meshnode.model.scope import Scope
-from meshnode.store.log import schema_records
+from meshnode.store.log import pauses, schema_records
 from meshnode.wire.frames import FEATURE_SCHEMA, FEATURES
 
 WITHOUT_SCHEMA = tuple(each for each in FEATURES if each != FEATURE_SCHEMA)
@@ -302,3 +305,38 @@ def test_records_of_a_signer_that_was_unknown_come_again(tmp_path: Path) -> None
     peer.ask()
     wire.settle()
     assert versions(peer) == [1]
+
+
+PAUSE = Pause(Hlc(1, 0), Hlc(2, 0))
+
+
+def sign_pauses(node: Node, *listed: Pause) -> bool:
+    with node.context.transaction() as tx:
+        return schema_signing.sign_and_store(node.context, tx, HistoryCut(*PAUSES_TABLE, pauses=listed), "")
+
+
+def test_pauses_reach_a_peer_whatever_its_scope(tmp_path: Path) -> None:
+    author, peer = mesh(tmp_path, 2)
+    peer.scope = Scope(("main.notes",))
+    sign_pauses(author, PAUSE)
+    Wire(author, peer).settle()
+    with peer.context.transaction() as tx:
+        assert pauses.of_site(tx, author.site) == (PAUSE,)
+
+
+def test_too_many_pauses_and_invalid_clocks_are_refused(tmp_path: Path) -> None:
+    (node,) = mesh(tmp_path, 1)
+    most = [PAUSE] * limits.PAUSES_PER_SITE
+    assert sign_pauses(node, *most)
+    assert not sign_pauses(node, *most, PAUSE)
+    assert not sign_pauses(node, Pause(Hlc(-1, 0), Hlc(2, 0)))
+
+
+def test_pauses_under_a_wrong_clock_do_not_date_later_definitions(tmp_path: Path) -> None:
+    (node,) = mesh(tmp_path, 1)
+    node.time.now_ms += 10**9
+    sign_pauses(node, PAUSE)
+    node.time.now_ms -= 10**9
+    issue(node, table())
+    with node.context.transaction() as tx:
+        assert [body.issued.physical for _, body in schema_records.definitions(tx)] == [node.time.now_ms]
