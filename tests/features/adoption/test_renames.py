@@ -173,3 +173,18 @@ def test_an_impossible_rename_is_refused(tmp_path):
             a.adopt(renames=renames)
     a.settle()
     assert a.copy.session.options == before
+
+
+def test_an_incomplete_row_lists_the_edit_under_a_name_from_before_a_release(tmp_path):
+    a, b = adopted(tmp_path, "CREATE TABLE t (id TEXT PRIMARY KEY, name, note)", "INSERT INTO t VALUES (1, 'old', 2)")
+    rename = "ALTER TABLE t RENAME name TO title"
+    migrate(a, rename)
+    a.release()
+    a.adopt()
+    a.do("DELETE FROM t")
+    a.settle()
+    b.do("UPDATE t SET name = 'new'")
+    sync(a, b)
+    migrate(b, rename)
+    sync(a, b)
+    assert [each.detail.first.value["title"] for each in a.conflicts() if each.is_incomplete_row] == ["new"]

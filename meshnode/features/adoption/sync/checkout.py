@@ -228,7 +228,7 @@ def _hidden_side(workspace: Workspace, row: RowId, base: BaseRow, stored: StoreR
         logged = whole_rows.undeleted(whole_rows.history(workspace.tx, *row))
         names = {*table.cells, *stored.state.columns}  # the edit may be to a column that the file no longer has
         known = {name: each for name, each in logged.items() if name in names and type(each) is not LargeValue}
-        known.update(store_rows.carry_over(workspace.tx, table, stored, workspace.bindings[table.no].renamed))
+        known.update(store_rows.carry_over(workspace.tx, table, stored, workspace.known_renames(table)))
         # The base may predate a rename, and have a value that has since been replaced under the new name.
         replaced = {old for new, old in workspace.former_names(table).items() if new in known and old not in names}
         values = {name: each for name, each in {**values, **known, **stored.values}.items() if name not in replaced}

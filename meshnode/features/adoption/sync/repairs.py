@@ -483,7 +483,7 @@ def restore_row(
     events = whole_rows.history(tx, table.no, key)
     logged = {**whole_rows.undeleted(events), **stored.values}
     require_migrated(workspace, table, {name: event.rank for event in events for name in event.columns or ()})
-    renamed = workspace.missed_renames(table) | workspace.bindings[table.no].renamed
+    renamed = workspace.known_renames(table)
     carried = store_rows.carry_over(tx, table, stored, renamed)
     values = {**(base.values if base else {}), **logged, **carried, **(edit or {})}
     for name, former in renamed.items():

@@ -135,15 +135,16 @@ class Workspace:
             if column.renamed_from and column.name in table.app.columns
         ]
 
-    def missed_renames(self, table: BoundTable) -> dict[str, str]:
-        """Map columns to the former names that members report, if this file is not known to have had those names."""
+    def known_renames(self, table: BoundTable) -> dict[str, str]:
+        """Map columns to former names. One that a member reports counts unless this file is known to have had it."""
         binding = self.bindings[table.no]
-        return {name: former for name, former in self.reported_renames(table) if not binding.has_had(former)}
+        missed = {name: former for name, former in self.reported_renames(table) if not binding.has_had(former)}
+        return missed | binding.renamed
 
     def former_names(self, table: BoundTable) -> dict[str, str]:
         """Return the renames that a value follows if a user has chosen it."""
         binding = self.bindings[table.no]
-        return self.missed_renames(table) | binding.unchecked_renames | binding.renamed
+        return self.known_renames(table) | binding.unchecked_renames | binding.renamed
 
     def merge_rules(self, table: BoundTable) -> Mapping[str, MergeRule]:
         """Return a table's merge rules by column, or none while the store's table is not usable."""
