@@ -245,11 +245,15 @@ class RowHeads:
     def _is_delete_unseen(self, column: str) -> bool:
         """Return whether the row has a delete that no write to this column includes.
 
-        Normally only the last delete counts. An earlier one does if a later delete includes it in general but not in
-        this column, which is how a repair that brings back a deleted parent keeps the conflict listed.
+        Normally only the last delete counts. But bringing a row back begins with a delete too, so an earlier one counts
+        if a user chose it over the row. It also does if a later delete includes it in general but not in this column,
+        which is how a repair that brings back a deleted parent keeps the conflict listed.
         """
-        deletes = (each for each in self._deletes if each.claims is not None and each in self.heads(column))
-        return any(each is self._deletes[0] or each not in self.heads(None) for each in deletes)
+        return any(
+            each is self._deletes[0] or each.claims[None].is_deliberate or each not in self.heads(None)
+            for each in self._deletes
+            if each.claims is not None and each in self.heads(column)
+        )
 
 
 def _can_win(write: Write, column: str | None) -> bool:

@@ -54,6 +54,7 @@ class _Group(msgspec.Struct, array_like=True, gc=False):
     ]
     parents: tuple[Annotated[bytes, msgspec.Meta(min_length=CLOCK_BYTES, max_length=CLOCK_BYTES)], ...] | None = None
     is_write_back: bool = False
+    is_deliberate: bool = False
 
 
 class _Cell(msgspec.Struct, array_like=True, gc=False):
@@ -140,6 +141,7 @@ class Claim(msgspec.Struct, frozen=True, gc=False):
     others: Ranges = NOTHING
     parents: tuple[bytes, ...] | None = None  # under a merge rule, the clock of the edited write, if the cell had one
     is_write_back: bool = False  # a merge rule produced the value, and `parents` are the latest edits in it
+    is_deliberate: bool = False  # a user chose this delete over the row
 
     def of(self, rank: Rank) -> Ranges:
         """Return the event with this rank and all that it includes. It cannot include what is dated after it."""
@@ -186,9 +188,10 @@ def _encode_claim(claim: Claim, count: int) -> tuple[bytes, ...]:
         clocks = cbor.array([*map(_encode_clock, bounds[-2 * count :])])
         others.append(_PAIR_HEAD + _AUTHOR_HEAD + author + clocks)
     items = _encode_clock(claim.own_after), cbor.array(others)
-    if claim.parents is None:  # the last two items are only for columns with a merge rule
+    if claim.parents is None and not claim.is_deliberate:  # the other items are optional
         return items
-    return *items, cbor.encode(list(claim.parents)), cbor.encode(claim.is_write_back)
+    merge = cbor.encode(None if claim.parents is None else list(claim.parents)), cbor.encode(claim.is_write_back)
+    return (*items, *merge, cbor.encode(claim.is_deliberate)) if claim.is_deliberate else (*items, *merge)
 
 
 @lru_cache(maxsize=64)  # most are the start of a period
@@ -213,7 +216,8 @@ def _decode(cell: bytes) -> Claims:
         groups = cbor.load_untrusted(cell[1:])  # the first byte is a flag
         for each in msgspec.convert([groups], _Cell, builtin_types=(bytes,)).groups:
             is_write_back = each.is_write_back and bool(each.parents)  # a merged value must name the edits in it
-            claim = Claim(reading(each.own_after), _checked_ranges(each.others), each.parents, is_write_back)
+            others = _checked_ranges(each.others)
+            claim = Claim(reading(each.own_after), others, each.parents, is_write_back, each.is_deliberate)
             for column in (None,) if each.columns is None else each.columns:
                 claims[column] = claim
     except (CodecError, msgspec.ValidationError):

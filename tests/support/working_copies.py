@@ -15,6 +15,7 @@ from meshnode.features.adoption.lifecycle import Request
 from meshnode.features.adoption.profiles import toml_format
 from meshnode.features.adoption.working_copy import WorkingCopy
 from meshnode.features.conflicts.causes import Causes, Entry
+from meshnode.features.conflicts.conflict_queries import stored_conflicts
 from meshnode.features.conflicts.plans import Pick, Plan, Scope
 from meshnode.features.integrity.check_adopted import check_adopted
 from meshnode.features.integrity.findings import Findings
@@ -261,6 +262,17 @@ def open_conflicts(*members):
     """Return the open conflicts of the devices' files and engines."""
     engine = "SELECT our_value, their_value FROM meshnode_conflicts WHERE status = 'open'"
     return [each for device in members for each in (*device.conflicts(), *device.bench.sql(engine))]
+
+
+def listed(members):
+    """Sync, and return the conflicts that the first device lists, which must be those of every device."""
+    sync(*members)
+    first, *others = (
+        device.bench.read(lambda tx: stored_conflicts(tx, None, None, everything=False, limit=10_000))
+        for device in members
+    )
+    assert [{each.id for each in other} for other in others] == [{each.id for each in first}] * len(others)
+    return first
 
 
 def migrate(device, sql, version=1, *, record="PRAGMA user_version = {}", stopped=False, then=""):

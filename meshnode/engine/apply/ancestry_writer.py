@@ -214,7 +214,7 @@ class AncestryWriter:
             yield change
             return
         # A delete needs an annotation. So does a change that sets nothing, but records a lost value or a resolution.
-        is_annotation = columns is None or (not columns and bool(change.lost or view.settles))
+        is_annotation = columns is None or (not columns and change.lost is not None)
         lost = change.lost or {}
         written = without_internal(lost) if is_annotation else written_cells(columns or {})
         is_plain_upsert = not (is_annotation or view.stale or view.settles)
@@ -224,6 +224,8 @@ class AncestryWriter:
         if earlier.claims:
             _include_earlier(claims, earlier)
         self._unmerged[row_id] = _EarlierChanges({**earlier.claims, **claims}, columns is None)
+        for name in claims.keys() & view.deliberate if view.deliberate else ():
+            claims[name] = replace(claims[name], is_deliberate=True)
         # Default claims need no cell, except about a column that an upsert does not write: that one ends a conflict.
         is_default = countOf(claims.values(), self._default) == len(claims) and not (change.lost or self._is_explicit)
         covers_claims = columns is None or (not is_annotation and claims.keys() <= written.keys())

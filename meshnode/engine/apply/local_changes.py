@@ -24,6 +24,7 @@ class View(msgspec.Struct, frozen=True):
     merges: frozenset[bytes] = frozenset()  # in a write-back, the IDs of the conflicts whose edits it has applied
     edits: Collection[str] | None = ()  # the columns in which a user changed the value shown; None for all
     uncertain: Collection[str] = ()  # the sums that an insert or a migration has set, and that may hold an increment
+    deliberate: Collection[str | None] = ()  # the columns whose claims are `is_deliberate`; None for a delete's
 
 
 API_VIEW: Final = View(sees_conflicts=True, edits=None)
@@ -39,7 +40,8 @@ class LocalChange(msgspec.Struct, frozen=True, gc=False):
     columns: Mapping[str, Cell] | None
     missing_ok: bool = False  # for a delete: the row need not exist
     view: View | None = None  # None for the default of the write's source
-    lost: Mapping[str, Cell] | None = None  # values that have lost already; only a delete or an empty write has any
+    # Values that have lost already, in a delete or an empty write. Unless None, the empty write is an annotation.
+    lost: Mapping[str, Cell] | None = None
     ancestry: bytes | None = None  # the cell that says what the write includes; the engine fills it in
 
 

@@ -151,6 +151,12 @@ def set_status(tx: Tx, conflict_id: bytes, status: Status) -> None:
     tx.execute(sql, (status.value, _next_change(tx), conflict_id))
 
 
+def reopen(tx: Tx, row: RowId) -> None:
+    """Open the conflict of a hidden row again, if it was resolved."""
+    for each in _select(tx, "table_no = ? AND key = ? AND active AND status = 'resolved'", *row):
+        set_status(tx, each.id, Status.OPEN)
+
+
 def save(tx: Tx, conflict: FileConflict) -> None:
     """Store a conflict, replacing any with the same ID."""
     _save(tx, conflict.id, conflict.row, conflict.status, conflict.active, conflict.recorded_ms, conflict.detail)

@@ -49,6 +49,11 @@ class Pick(NamedTuple):
     entry: Entry
     choice: Side | Values
 
+    @property
+    def is_delete(self) -> bool:
+        """Whether it chooses a delete over the row."""
+        return self.entry.kind in (Kind.DELETE, Kind.ORPHAN) and self.choice is self.entry.delete
+
 
 class Scope(NamedTuple):
     """The transaction in which decisions are made. It has a workspace if an adopted file shows their table."""
@@ -172,14 +177,16 @@ class Plan:
         context, workspace, tx = self._scope.context, self._scope.workspace, self._tx
         settled_ids, confirmations = self._close_conflicts()
         changes = [*self._ordered, *confirmations]
+        unwanted = {each.entry.row for each in self._picks if each.is_delete}
         # Each event lists the conflicts that it settles, so that other devices close them too.
         for at, change in enumerate(changes):
-            if settled := settled_ids.get(row := self._row_of(change)):
-                unseen = dict.fromkeys(self._undecided_edits(row, settled), DELETED)
-                changes[at] = replace(change, view=View(stale=unseen, settles=frozenset(settled)))
+            row = self._row_of(change)
+            if settled_ids.get(row) or row in unwanted:
+                view = View(settles=frozenset(settled_ids.get(row, ())), deliberate=[None] if row in unwanted else ())
+                changes[at] = replace(change, view=view)
         if workspace is None:  # no adopted file is involved
             events = write_changes(context, tx, changes, changeset=True) if changes else []
-            event = events[-1] if events else None  # a confirmation is not among them
+            event = events[-1] if events else None
         else:
             event = file_resolution.sign_now(workspace, changes)
             for entry, choice in self._picks:  # leaving a row hidden needs no event, so that is published separately
@@ -205,13 +212,14 @@ class Plan:
         confirmations = []
         for entry, choice in self._picks:
             record = entry.record
+            needs_event = isinstance(record, Conflict) or entry.kind is Kind.ORPHAN
+            if needs_event and entry.row not in self.changes and not settled_ids[entry.row]:
+                confirmations += resolution.confirmation(context, tx, entry.row, entry.column)
             if isinstance(record, Conflict):  # between two events
                 if workspace is not None and isinstance(choice, Side):  # the file may have dropped a chosen column
                     cells = resolution.chosen_cells(context, tx, record, choice) or {}
                     file_resolution.keep_former_values(workspace, self._present(entry.row), choice.rank, cells)
                 resolution.mark_resolved(tx, record, choice)
-                if entry.row not in self.changes and not settled_ids[entry.row]:
-                    confirmations += resolution.confirmation(context, tx, record)
                 settled_ids[entry.row] |= resolution.settled_with(tx, record)
             elif entry.kind is Kind.ORIGIN:  # this choice stays on the device
                 assert isinstance(choice, Side)

@@ -33,25 +33,25 @@ from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import queries, row_states, whole_rows
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.deleted_values import DeletedValues
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.value_lookup import load_side, lookup_values
 
 Choice: TypeAlias = Side | dict[str, Cell]
 """The preferred side, or the conflict's column with a value of the caller's own."""
 
 
-def confirmation(context: Context, tx: Tx, conflict: Conflict) -> list[LocalChange]:
-    """Return a write without effect, which tells other devices of a decision that changes no value.
+def confirmation(context: Context, tx: Tx, row: RowId, column: str | None) -> list[LocalChange]:
+    """Return a write without effect, which tells other devices of a decision to leave a cell or a row as it is.
 
-    It carries the chosen value as one that never wins, so that a different decision elsewhere conflicts with it.
-    The list is empty if this device may not write, or its events have no ancestry in which to name the conflict.
+    A different decision elsewhere conflicts with it. For that, it carries a cell's value as one that never wins. For a
+    row, it writes the key or repeats the delete. The list is empty if this device may not write, or has no ancestry.
     """
     if not (may_write(context) and writes_ancestry(context, tx)):
         return []
-    entry = context.tables.numbered(tx, conflict.table_no)
-    state = row_states.get(tx, conflict.table_no, conflict.key_bytes) or RowState()
+    entry, key = context.tables.numbered(tx, row[0]), queries.key_of(row[1])
+    state = row_states.get(tx, *row) or RowState()
     # Writing the winner again could beat a later edit, or change which of two rows an adopted file shows.
-    key = queries.key_of(conflict.key_bytes)
-    kept = {} if conflict.column is None else _current_cells(context, tx, state, conflict.column)
+    kept = None if column is None else _current_cells(context, tx, state, column)
     return [LocalChange(entry.schema, entry.name, key, {} if state.exists else None, missing_ok=True, lost=kept)]
 
 

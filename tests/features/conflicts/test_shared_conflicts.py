@@ -162,3 +162,38 @@ async def test_keeping_the_winner_on_two_devices_leaves_no_conflict(mesh):
 
     await c.put("notes", KEY, {"title": "c"}, base={"title": "b"})
     assert await listed(mesh) == []
+
+
+async def edit_over_delete(mesh):
+    """Return the conflict about a row that stays shown, because all its columns were written after its delete."""
+    a, b, _ = mesh
+    await mesh.partition()
+    await a.remove("notes", KEY)
+    await b.put("notes", KEY, {"title": "b", "body": "b"})
+    (conflict,) = await listed(mesh)
+    return conflict
+
+
+@pytest.mark.parametrize("order", [1, -1])
+async def test_keeping_a_shown_row_conflicts_with_a_decision_to_delete_it(mesh, order):
+    a, b, c = mesh
+    conflict = await edit_over_delete(mesh)
+    await mesh.partition()
+    for node, name in [(a, "a"), (b, "b")][::order]:
+        await node.resolve_conflict(conflict.id, prefer=name)
+        await node.compact()
+    (again,) = await listed(mesh)
+    await c.resolve_conflict(again.id, prefer="b")
+    assert (await listed(mesh), await titles(mesh)) == ([], {"b"})
+
+
+async def test_a_row_that_was_kept_can_be_deleted_after_compaction(mesh):
+    a, b, c = mesh
+    await b.resolve_conflict((await edit_over_delete(mesh)).id, prefer="b")
+    for title in "xy":
+        assert await listed(mesh) == []
+        await c.put("notes", KEY, {"title": title, "body": title})
+    assert await listed(mesh) == []
+    await a.compact()
+    await a.remove("notes", KEY)
+    assert await listed(mesh) == []

@@ -42,7 +42,7 @@ def retry_waiting(workspace: Workspace, state: FileState) -> bool:
     state.schema_generation, digest = generation, workspace.mesh.digest()
     state.seen_conflict = 0  # examine all conflicts again: one may now prove to be harmless
     if digest == state.schema_digest:  # only decisions about conflicts are new, so queue just their rows
-        pending_rows.add(tx, unique_choices.rows_with_new_choice(workspace))
+        pending_rows.add(tx, list(unique_choices.rows_with_new_choice(workspace)))
         return False
     for table_no in state.waiting:
         pending_rows.add_table(tx, table_no)

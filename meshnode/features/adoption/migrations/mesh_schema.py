@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from struct import Struct
+from typing import Final, NamedTuple
 
 from msgspec import msgpack
 from msgspec.structs import replace
@@ -14,6 +16,17 @@ from meshnode.model.schema_records import ColumnDefinition, FileTable, TableDefi
 from meshnode.model.tokens import plain_name
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Queryable
+
+CHOICE: Final = Struct(">6sH6s")
+"""A published choice: a hash of the hidden and the shown row's keys, its number, and the hidden row's version."""
+
+
+class Choice(NamedTuple):
+    """A user's decision to leave one of two rows hidden."""
+
+    site: bytes
+    number: int  # above those of the choices between the two rows that its device had
+    version: bytes
 
 
 class MeshTable:
@@ -29,7 +42,7 @@ class MeshTable:
         self.sweeps: dict[str, dict[bytes, set[bytes]]] = {}  # who updated the whole column, by column and version id
         self.rewritten_by: dict[str, set[AppVersion]] = {}  # the versions that changed each column's values
         self.answers: dict[str, str] = {}  # the table that each undeclared reference leads to, or ""
-        self.choices: dict[bytes, list[bytes]] = {}  # the members that have decided each UNIQUE clash
+        self.choices: dict[bytes, list[Choice]] = {}  # about UNIQUE clashes, by the hash of the two rows' keys
         self.harmless: dict[bytes, list[bytes]] = {}  # the members that have proved each conflict to lose no edit
         self._versions = versions
 
@@ -39,7 +52,9 @@ class MeshTable:
         if definition.file is not None and not definition.removed:
             self.answers.update(definition.file.answers)  # the user's answers about undeclared references
         for choice in definition.file.choices if definition.file else ():  # the UNIQUE clashes that its user decided
-            self.choices.setdefault(choice, []).append(site)
+            if len(choice) == CHOICE.size:
+                pair, number, version = CHOICE.unpack(choice)
+                self.choices.setdefault(pair, []).append(Choice(site, number, version))
         for conflict in definition.file.harmless if definition.file else ():
             self.harmless.setdefault(conflict, []).append(site)
         for column in definition.columns:

@@ -158,7 +158,11 @@ def _record_hidden(workspace: Workspace, affected: AffectedRows, postponed: Coll
         if base is None and before is not None and before.hidden is not Hidden.INCOMPLETE:
             file_conflicts.keep_deleted_row(tx, row, before.values)  # its open conflicts may have to restore it
         if detail is not None or any_active:  # without a detail, this ends the row's conflict, if it has one
-            status = Status.RESOLVED if base is not None and _is_decided(workspace, row, base) else Status.OPEN
+            status = Status.OPEN
+            if unique_choices.is_disputed(workspace, row, base):
+                file_conflicts.reopen(tx, row)
+            elif base is not None and _is_decided(workspace, row, base):
+                status = Status.RESOLVED
             file_conflicts.set_problem(tx, row, detail, workspace.now_ms, status=status, awaits_repair=row in postponed)
 
 

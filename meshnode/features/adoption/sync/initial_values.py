@@ -70,7 +70,7 @@ def overrule(workspace: Workspace, row: RowId) -> list[LocalChange]:
             is_our_edit = write.site == context.site and not is_initial(table, dict(write.cells), name)
             if is_our_edit and winner is not None and _is_inserted_default(table, heads, name, winner, write):
                 cells.update(_group_cells(table, write, name))
-    change = replace(table.change(stored.values, cells), view=View(settles=frozenset(settled)))
+    change = replace(table.change(stored.values, cells), view=View(settles=frozenset(settled)), lost={})
     return [change] if settled or cells else []
 
 

@@ -3,7 +3,8 @@
 A file hides one of the rows and shows the other, its *rival*. A *claim* is a row's encoded value in one unique index.
 
 The row that loses stays in the store, so every file still finds the clash. The choice is therefore published in the
-table's definition, which outlives compaction, and in which earlier releases ignore it.
+table's definition, which outlives compaction, and in which earlier releases ignore it. The choices between two rows are
+numbered, so that a change of mind can be told from opposite choices by devices that had not synced.
 """
 
 from __future__ import annotations
@@ -19,8 +20,9 @@ from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.schema.publishing import publish
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Unique, Values, differing
+from meshnode.features.adoption.migrations.mesh_schema import CHOICE, Choice
 from meshnode.features.adoption.sync import base_rows, store_rows
-from meshnode.features.adoption.sync.base_rows import BaseRow, Role
+from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden, Role
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
@@ -28,8 +30,8 @@ from meshnode.model.hlc import Rank
 from meshnode.store.tables import whole_rows
 from meshnode.store.tables.pending_rows import RowId
 
-_KEY_BYTES: Final = 6
-_VERSION_BYTES: Final = 8
+_HASH_BYTES: Final = 6
+_LAST_NUMBER: Final = 2**16 - 1
 _VARIANTS: Final = 1000  # tried per column
 _LARGEST: Final = 2**63 - 1
 _CHOICES_KEPT: Final = 4096  # a definition's size is limited; a device remembers the choices that it has applied
@@ -37,49 +39,66 @@ _CHOICES_KEPT: Final = 4096  # a definition's size is limited; a device remember
 
 def leave_hidden(workspace: Workspace, row: RowId, rival: bytes) -> None:
     """Publish that the user wants a row's rival to be shown instead. A reader's choice stays on its device."""
-    table, choice = workspace.tables[row[0]], _choice_id(workspace, row, rival)
+    table, version = workspace.tables[row[0]], _version(workspace, row)
     # This device's definition of the table, which keeps only its latest choices.
     own = workspace.mesh.table(table.schema, table.name).by_site.get(workspace.context.site)
-    if own is not None and own.file is not None and choice is not None and may_write(workspace.context):
+    if own is not None and own.file is not None and version is not None and may_write(workspace.context):
+        last = max(_last_number(workspace, row, rival), _last_number(workspace, (row[0], rival), row[1]))
+        choice = CHOICE.pack(_hash(row[1], rival), min(last + 1, _LAST_NUMBER), version)
         file = replace(own.file, choices=(*own.file.choices, choice)[-_CHOICES_KEPT:])
         publish(workspace.context, workspace.tx, replace(own, file=file))
 
 
 def is_left_hidden(workspace: Workspace, row: RowId, rival: bytes) -> bool:
     """Return whether a user has chosen the rival, having seen every value of the hidden row."""
-    table = workspace.tables[row[0]]
-    defined = workspace.mesh.table(table.schema, table.name)
-    choice = _choice_id(workspace, row, rival) if defined.choices else None
-    if choice is None:
+    return any(each.version == _version(workspace, row) for each in _choices(workspace, row, rival))
+
+
+def is_disputed(workspace: Workspace, row: RowId, base: BaseRow | None) -> bool:
+    """Return whether a user has chosen a hidden row over its rival, and no later choice has overruled that."""
+    if base is None or base.hidden is not Hidden.UNIQUE or base.rival is None:
         return False
-    # It counts only if its device was allowed to write when it published the choice.
-    refusal = workspace.context.membership.judge
-    return any(refusal(site, defined.by_site[site].issued) is None for site in defined.choices.get(choice, ()))
+    in_favor = _last_number(workspace, (row[0], base.rival), row[1])
+    return in_favor > 0 and in_favor >= _last_number(workspace, row, base.rival)
 
 
-def rows_with_new_choice(workspace: Workspace) -> list[RowId]:
-    """Return the hidden rows whose conflict is undecided here, although a member has published a choice."""
-    rows = []
+def rows_with_new_choice(workspace: Workspace) -> Iterator[RowId]:
+    """Yield the hidden rows whose conflict the members' choices may close, or open again."""
     for table in workspace.tables.values():
-        # A choice's id starts with a hash of the hidden row's key.
-        chosen = {each[:_KEY_BYTES] for each in workspace.mesh.table(table.schema, table.name).choices}
-        keys = file_conflicts.undecided_keys(workspace.tx, table.no) if chosen else []
-        rows += [(table.no, key) for key in keys if _key_hash(key) in chosen]
-    return rows
+        if not workspace.mesh.table(table.schema, table.name).choices:
+            continue
+        undecided = set(file_conflicts.undecided_keys(workspace.tx, table.no))
+        hidden = sorted(file_conflicts.hidden_keys(workspace.tx, table.no))
+        for key, base in base_rows.load(workspace.tx, table.no, hidden).items():
+            row = table.no, key
+            if _choices(workspace, row, base.rival or b"") if key in undecided else is_disputed(workspace, row, base):
+                yield row
 
 
-def _choice_id(workspace: Workspace, row: RowId, rival: bytes) -> bytes | None:
-    """Identify a choice by both keys and the hidden row's version, so that a further edit reopens the conflict."""
+def _choices(workspace: Workspace, row: RowId, rival: bytes) -> list[Choice]:
+    """Return the choices of a rival over a row, by devices that were allowed to write when they published them."""
+    table, refusal = workspace.tables[row[0]], workspace.context.membership.judge
+    defined = workspace.mesh.table(table.schema, table.name)
+    published = defined.choices.get(_hash(row[1], rival), ())
+    return [each for each in published if refusal(each.site, defined.by_site[each.site].issued) is None]
+
+
+def _last_number(workspace: Workspace, row: RowId, rival: bytes) -> int:
+    return max((each.number for each in _choices(workspace, row, rival)), default=0)
+
+
+def _version(workspace: Workspace, row: RowId) -> bytes | None:
+    """Identify a hidden row's version, so that a further edit reopens the conflict."""
     table = workspace.tables[row[0]]
     if (stored := store_rows.load(workspace.tx, table, row[1])) is None:
         return None
     # An edit that the user has not seen can be earlier than the row's latest write.
     ranks = {stored.latest, *(rank for name, rank in stored.state.columns.items() if name in table.app.columns)}
-    return _key_hash(row[1]) + blake3_256(b"".join([rival, *sorted(ranks)]))[:_VERSION_BYTES]
+    return _hash(*sorted(ranks))
 
 
-def _key_hash(key: bytes) -> bytes:
-    return blake3_256(key)[:_KEY_BYTES]
+def _hash(*parts: bytes) -> bytes:
+    return blake3_256(b"".join(parts))[:_HASH_BYTES]
 
 
 def claim_rank(workspace: Workspace, row: RowId, stored: StoreRow) -> Rank:

@@ -1,0 +1,68 @@
+"""Two devices decide one conflict about a whole row before they have synced."""
+
+import pytest
+from support.working_copies import agreed, listed, with_profile
+
+from meshnode.features.conflicts.causes import Entry, Kind
+
+SCHEMA = """CREATE TABLE t (id TEXT PRIMARY KEY, title UNIQUE, note);
+CREATE TABLE c (id TEXT PRIMARY KEY, owner REFERENCES t ON DELETE CASCADE, link REFERENCES t)"""
+ROWS = "SELECT id, note FROM t UNION ALL SELECT id, NULL FROM c ORDER BY 1"
+EDIT, DELETE = "UPDATE t SET note = 'edited'", "DELETE FROM t"
+CLASHES = {
+    "later-delete": (EDIT, DELETE),
+    "later-edit": (DELETE, EDIT),
+    "orphan": (DELETE, "INSERT INTO c (id, owner) VALUES ('child', 'k')"),
+    "restored-parent": (DELETE, "INSERT INTO c (id, link) VALUES ('child', 'k')"),
+    "unique": ("INSERT INTO t VALUES ('a', 'same', 1)", "INSERT INTO t VALUES ('b', 'same', 2)"),
+}
+
+
+def clashing(folder, clash):
+    members = with_profile(folder, SCHEMA, None, "INSERT INTO t VALUES ('k', 'title', 'note')")
+    for device, statement in zip(members, CLASHES[clash], strict=True):
+        device.do(statement)
+        device.settle()
+    assert listed(members)
+    return members
+
+
+def decide(device, *, keep):
+    """Keep or delete the rows in conflict. Of two rows with one UNIQUE value, `keep` chooses row b."""
+    device.time.now_ms += 1000
+    while conflicts := listed([device]):
+        entry = Entry.of(conflicts[0])
+        first = entry.sides[0]
+        is_first_kept = first.value["id"] == "b" if entry.kind is Kind.UNIQUE else first.is_write
+        device.resolve(entry.record, first=is_first_kept is keep)
+
+
+@pytest.mark.parametrize("keeps_first", [True, False])
+@pytest.mark.parametrize("clash", CLASHES)
+def test_opposite_decisions_are_a_new_conflict(clash, keeps_first, tmp_path):
+    members = a, b = clashing(tmp_path, clash)
+    for _ in range(2):
+        decide(b, keep=keeps_first)
+        decide(a, keep=not keeps_first)
+        assert len(listed(members)) == 1
+    decide(a, keep=True)
+    assert listed(members) == []
+    assert agreed(members, "SELECT title FROM t WHERE id = 'k'") == [("title",)]
+
+
+@pytest.mark.parametrize("keep", [True, False])
+@pytest.mark.parametrize("clash", CLASHES)
+def test_equal_decisions_leave_no_conflict(clash, keep, tmp_path):
+    members = clashing(tmp_path, clash)
+    for device in members:
+        decide(device, keep=keep)
+    decided = members[0].query(ROWS)
+    assert (listed(members), agreed(members, ROWS)) == ([], decided)
+
+
+def test_a_choice_between_two_rows_can_be_changed(tmp_path):
+    members = a, b = clashing(tmp_path, "unique")
+    decide(a, keep=False)
+    assert listed(members) == []
+    b.resolve(*b.conflicts(everything=True), first=True)
+    assert (listed(members), agreed(members, ROWS)) == ([], [("b", 2), ("k", "note")])
