@@ -99,25 +99,23 @@ class Contest:
         edited = [name for name in unseen if self._conflicts_with_delete(name)]
         if not edited:
             return True
+        tombstone = stored.state.tombstone
+        is_repeated = tombstone is not None and written_ms(tombstone) >= self._at_ms
+        if is_repeated and stored.whole and self._is_derivable(tombstone):
+            return False  # the store has a later delete and a new row, so signing in time would have changed nothing
         self._losers.conflicts.append((None, None, Version(stored.newest(edited), without_internal(stored.values))))
-        if self._can_share_delete(edited):
+        # Sign it even over later edits, so that every device lists the conflict. Had it been signed in time, no file
+        # would show the row either.
+        if not is_repeated and all(self._is_derivable(stored.state.columns.get(name)) for name in edited):
             return True
         seems_generated = self._provenance.seems_generated
         by_user = [name for name in edited if not seems_generated(name, stored.newest([name]), stored.values.get(name))]
         # Otherwise it loses only to a later edit by a user, and only if there is a whole row to keep.
         return not by_user or written_ms(stored.newest(by_user)) <= self._at_ms or not stored.whole
 
-    def _can_share_delete(self, edited: list[str]) -> bool:
-        """Return whether to sign a delete over these edits, even later ones, so that every device lists the conflict.
-
-        Had the delete been signed in time, no file would show the row either, unless it was inserted again.
-        """
-        state = self._stored.state
-        if state.tombstone is not None and written_ms(state.tombstone) >= self._at_ms:
-            return False  # the store has a later delete already
-        ranks = (state.columns.get(name) for name in edited)
-        # Other devices can derive the conflict only if both writes say what their authors had seen.
-        return all(rank is not None and derives_conflict_with(self._context, self._tx, rank) for rank in ranks)
+    def _is_derivable(self, rank: Rank | None) -> bool:
+        """Return whether other devices would find a conflict between this write and one that is signed now."""
+        return rank is not None and derives_conflict_with(self._context, self._tx, rank)
 
     def _conflicts_with_delete(self, name: str) -> bool:
         """Return whether an unseen difference in a cell is an edit that the file's delete would lose."""
@@ -162,7 +160,7 @@ class Contest:
         # The store's value seems to be a migration's conversion of the one that the user edited. The edit wins, and its
         # conflict stays on this device until a second device confirms the sweep.
         sweep = self._provenance.sweep_of(name, rank)
-        is_local = sweep is not None and not derives_conflict_with(self._context, self._tx, rank)
+        is_local = sweep is not None and not self._is_derivable(rank)
         if is_local and self._conversions.started_from(name, rank, self._base.values):
             self._losers.doubts.append(self._doubt(name, value, rank)._replace(sweep=sweep))
             return True

@@ -452,7 +452,7 @@ class _RowSigner:
             return self._contest(stored).cell_wins(unsigned, name, value, rival_rank)
         if name in unsigned.nulls and not same_value(value, self._table.checks.defaults.get(name)):
             # The mesh's row was inserted with a null here. That has no event, but still conflicts with the value.
-            self._contest(stored).record(name, value, stored.newest([name]))
+            self._contest(stored).record(name, value, stored.state.tombstone or stored.newest([name]))
             # A `latest` column has no conflicts, so its value would be lost unless it wins.
             return is_edit or name in self._workspace.latest_columns(self._table)
         return is_edit or self._contest(stored).first_value_wins(unsigned, name, value)

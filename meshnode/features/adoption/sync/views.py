@@ -17,7 +17,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from meshnode.engine.apply.local_changes import LocalChange, View, starting_from
+from meshnode.engine.apply.local_changes import UNSEEN, LocalChange, View, starting_from
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.ancestry_periods import derives_conflict_with
@@ -30,14 +30,16 @@ from meshnode.features.adoption.sync import dropped_cells, limits
 from meshnode.features.adoption.sync.store_rows import StoreRow, written_ms
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import PAYLOAD_COLUMNS
+from meshnode.merge.heads import KEY_ONLY
 from meshnode.model.blobs import fits_reference
 from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.event import Event
 from meshnode.model.hlc import Rank
 from meshnode.model.schema_records import MergeRule
-from meshnode.model.tokens import is_internal, lost_name, without_internal
+from meshnode.model.tokens import is_internal, lost_name
 from meshnode.store.tables import whole_rows
 from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.row_heads import written_cells
 
 
 class FileView:
@@ -106,10 +108,24 @@ class FileView:
             key = self._table.change(self._stored.values, None).key  # other keys are those of hidden duplicates
             changes = [replace(each, view=view) if each.key == key else each for each in changes]
             changes = [part for each in changes for part in starting_from(each, self._edited_defaults(each, edited))]
-        if self._lost:  # any upsert would bring a deleted row back, so that is deleted again
-            change = self._table.change(self._stored.values, {} if self._stored.state.exists else None)
-            changes.append(replace(change, view=self._view(self._lost), lost=self._lost))
-        return changes
+        return [*changes, self._carrier()] if self._lost else changes
+
+    def _carrier(self) -> LocalChange:
+        """Return the change that signs the lost values. If an upsert would bring back a deleted row, it is a delete."""
+        remainder = self._remainder()
+        change = self._table.change(self._stored.values, {} if self._stored.state.exists and not remainder else None)
+        stale = {**self._view(self._lost).stale, **dict.fromkeys(remainder, UNSEEN)}
+        return replace(change, view=View(stale=stale), lost=self._lost)
+
+    def _remainder(self) -> dict[str, Rank]:
+        """Return the writes that outlived this device's delete. Its upsert would make them pass for a whole row."""
+        stored, tombstone = self._stored, self._stored.state.tombstone or b""
+        if stored.whole or self._changes or tombstone[SITE_OF_RANK] != self._workspace.context.site:
+            return {}
+        # The row's state lacks the columns that this device does not have, and the log lacks evicted writes.
+        later = (each for each in self._history if each.rank > tombstone)
+        ranks = {name: each.rank for each in later for name in written_cells(each.columns or {})}
+        return {KEY_ONLY: stored.latest, **ranks, **stored.state.columns} if stored.state.exists else {}
 
     def _edited_defaults(self, change: LocalChange, edited: Collection[str]) -> Values:
         """Return the defaults from which edits to never-written cells started. A merge rule needs that ancestor."""
@@ -136,7 +152,8 @@ class FileView:
             return self._share_restored_row(rank)
         if column is None:  # their delete beats our row
             return self._share_deleted_row(value, rank, written_by_app)
-        if rank != self._stored.state.columns.get(column):  # an event can only leave out the cell's current value
+        state = self._stored.state
+        if rank != state.columns.get(column, state.tombstone):  # an event can only leave out the cell's last write
             return False
         ours_wins = self._deletes or any(column in (each.columns or ()) for each in self._changes)
         if ours_wins:
@@ -147,7 +164,8 @@ class FileView:
 
     def _share_restored_row(self, delete: Rank) -> bool:
         """Try to make the cells that the changes bring back concurrent with their delete. Return success."""
-        written = {name for each in self._changes for name in without_internal(each.columns or {})}
+        upserts = (each.columns for each in self._changes if each.columns is not None)
+        written = {name for each in upserts for name in written_cells(each)}
         # Columns with the merge rule `latest` never conflict.
         cleared = written - self._stored.values.keys() - self._workspace.latest_columns(self._table)
         if not cleared or delete != self._stored.state.tombstone:  # an event can only leave out the row's latest delete
@@ -157,11 +175,9 @@ class FileView:
 
     def _share_deleted_row(self, row: Values, delete: Rank, written_by_app: set[str]) -> bool:
         """Try to sign the edits in the file's row as values that lost to a delete. Return success."""
-        state = self._stored.state
-        if delete != state.tombstone:  # an event can only leave out the row's latest delete
+        # An event can only leave out the row's latest delete, and must not clear an edit that would then be lost.
+        if delete != self._stored.state.tombstone or not all(map(self._can_share, self._remainder().values())):
             return False
-        if state.exists and delete[SITE_OF_RANK] == self._workspace.context.site:
-            return False  # an upsert by the deleter would make what is left of the row pass for a whole one
         return self._add_lost_values(
             {name: each for name, each in row.items() if name in written_by_app or self._is_unlogged(name, each)}
         )
