@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from meshnode.api.views.common import Values
 from meshnode.codec import cbor
-from meshnode.engine.apply.local_changes import DELETED, LocalChange, View
+from meshnode.engine.apply.local_changes import LocalChange, View
 from meshnode.engine.apply.local_writes import write_changes
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict

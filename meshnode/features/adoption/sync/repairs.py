@@ -28,6 +28,7 @@ from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.ancestry_periods import derives_conflict_with
+from meshnode.engine.core.log_sums import log_sums
 from meshnode.errors import UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference, Rule, Values, differing
@@ -51,7 +52,7 @@ from meshnode.features.adoption.sync.signing import create_row
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.views import FileView
 from meshnode.features.adoption.sync.visibility import UNFIT, Verdict
-from meshnode.features.adoption.sync.workspace import Workspace, log_sums
+from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.hlc import Rank, hlc_of_rank

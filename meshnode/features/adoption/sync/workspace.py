@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from meshnode.engine.core.context import Context
+from meshnode.engine.core.log_sums import log_sums
 from meshnode.engine.core.writer_state import Cache
 from meshnode.features.adoption.file.tables import Reference, Values
 from meshnode.features.adoption.migrations.mesh_schema import MeshSchema
@@ -19,7 +20,7 @@ from meshnode.features.adoption.sync import base_rows, limits
 from meshnode.features.adoption.sync.base_rows import BaseRow
 from meshnode.features.adoption.sync.bindings import Binding, BoundTable
 from meshnode.model.schema_records import HistoryCut, MergeRule
-from meshnode.store.log import history_gaps, schema_records
+from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.adopted_files import Queue
 from meshnode.store.tables.pending_rows import RowId
@@ -27,19 +28,6 @@ from meshnode.store.tables.pending_rows import RowId
 
 class _MeshCache(Cache):
     schema: MeshSchema | None = None
-
-
-class _SumsCache(Cache):
-    def __init__(self) -> None:
-        self.sums = history_gaps.LogSums()
-
-    def log_changed(self) -> None:
-        self.sums = history_gaps.LogSums()
-
-
-def log_sums(context: Context, tx: Tx) -> history_gaps.LogSums:
-    """Return the writer's cached checksums of the log, or new ones if this transaction has invalidated them."""
-    return history_gaps.LogSums() if tx.log_touched else context.cache(_SumsCache).sums
 
 
 def mesh_schema(context: Context, tx: Tx) -> MeshSchema:
