@@ -145,3 +145,19 @@ def test_a_chosen_value_follows_its_row_to_a_new_key_without_ancestry(preferred)
         assert await a.node.conflicts() == []
 
     assert play(script, "upgrade").findings == []
+
+
+def test_a_reference_that_waits_for_a_migration_does_not_give_its_parent_to_the_earlier_id():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1'), (2, 'v2')")
+        await mesh.execute(a, "INSERT INTO t1 (id, tag) VALUES (1, 'v3')")
+        await act(mesh, b, "sync", "migrate", "migrate")
+        for device in (b, a):
+            await mesh.execute(device, "UPDATE t1 SET r0 = 2")
+            await asyncio.sleep(2)
+        await mesh.execute(a, "UPDATE t1 SET r0 = 1")
+        await act(mesh, a, "migrate")
+        assert len(mesh.rows(b)["t1"]) == 1
+
+    assert play(script, "migrations", schema=Schema(TABLES, [("derive", "t1"), ("add", "t1")])).findings == []

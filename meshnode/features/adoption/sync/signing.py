@@ -314,6 +314,8 @@ class _RowSigner:
             if name not in decided and name not in self._outcome.losers.postponed and name in stored.values:
                 values[name] = stored.values[name]
         for reference, parent in parents.items():
+            if any(name in self._outcome.losers.postponed for name in reference.columns):
+                continue  # `parent` belongs to a value that is not signed yet
             row = {**values, **payload}
             if not payload.keys().isdisjoint(reference.columns):
                 payload.update(self._parent_cells(reference, parent, row, known=stored.values))
