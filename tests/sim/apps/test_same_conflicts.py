@@ -173,9 +173,10 @@ def test_a_clash_in_two_merged_rows_is_one_conflict(prefer):
     assert play(script, schema=TEXT_KEYS).findings == []
 
 
-def test_a_conflict_that_one_device_proves_harmless_ends_on_one_that_has_compacted():
+def test_a_conflict_that_one_device_proves_harmless_ends_on_a_reader_and_after_compaction():
     async def script(mesh):
-        a, b = mesh.members
+        a, b, c = mesh.members
+        await a.node.set_role("c", "reader")
         await mesh.execute(b, "INSERT INTO t0 (id, tag) VALUES ('k', 'v1'), ('l', 'v2'), ('m', 'v3'), ('n', 'v4')")
         for value in (1, 2, 3):
             await mesh.execute(b, f"UPDATE t0 SET w = {value}")
@@ -185,10 +186,11 @@ def test_a_conflict_that_one_device_proves_harmless_ends_on_one_that_has_compact
         await mesh.execute(a, "DELETE FROM t0 WHERE id = 'k'")
         await asyncio.sleep(5)
         await act(mesh, a, "compact", "migrate", "sync")
-        assert await a.node.conflicts() == []
+        await act(mesh, c, "migrate", "sync")
+        assert await a.node.conflicts() == await c.node.conflicts() == []
 
     schema = Schema([Table("text", ("t0", "t0"))] * 2, [("derive", "t0")])
-    assert play(script, "migrations", schema=schema).findings == []
+    assert play(script, "migrations", devices=3, schema=schema).findings == []
 
 
 def test_a_file_that_is_put_back_twice_lists_its_old_value_once():

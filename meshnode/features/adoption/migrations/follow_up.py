@@ -31,7 +31,6 @@ from meshnode.store.tables import pending_rows, whole_rows
 from meshnode.store.tables.adopted_files import FileState, Queue
 
 _PAGE: Final = 1024
-_REASON: Final = "one of the values came from a migration"
 
 
 def retry_waiting(workspace: Workspace, state: FileState) -> bool:
@@ -40,10 +39,10 @@ def retry_waiting(workspace: Workspace, state: FileState) -> bool:
     if generation == state.schema_generation:  # no schema record has been stored since the last call
         return False
     state.schema_generation, digest = generation, workspace.mesh.digest()
-    state.seen_conflict = 0  # examine all conflicts again: one may now prove to be harmless
     if digest == state.schema_digest:  # only decisions about conflicts are new, so queue just their rows
         pending_rows.add(tx, list(unique_choices.rows_with_new_choice(workspace)))
         return False
+    state.seen_conflict = 0  # examine all conflicts again: one may now prove to be harmless
     for table_no in state.waiting:
         pending_rows.add_table(tx, table_no)
     pending_rows.add(tx, file_conflicts.active_rows(tx))  # the rows that are hidden, or shown in another version
@@ -70,6 +69,7 @@ def restore_edits(workspace: Workspace, state: FileState) -> None:
     tx = workspace.tx
     if not any(table.fillers or table.rewritten_by or table.sweeps for table in workspace.mesh.tables.values()):
         return  # no member's migration has generated a value
+    harmless.close_announced(workspace)
     is_history_arriving = history_gaps.is_arriving(tx)
     if state.was_history_arriving and not is_history_arriving:
         state.seen_conflict = 0  # examine all conflicts again: the history may prove that no edit is lost
@@ -79,11 +79,7 @@ def restore_edits(workspace: Workspace, state: FileState) -> None:
         state.seen_conflict = page[-1].change
         changes = []
         for conflict in page:
-            if conflict.table_no not in workspace.tables or conflict.status is not Status.OPEN:
-                continue
-            if harmless.is_announced(workspace, conflict):
-                conflict_store.resolve(tx, conflict.id, _REASON)
-            else:
+            if conflict.table_no in workspace.tables and conflict.status is Status.OPEN:
                 changes += _restore_edit(workspace, conflict, proved)
         write_captured(workspace.context, tx, ((workspace.now_ms, each) for each in changes))
     harmless.announce(workspace, proved)
@@ -122,7 +118,7 @@ def _restore_edit(workspace: Workspace, conflict: Conflict, proved: list[Conflic
             return []
         changes = [table.change(stored.values, None if column is None else {column: edit.value})]
     if is_harmless or (changes and not conflict.derived):  # the new write would itself end a derived conflict
-        conflict_store.resolve(workspace.tx, conflict.id, _REASON)
+        conflict_store.resolve(workspace.tx, conflict.id, harmless.REASON)
     if is_harmless and conflict.derived and not changes:
         proved.append(conflict)
     if is_harmless or column is None or not changes:
