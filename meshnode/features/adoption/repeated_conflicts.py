@@ -4,6 +4,7 @@
 |--------------------------------------------------------------------|----------------------------------------|
 | An edit has outlived a delete, so the file hides an incomplete row | The one that has all the edited values |
 | A restored store meets a file that still has the losing side       | The engine's, which every device has   |
+| The file does not show an edit from before its migration           | The engine's                           |
 | An old copy of the file is put back twice                          | The first                              |
 | Each edit of a row was also written to its hidden duplicates       | That of the shown row                  |
 
@@ -14,13 +15,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from typing import Any
+from typing import Any, Final
 
+from meshnode.codec.digest import blake3_256
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file_conflicts import FileConflict
-from meshnode.model.conflict import Status, same_value
+from meshnode.model.conflict import Side, Status, same_value
 from meshnode.model.event import encode_key
 from meshnode.model.tokens import before_token, is_internal, without_internal
 from meshnode.store.sqlite.database import Tx
@@ -30,9 +32,29 @@ from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.value_lookup import lookup_side
 
+# A write to a row gives the conflicts that it concerns new sequence numbers.
+_FINGERPRINT: Final = """
+SELECT coalesce(group_concat(hex(id) || change || status), '') FROM (
+    SELECT id, change, status FROM meshnode_conflicts WHERE derived = 1
+    UNION ALL SELECT id, change, status FROM meshnode_file_conflicts WHERE active
+)"""
+_last_result: Final[dict[bytes, frozenset[bytes]]] = {}
 
-def all_repeated(tx: Tx) -> set[bytes]:
-    """Return the IDs of the open conflicts, of either ledger, that are not listed because another stands for them."""
+
+def all_repeated(tx: Tx) -> frozenset[bytes]:
+    """Return the IDs of the open conflicts, of either ledger, that are not listed because another stands for them.
+
+    Every status needs them, so the result is reused until a conflict changes.
+    """
+    fingerprint = blake3_256(tx.execute(_FINGERPRINT).fetchone()[0].encode())
+    if (repeated := _last_result.get(fingerprint)) is None:
+        repeated = frozenset(_find_repeated(tx))
+        _last_result.clear()
+        _last_result[fingerprint] = repeated
+    return repeated
+
+
+def _find_repeated(tx: Tx) -> set[bytes]:
     repeated = set[bytes]()
     for each in file_conflicts.active_beside_derived(tx):
         if each.detail.kind == file_conflicts.DUPLICATE and each.detail.rival is not None:
@@ -40,7 +62,7 @@ def all_repeated(tx: Tx) -> set[bytes]:
                 repeated.update(copy.id for copy in copies_in(tx, each.row, shown))
         elif of_engine := repeated_by(tx, each):
             repeated |= of_engine
-        elif each.is_incomplete_row and each.status is Status.OPEN and _is_part_of_edit(tx, each.row):
+        elif each.status is Status.OPEN and _is_covered(tx, each):
             repeated.add(each.id)
     # A deleted row has no `duplicate` conflict to find it by, so look for rows that share a plain key.
     deleted = {row: (row[0], before_token(row[1])) for row in conflict_store.rows_against_deletes(tx)}
@@ -49,6 +71,17 @@ def all_repeated(tx: Tx) -> set[bytes]:
         for conflict in conflict_store.derived(tx, *row):
             repeated.update(copy.id for copy in copies_in_deleted_rows(tx, conflict))
     return repeated
+
+
+def _is_covered(tx: Tx, conflict: FileConflict) -> bool:
+    """Return whether an undecided conflict of the engine has all the values of an active one of the file."""
+    if conflict.is_incomplete_row:
+        return _is_part_of_edit(tx, conflict.row)
+    detail = conflict.detail
+    others = conflict_store.derived(tx, *conflict.row) if detail.column is not None else ()
+    listed = (each for each in others if each.watched and each.status is not Status.UNLISTED)
+    values = detail.first.value, detail.second.value
+    return any(each.column == detail.column and _is_between(tx, each, *values) for each in listed)
 
 
 def copies_in_deleted_rows(tx: Tx, conflict: Conflict) -> Iterator[Conflict]:
@@ -74,7 +107,13 @@ def copies_in(tx: Tx, duplicate: RowId, conflict: Conflict) -> list[Conflict]:
         return []
     values = _values(tx, conflict)
     others = _open_derived(tx, duplicate, conflict.column)
-    return [each for each in others if values and same_value(_values(tx, each), values)]
+    return [each for each in others if values and _is_between(tx, each, *values.values())]
+
+
+def same_side(tx: Tx, conflict: Conflict, side: Side, copy: Conflict) -> Side:
+    """Return a conflict's side in a copy, which may have the two in the other order if their authors differ."""
+    is_in_order = same_value(_values(tx, copy), _values(tx, conflict))
+    return copy.ours if (side is conflict.ours) is is_in_order else copy.theirs
 
 
 def repeated_by(tx: Tx, conflict: FileConflict) -> set[bytes]:
@@ -123,9 +162,7 @@ def _is_derived_too(tx: Tx, conflict: FileConflict) -> bool:
     row, detail = conflict.row, conflict.detail
     first, second = detail.first.value, detail.second.value
     if detail.column is not None:
-        pairs = {"ours": first, "theirs": second}, {"ours": second, "theirs": first}
-        listed = (_values(tx, each) for each in _open_derived(tx, row, detail.column))
-        return any(same_value(values, pair) for values in listed for pair in pairs)
+        return any(_is_between(tx, each, first, second) for each in _open_derived(tx, row, detail.column))
     edits = [cells for _, cells in _edits_against_deletes(tx, row)]
     if not edits or (first is None) is (second is None):  # both conflicts must be with a delete
         return False
@@ -162,6 +199,11 @@ def _values(tx: Tx, conflict: Conflict) -> dict[str, Any]:
     """Return a conflict's values by side, or nothing if the log lacks one."""
     ours, theirs = (lookup_side(tx, SiteNumbers(), side, conflict.column) for side in (conflict.ours, conflict.theirs))
     return {"ours": ours.value, "theirs": theirs.value} if ours.kept and theirs.kept else {}
+
+
+def _is_between(tx: Tx, conflict: Conflict, one: Any, other: Any) -> bool:
+    values = _values(tx, conflict)
+    return same_value(values, {"ours": one, "theirs": other}) or same_value(values, {"ours": other, "theirs": one})
 
 
 def _is_edit_later(conflict: Conflict) -> bool:

@@ -98,8 +98,8 @@ def _for_duplicates(tx: Tx, pick: Pick) -> Iterator[Pick]:
     for _, duplicate in base_rows.linked(tx, *pick.entry.row, Role.DUPLICATE):
         copies += repeated_conflicts.copies_in(tx, duplicate, record)
     for copy in copies:
-        side = copy.ours if choice is record.ours else copy.theirs
-        yield Pick(Entry.of(copy), choice if isinstance(choice, dict) else side)
+        same = choice if isinstance(choice, dict) else repeated_conflicts.same_side(tx, record, choice, copy)
+        yield Pick(Entry.of(copy), same)
 
 
 class Plan:
