@@ -89,11 +89,12 @@ def keep_value(
     add(tx, row, Detail(VALUE, ours, theirs, column), now_ms, column, ours.value, theirs.rank, status=status)
 
 
-def add(tx: Tx, row: RowId, detail: Detail, now_ms: int, *identity: Any, status: Status = Status.OPEN) -> None:
-    """Record a conflict that hides no row, unless the row has one of this kind and identity already."""
+def add(tx: Tx, row: RowId, detail: Detail, now_ms: int, *identity: Any, status: Status = Status.OPEN) -> bytes:
+    """Record a conflict that hides no row, unless the row has one of this kind and identity already. Return its ID."""
     conflict_id = _id(tx, row, detail.kind, *identity)
     if not _select(tx, "id = ?", conflict_id):
         _save(tx, conflict_id, row, status, _INACTIVE, now_ms, detail)
+    return conflict_id
 
 
 def keep_deleted_row(tx: Tx, row: RowId, values: dict[str, Any]) -> None:

@@ -1,8 +1,9 @@
 """Saving by reinserting, changing a key, counting ids and moving rows all work while another device writes."""
 
 import pytest
-from support.working_copies import adopted, agreed, open_conflicts, sync, with_profile
+from support.working_copies import adopted, agreed, devices, listed, open_conflicts, sync, with_profile
 
+from meshnode.engine.core import ancestry_periods
 from meshnode.features.adoption.sync import id_clashes
 
 
@@ -306,3 +307,24 @@ def test_a_cycle_that_an_application_makes_and_keeps_is_no_conflict(tmp_path):
     b.do("UPDATE f SET up = 'y' WHERE id = 'x'; UPDATE f SET up = 'x' WHERE id = 'z'")
     assert agreed(members, PLACES) == [("x", "y"), ("y", "z")]
     assert kinds(*members) == []
+
+
+@pytest.mark.parametrize("concurrent", [True, False])
+def test_a_late_or_released_file_lists_a_cycle_only_if_no_application_made_it(concurrent, tmp_path):
+    members = a, b, late = devices(tmp_path, 3)
+    for device in members:
+        device.transact(ancestry_periods.announce)
+        device.do(f"{FOLDERS}; {TREE if device is a else ''}")
+        device.adopt()
+    sync(a, b)
+    a.do("UPDATE f SET up = 'z' WHERE id = 'x'")
+    if not concurrent:
+        sync(a, b)
+    b.do("UPDATE f SET up = 'x' WHERE id = 'y'")
+    assert len(listed([a, b])) == concurrent
+    b.release()
+    b.adopt()
+    assert len(listed(members)) == concurrent
+    if concurrent:
+        late.resolve(*late.conflicts(), first=True)
+        assert (listed(members), agreed(members, PLACES)) == ([], [("x", "top"), ("y", "x")])

@@ -1,65 +1,130 @@
 """Report the moves that make a row its own ancestor, such as two folders that were each put into the other.
 
-The schema allows a cycle, and some applications make them on purpose. So the rows stay as they are, and a conflict is
-recorded only if a checkout closes a new cycle out of several devices' writes.
+The schema allows a cycle, and some applications make them on purpose. So the rows stay as they are, and a move that
+closes a cycle in its own file is signed as *deliberate*. A cycle of several devices' moves is a conflict if none is.
+Where the last move has no ancestry to say so, it is one only in the files in which a checkout closes it.
 
 A *checkout* writes the store's changes to the file. `before` and `after` have its rows as the file shows them, or None.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Final, TypeAlias
 
-from meshnode.engine.apply.local_changes import LocalChange
+from msgspec.structs import replace
+
+from meshnode.engine.apply.local_changes import LocalChange, View
+from meshnode.engine.core.ancestry_periods import periods
+from meshnode.errors import UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference, Values, differing
 from meshnode.features.adoption.file_conflicts import CYCLE, Detail, FileConflict, Version
 from meshnode.features.adoption.sync import base_rows, store_rows
-from meshnode.features.adoption.sync.base_rows import BaseRow, Role
+from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Role
 from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.signing_queue import SigningPage
 from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.ancestry import decode_untrusted
 from meshnode.model.conflict import Status
-from meshnode.store.tables import whole_rows
+from meshnode.model.hlc import Rank
+from meshnode.store.log import event_log
+from meshnode.store.tables import pending_rows, whole_rows
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.queries import key_of
 
 _TEXT: Final = "two moves have made this row its own ancestor; preferring one undoes the other"
+_TOGETHER: Final = b"cycle"  # the changeset that keeps the rows of a cycle in one checkout
 
 Bases: TypeAlias = Mapping[RowId, BaseRow | None]
 
 
+class FileCycles:
+    """The cycles that the file has through the rows that are about to be signed."""
+
+    def __init__(self, workspace: Workspace) -> None:
+        self._workspace = workspace
+        self._columns: dict[RowId, set[str]] = {}  # those by which each row is in a cycle
+        self._found: list[RowId] = []
+
+    def examine(self, page: SigningPage) -> None:
+        """Look for cycles through the page's rows that have been moved, or matched with the store's."""
+        for table in self._workspace.tables.values():
+            for reference in _self_references(table):
+                changes = dict(page.changes_to_known_rows(table.no))
+                found = {key for key, each in changes.items() if each.action is Action.FOUND}
+                moved = (key for key, each in changes.items() if not set(reference.columns).isdisjoint(each.written))
+                for cycle in _cycles(_Parents(self._workspace, table, reference, {}).of, sorted({*found, *moved})):
+                    for key in cycle:
+                        self._columns.setdefault((table.no, key), set()).update(reference.columns)
+                    if not found.isdisjoint(cycle):
+                        self._found += [(table.no, key) for key in cycle]
+
+    def mark(self, row: RowId, change: LocalChange) -> LocalChange:
+        """Return a change to a row, marked as deliberate in the columns by which the row is in a cycle."""
+        if row not in self._columns or self._columns[row].isdisjoint(change.columns or ()):
+            return change
+        return replace(change, view=replace(change.view or View(), deliberate=self._columns[row]))
+
+    def queue_found(self) -> None:
+        """Make a checkout examine the cycles that the file had when it was adopted."""
+        if self._found:
+            pending_rows.add(self._workspace.tx, self._found, _TOGETHER)
+
+
 def record(workspace: Workspace, before: Bases, after: Bases) -> None:
-    """Record the cycles that a checkout closes, and end the conflicts about those that are gone."""
+    """Bring the conflicts about cycles up to date after a checkout."""
+    tx = workspace.tx
     for table in workspace.tables.values():
         references = _self_references(table)
-        for conflict in file_conflicts.undecided(workspace.tx, table.no, CYCLE) if references else ():
-            if _cycle_through(workspace, conflict.row) is None:
-                file_conflicts.set_status(workspace.tx, conflict.id, Status.RESOLVED)
+        undecided = file_conflicts.undecided(tx, table.no, CYCLE) if references else []
+        current = set()
         for reference in references:
-            _record_new_cycles(workspace, table, reference, before, after)
+            for key, detail in _conflicts(workspace, table, reference, before, after, {x.row[1] for x in undecided}):
+                ranks = detail.first.rank, detail.second.rank
+                current.add(file_conflicts.add(tx, (table.no, key), detail, workspace.now_ms, *ranks))
+        # A new one may have been closed before, while one of its rows was hidden.
+        for conflict_id in sorted(current ^ {each.id for each in undecided}):
+            file_conflicts.set_status(tx, conflict_id, Status.OPEN if conflict_id in current else Status.RESOLVED)
 
 
-def _record_new_cycles(
-    workspace: Workspace, table: BoundTable, reference: Reference, before: Bases, after: Bases
-) -> None:
-    """Record the cycles along one foreign key that include a row to which the checkout gives another parent."""
+def _conflicts(
+    workspace: Workspace, table: BoundTable, reference: Reference, before: Bases, after: Bases, listed: set[bytes]
+) -> Iterator[tuple[bytes, Detail]]:
+    """Yield the conflicts along one foreign key that involve a checkout's rows, or those with a `listed` conflict."""
     moved: dict[bytes, Values] = {}  # as they were before
-    for (table_no, key), new in after.items():
-        old = before[table_no, key]
-        if table_no != table.no or old is None or new is None or old.hidden or new.hidden:
-            continue
-        if differing(old.file_row, new.file_row, reference.columns):
+    shown = {key: new for (table_no, key), new in after.items() if table_no == table.no and new and not new.hidden}
+    for key, new in shown.items():
+        old = before[table.no, key]
+        if old is not None and not old.hidden and differing(old.file_row, new.file_row, reference.columns):
             moved[key] = old.mesh_row
-    cycles = _cycles(_Parents(workspace, table, reference, {}), sorted(moved))
-    if not cycles:
-        return
-    # A cycle that was there before the checkout is the application's own, or is recorded already.
-    in_old_cycle = {key for each in _cycles(_Parents(workspace, table, reference, before), moved) for key in each}
-    for cycle in cycles:
+    parents = _Parents(workspace, table, reference, after)
+    # No row of a cycle is shown without its parent, so a cycle that enters the file does so in one checkout.
+    entering = (cycle[0] for cycle in _cycles(parents.among_given, shown))
+    for cycle in _cycles(parents.of, sorted({*moved, *listed, *entering})):
+        moves = sorted(_moves(workspace, table, reference, cycle), key=lambda move: move[1].rank, reverse=True)
+        other = next((each for each in moves if each[1].site != moves[0][1].site), None)
+        if other is None:
+            continue
         moved_in_cycle = {key: moved[key] for key in cycle if key in moved}
-        if moved_in_cycle and in_old_cycle.isdisjoint(cycle):
-            _record_cycle(workspace, table, reference, cycle, moved_in_cycle)
+        is_deliberate = _is_deliberate(workspace, reference, [move.rank for _, move in moves])
+        if is_deliberate is None and listed.isdisjoint(cycle):  # it is the application's if the file had it before
+            earlier = _cycles(_Parents(workspace, table, reference, before).of, moved_in_cycle)
+            is_deliberate = not moved_in_cycle or any(set(each).intersection(cycle) for each in earlier)
+        if not is_deliberate:
+            (key, last), (other_key, other_move) = sides = moves[0], other
+            undo = [_former_parent(workspace, table, reference, *each, moved_in_cycle) for each in sides]
+            yield key, Detail(CYCLE, last, other_move, text=_TEXT, rival=other_key, undo=undo)
+
+
+def _is_deliberate(workspace: Workspace, reference: Reference, moves: Collection[Rank]) -> bool | None:
+    """Return whether a move was signed as deliberate, or None if the last one is evicted or has no ancestry."""
+    cells = event_log.ancestry_cells(workspace.tx, moves)
+    for claims in map(decode_untrusted, filter(None, cells.values())):
+        if any(claims.get(name, claims[None]).is_deliberate for name in reference.columns):
+            return True
+    last = max(moves)
+    return False if last in cells and periods(workspace.context, workspace.tx).start(last) is not None else None
 
 
 def undo_move(workspace: Workspace, conflict: FileConflict, *, first: bool) -> list[LocalChange]:
@@ -73,6 +138,8 @@ def undo_move(workspace: Workspace, conflict: FileConflict, *, first: bool) -> l
     if _cycle_through(workspace, (table.no, key)) is None:
         return []
     cells = detail.undo[0 if first else 1]
+    if _lacks_required(table, cells):
+        raise UsageError("this device does not know where that row was: move it yourself, or decide on another device")
     changes = [table.change(key_of(key), cells)]
     # Write the other move again, or an opposite decision on another device would undo it too, without a conflict.
     kept = store_rows.load(workspace.tx, table, kept_key)
@@ -84,32 +151,34 @@ def undo_move(workspace: Workspace, conflict: FileConflict, *, first: bool) -> l
 class _Parents:
     """Finds each shown row's parent along one foreign key.
 
-    `earlier` has rows as they were before a checkout, and overrides the stored ones. A *claim* is an encoded unique
-    value.
+    `given` has versions of rows that override the stored ones. A *claim* is an encoded unique value.
     """
 
-    def __init__(self, workspace: Workspace, table: BoundTable, reference: Reference, earlier: Bases) -> None:
+    def __init__(self, workspace: Workspace, table: BoundTable, reference: Reference, given: Bases) -> None:
         self._tx, self._table_no, self._reference = workspace.tx, table.no, reference
-        self._earlier = {row[1]: base for row, base in earlier.items() if row[0] == table.no}
-        shown = ((key, base) for key, base in self._earlier.items() if base and not base.hidden)
+        self._given = {row[1]: base for row, base in given.items() if row[0] == table.no}
+        shown = ((key, base) for key, base in self._given.items() if base and not base.hidden)
         self._holders = {claim: key for key, base in shown for claim in base.claims}
 
     def of(self, key: bytes) -> bytes | None:
         """Return the key of a row's parent, or None if the row is hidden or has none."""
-        base = self._earlier[key] if key in self._earlier else base_rows.get(self._tx, (self._table_no, key))
-        claim = (
-            None
-            if base is None or base.hidden
-            else self._reference.target.claim(self._reference.parent_values(base.file_row))
-        )
-        if claim is None:
+        if (claim := self._claim(key)) is None:
             return None
-        # Find the row with the referenced value. A stored row counts only if no earlier version overrides it.
         stored = (row[1] for _, row in base_rows.linked(self._tx, self._table_no, claim, Role.HOLDER))
-        return self._holders.get(claim) or next((each for each in stored if each not in self._earlier), None)
+        return self._holders.get(claim) or next((each for each in stored if each not in self._given), None)
+
+    def among_given(self, key: bytes) -> bytes | None:
+        """Return the key of a row's parent if that is one of the given rows, which takes no query."""
+        return self._holders.get(self._claim(key) or b"")
+
+    def _claim(self, key: bytes) -> bytes | None:
+        base = self._given[key] if key in self._given else base_rows.get(self._tx, (self._table_no, key))
+        if base is None or base.hidden:
+            return None
+        return self._reference.target.claim(self._reference.parent_values(base.file_row))
 
 
-def _cycles(parents: _Parents, keys: Iterable[bytes]) -> list[list[bytes]]:
+def _cycles(parent_of: Callable[[bytes], bytes | None], keys: Iterable[bytes]) -> list[list[bytes]]:
     """Return the cycles among these rows and their ancestors, visiting each row once."""
     found, seen = [], set[bytes]()
     for start in keys:
@@ -118,7 +187,7 @@ def _cycles(parents: _Parents, keys: Iterable[bytes]) -> list[list[bytes]]:
         while key is not None and key not in seen:
             seen.add(key)
             path.append(key)
-            key = parents.of(key)
+            key = parent_of(key)
         if key in path:
             found.append(path[path.index(key) :])
     return found
@@ -128,38 +197,31 @@ def _cycle_through(workspace: Workspace, row: RowId) -> Reference | None:
     """Return the reference by which a row is its own ancestor, or None."""
     table = workspace.tables[row[0]]
     for reference in _self_references(table):
-        if any(row[1] in cycle for cycle in _cycles(_Parents(workspace, table, reference, {}), [row[1]])):
+        if any(row[1] in cycle for cycle in _cycles(_Parents(workspace, table, reference, {}).of, [row[1]])):
             return reference
     return None
 
 
-def _record_cycle(
-    workspace: Workspace, table: BoundTable, reference: Reference, cycle: list[bytes], moved: Mapping[bytes, Values]
-) -> None:
-    """Record a conflict between the cycle's latest move and the latest by another device, if there is one.
+def _former_parent(
+    workspace: Workspace,
+    table: BoundTable,
+    reference: Reference,
+    key: bytes,
+    move: Version,
+    moved: Mapping[bytes, Values],
+) -> Values:
+    """Return the cells that undo a move. `moved` has the cycle's rows that this checkout has moved, as they were."""
+    events = [each for each in whole_rows.history(workspace.tx, table.no, key) if each.rank < move.rank]
+    logged = (whole_rows.undeleted(events[:end]) for end in range(len(events), 0, -1))
+    former = moved.get(key) or next((each for each in logged if differing(each, move.value, reference.columns)), None)
+    # A row that was inserted there, or whose history is gone, goes where the cycle was attached, or else to the top.
+    if former is None or _lacks_required(table, {name: former.get(name) for name in reference.columns}):
+        former = moved[min(moved)] if moved else {}
+    return {name: former.get(name) for name in (*reference.columns, reference.cell)}
 
-    `moved` has the rows that this checkout has moved, as they were.
-    """
 
-    def undo(key: bytes, move: Version) -> Values:
-        """Return the cells that give a row the parent that it had before a move."""
-        events = [each for each in whole_rows.history(workspace.tx, table.no, key) if each.rank < move.rank]
-        # A row that was inserted there, or whose history is gone, goes where the cycle was attached.
-        fallback = moved[min(moved)]
-        former = moved.get(key) or (whole_rows.undeleted(events) if events else fallback)
-        if any(former.get(name) is None and table.app.columns[name].not_null for name in reference.columns):
-            former = fallback
-        return {name: former.get(name) for name in (*reference.columns, reference.cell)}
-
-    moves = sorted(_moves(workspace, table, reference, cycle), key=lambda move: move[1].rank)
-    (key, last), *earlier = reversed(moves)
-    for other_key, other in earlier:
-        if other.site != last.site:
-            detail = Detail(
-                CYCLE, last, other, text=_TEXT, rival=other_key, undo=[undo(key, last), undo(other_key, other)]
-            )
-            file_conflicts.add(workspace.tx, (table.no, key), detail, workspace.now_ms, last.rank, other.rank)
-            return
+def _lacks_required(table: BoundTable, cells: Values) -> bool:
+    return any(cells.get(name, ...) is None and column.not_null for name, column in table.app.columns.items())
 
 
 def _moves(

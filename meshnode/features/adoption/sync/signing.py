@@ -41,6 +41,7 @@ from meshnode.features.adoption.migrations.doubts import Doubt
 from meshnode.features.adoption.sync import (
     base_rows,
     current_rows,
+    cycles,
     exemptions,
     id_clashes,
     key_changes,
@@ -93,6 +94,7 @@ def sign(workspace: Workspace) -> Signed:
     rows = 0
     new_doubts: list[Doubt] = []
     up_to_date: list[RowId] = []  # the signed rows that need no checkout
+    file_cycles = cycles.FileCycles(workspace)
 
     @cache
     def earliest_ms(table_no: int) -> int:
@@ -111,16 +113,18 @@ def sign(workspace: Workspace) -> Signed:
         nonlocal rows
         for page in pages():
             rows += len(page.rows)
+            file_cycles.examine(page)
             for row, at_ms in page.rows.items():
                 signed_ms = min(max(at_ms, earliest_ms(row[0])), workspace.now_ms)
                 for change in _sign_row(workspace, page, row, at_ms, new_doubts, may_sign):
-                    yield signed_ms, change
+                    yield signed_ms, file_cycles.mark(row, change)
             page.flush()
             up_to_date.extend(page.current)
 
     events = write_captured(context, tx, dated_changes())
     current_rows.skip_checkout(workspace, up_to_date)
     pending_rows.add(tx, id_clashes.hidden_neighbors(workspace, up_to_date))  # as their checkout would have done
+    file_cycles.queue_found()
     if new_doubts:
         changes = doubts.settle(workspace, new_doubts)
         events += write_captured(context, tx, ((workspace.now_ms, each) for each in changes))

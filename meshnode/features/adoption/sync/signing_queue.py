@@ -5,10 +5,11 @@ A row's *base* records what the application's file holds, including the change t
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import closing
 
 from meshnode.features.adoption.sync import base_rows, current_rows, store_rows
-from meshnode.features.adoption.sync.base_rows import BaseRow
+from meshnode.features.adoption.sync.base_rows import BaseRow, Unsigned
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.store.tables import pending_rows, row_states
@@ -62,6 +63,12 @@ class SigningPage:
         if row not in self._bases:
             self._bases[row] = base_rows.get(workspace.tx, row)
         return self._bases[row]
+
+    def changes_to_known_rows(self, table_no: int) -> Iterator[tuple[bytes, Unsigned]]:
+        """Yield the key and the captured change of each of a table's rows for which the store has an event."""
+        for row, base in self._bases.items():
+            if row[0] == table_no and row not in self._without_events and base and base.unsigned:
+                yield row[1], base.unsigned
 
     def stored(self, row: RowId) -> StoreRow | None:
         """Return the store's version of a row, or None if it has no event."""
