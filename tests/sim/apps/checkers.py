@@ -22,7 +22,6 @@ from sim.chance import Chance
 from sim.watch import EXCUSE
 
 HIDING: Final = ("unique", "id", "orphan", "invalid")  # kinds of conflict that hide a whole row
-PER_FILE: Final = ("value", "cycle")  # kinds that depend on what one file held earlier, which no event records
 RETENTION: Final = ("compaction", "eviction", "history_days")
 FEW_CONFLICTS: Final = 5  # of more, only a sample is resolved, because each side costs a restart
 CONTENT_WAIT_S: Final = 5
@@ -238,9 +237,11 @@ def _merged_with(state: State, name: str | None) -> set[str | None]:
 async def same_conflicts(state: State) -> Findings:
     """Every device lists the same conflicts, unless one ran an earlier release."""
     listed = {device: {each.id: each for each in state.open_conflicts(device)} for device in state.mesh.members}
+    # These depend on what one file held earlier, which no remaining event records.
+    per_file = ("value", "cycle") if state.mesh.has("eviction") else ("value",)
     for one, other in () if state.mesh.has("upgrade") else permutations(listed, 2):
         for each in listed[one].values():
-            if each.kind not in PER_FILE and each.id not in listed[other]:
+            if each.kind not in per_file and each.id not in listed[other]:
                 yield Finding(f"{other.name} does not list {one.name}'s {describe(each)}")
 
 
