@@ -111,9 +111,10 @@ async def test_a_rebuild_drops_only_the_damaged_definition(a: Node) -> None:
     async with Node(home, config=loopback()) as node:
         await node.import_rows(TABLE, [note(2)])
         assert (await node.check()).differences
+    intact += sql(home, "SELECT record FROM meshnode_schema_records WHERE name = 'pauses'")  # signed with that write
     await asyncio.to_thread(done, home, "check", "--repair")
     assert sql(home, "SELECT record FROM meshnode_schema_records") == intact
     async with Node(home, config=loopback()) as node:
         assert not (await node.check()).differences
     names = sql(home, "SELECT name FROM meshnode_schema_records ORDER BY 1")
-    assert names == [(None,), (TABLE,), ("other",)]
+    assert names == [(None,), (TABLE,), ("other",), ("pauses",)]
