@@ -1,4 +1,4 @@
-"""An edit that crossed a key change ends up under the new key, however late it was signed."""
+"""An edit or a delete that crossed a key change can be applied to the new key, however late it was signed."""
 
 import pytest
 from support.working_copies import agreed, open_conflicts, sync, with_profile
@@ -19,4 +19,32 @@ def test_an_edit_of_the_only_column_does_not_keep_the_old_key(tmp_path, is_signe
     sync(a, b)
     b.resolve(*b.bench.read(conflict_store.open_deletes), first=True)
     assert agreed([a, b], "SELECT * FROM tags") == [("new", "blue")]
+    assert open_conflicts(a, b) == []
+
+
+@pytest.mark.parametrize("when", ["before", "after", "signed late"])
+def test_a_delete_that_a_key_change_has_missed_is_a_conflict(tmp_path, when):
+    schema, rows = "CREATE TABLE tags (name TEXT PRIMARY KEY, color)", "INSERT INTO tags VALUES ('old', 'red')"
+    a, b = with_profile(tmp_path, schema, None, rows)
+    writes = [(a, "UPDATE tags SET name = 'new'"), (b, "DELETE FROM tags")]
+    for device, sql in reversed(writes) if when == "before" else writes:
+        device.do(sql)
+    a.settle()
+    if when == "signed late":
+        b.receive(a)
+    assert agreed([a, b], "SELECT * FROM tags") == [("new", "red")]
+    (conflict,) = open_conflicts(a, b)
+    b.resolve(conflict, first=True)
+    assert agreed([a, b], "SELECT * FROM tags") == open_conflicts(a, b) == []
+
+
+@pytest.mark.parametrize("is_signed", [True, False])
+def test_the_same_key_change_on_two_devices_is_no_conflict(tmp_path, is_signed):
+    a, b = with_profile(tmp_path, "CREATE TABLE tags (name TEXT PRIMARY KEY)", None, "INSERT INTO tags VALUES ('old')")
+    for device in (a, b):
+        device.do("UPDATE tags SET name = 'new'")
+    a.settle()
+    if not is_signed:
+        b.receive(a)
+    assert agreed([a, b], "SELECT * FROM tags") == [("new",)]
     assert open_conflicts(a, b) == []

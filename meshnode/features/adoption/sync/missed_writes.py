@@ -2,30 +2,41 @@
 
 Renumbering copies a row and deletes its old key. A write that the copy missed is concurrent with that delete (profile
 §27), and its author repeats it on the copy. Without ancestry, an edit stays a conflict about the old key.
+
+After any other key change it is not certain that the row is still the same, so a missed delete becomes a conflict.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import permutations
 
 from msgspec.structs import replace
 
 from meshnode.engine.apply.local_changes import DELETED, LocalChange, View
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.ancestry_periods import periods
+from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import MERGED, Values, differing, same_value
+from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.sync import key_changes, limits, store_rows
+from meshnode.features.adoption.sync.key_changes import Fate
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.merge.heads import KEY_ONLY, Kind, RowHeads, Write
 from meshnode.model.blobs import LargeValue
+from meshnode.model.hlc import Rank
+from meshnode.model.tokens import without_internal
 from meshnode.store.tables import whole_rows
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.row_heads import HeadReader
 
 
 def repeat(workspace: Workspace, row: RowId) -> dict[RowId, list[LocalChange]]:
-    """Return the changes that repeat this device's missed writes to a row that is gone, by row."""
+    """Return the changes that repeat this device's missed writes to a row that is gone, by row.
+
+    A missed delete that cannot be repeated is recorded as a conflict.
+    """
     context, tx, table = workspace.context, workspace.tx, workspace.tables[row[0]]
     old = store_rows.load(tx, table, row[1])
     replicated = context.destination(tx, context.tables.numbered(tx, table.no))
@@ -38,12 +49,30 @@ def repeat(workspace: Workspace, row: RowId) -> dict[RowId, list[LocalChange]]:
     key = next((key for each, key in new_keys.items() if key and each.site != context.site and each.claims), None)
     new = None if key is None else store_rows.load(tx, table, key)
     if key is None or new is None or not new.whole:
+        _list_missed_deletes(workspace, row, heads.heads(None))
         return {}
     move = _Move(workspace, row, heads, old, new)
     # This device's own delete of the row, as opposed to a move.
     delete = next((each for each in new_keys if each.site == context.site and not new_keys[each]), None)
     changes = move.repeat_edits() if delete is None else move.repeat_delete(delete)
     return {row: changes, (table.no, key): []} if changes else {}  # the empty entry has the new key decided again
+
+
+def _list_missed_deletes(workspace: Workspace, row: RowId, deletes: list[Write]) -> None:
+    """Record a conflict if a row's concurrent deletes are a plain one by this device, and another's key change."""
+    site, table = workspace.context.site, workspace.tables[row[0]]
+    for own, other in permutations(deletes, 2):
+        if own.site == site != other.site and key_changes.trace(workspace, table, row[1], own.rank) is Fate.DELETED:
+            list_missed_delete(workspace, row, Version(own.rank, None), other.rank)
+
+
+def list_missed_delete(workspace: Workspace, row: RowId, ours: Version, theirs: Rank) -> None:
+    """Record a conflict with this device's delete of a row, if the unseen delete `theirs` has moved it to a new key."""
+    table = workspace.tables[row[0]]
+    key = key_changes.trace(workspace, table, row[1], theirs)
+    if isinstance(key, bytes) and (new := store_rows.load(workspace.tx, table, key)) and new.whole:
+        moved = Version(theirs, without_internal(new.values))
+        file_conflicts.keep_value(workspace.tx, (table.no, key), None, ours, moved, workspace.now_ms)
 
 
 class _Move:

@@ -58,7 +58,7 @@ from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import without_internal
 from meshnode.store.log import event_log, watermarks
-from meshnode.store.tables import token_keys, whole_rows
+from meshnode.store.tables import row_heads, token_keys, whole_rows
 from meshnode.store.tables.deleted_values import DeletedValues
 from meshnode.store.tables.pending_rows import RowId, by_table
 from meshnode.store.tables.value_lookup import load_side
@@ -123,11 +123,14 @@ class Repairs:
     def _repeat_missed(self, decided: list[RowId]) -> dict[RowId, list[LocalChange]]:
         """Return the changes that repeat this device's writes to rows which another device has renumbered."""
         workspace, changes = self._workspace, dict[RowId, list[LocalChange]]()
-        for row in (each for each in decided if workspace.tables[each[0]].app.has_moving_key):
-            # A deleted row has no verdict, unless a concurrent edit has left it incomplete.
-            is_gone = row not in self._verdicts or self._verdicts[row].base.hidden is Hidden.INCOMPLETE
-            if is_gone and row not in self._repaired and may_write(workspace.context):
-                changes.update(missed_writes.repeat(workspace, row))
+        # A deleted row has no verdict, unless a concurrent edit has left it incomplete.
+        verdicts = self._verdicts
+        gone = (row for row in decided if row not in verdicts or verdicts[row].base.hidden is Hidden.INCOMPLETE)
+        for table_no, keys in by_table(row for row in gone if row not in self._repaired).items():
+            with_concurrent_writes = row_heads.load(workspace.tx, table_no, keys)
+            for key in keys if may_write(workspace.context) else ():
+                if key in with_concurrent_writes or workspace.tables[table_no].app.has_moving_key:
+                    changes.update(missed_writes.repeat(workspace, (table_no, key)))
         self._repaired.update(row for row in changes if changes[row])  # the new keys have empty entries
         return changes
 

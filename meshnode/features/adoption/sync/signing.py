@@ -47,6 +47,7 @@ from meshnode.features.adoption.sync import (
     key_changes,
     limits,
     merged_rows,
+    missed_writes,
     references,
 )
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Role, Unsigned
@@ -181,6 +182,10 @@ def _sign_row(
         changes = [replace(each, view=View(uncertain=outcome.uncertain)) for each in changes]
     if outcome.base is None:
         file_conflicts.keep_deleted_row(workspace.tx, row, base.values)  # its open conflicts may have to restore it
+    is_plain_delete = unsigned.action is Action.DELETE and unsigned.new_key is None
+    if is_plain_delete and stored is not None and not stored.whole and stored.state.tombstone:
+        own_delete = Version.local(workspace.context.site, at_ms, None)
+        missed_writes.list_missed_delete(workspace, row, own_delete, stored.state.tombstone)
     if changes and unsigned.new_key is not None:
         # The delete is half of a key change. Sign the new key now, because the two must be adjacent.
         delete, *duplicate_deletes = changes
