@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from meshnode.api.views.common import Values
 from meshnode.codec import cbor
-from meshnode.engine.apply.local_changes import LocalChange, View
+from meshnode.engine.apply.local_changes import DELETED, LocalChange, View
 from meshnode.engine.apply.local_writes import write_changes
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
@@ -181,8 +181,9 @@ class Plan:
         # Each event lists the conflicts that it settles, so that other devices close them too.
         for at, change in enumerate(changes):
             row = self._row_of(change)
-            if settled_ids.get(row) or row in unwanted:
-                view = View(settles=frozenset(settled_ids.get(row, ())), deliberate=[None] if row in unwanted else ())
+            if (settled := settled_ids.get(row, set())) or row in unwanted:
+                unseen = dict.fromkeys(self._undecided_edits(row, settled), DELETED)
+                view = View(stale=unseen, settles=frozenset(settled), deliberate=[None] if row in unwanted else ())
                 changes[at] = replace(change, view=view)
         if workspace is None:  # no adopted file is involved
             events = write_changes(context, tx, changes, changeset=True) if changes else []
