@@ -59,7 +59,7 @@ class Conflict:
 
     @property
     def cells(self) -> Mapping[str, Rank]:
-        """The event of each cell that is in conflict with a delete, if the conflict was derived."""
+        """The event of each cell in conflict with a delete. Inferred conflicts store these only in place of values."""
         return self.ours.cells or self.theirs.cells or {}
 
     @property
@@ -100,7 +100,7 @@ def add(tx: Tx, conflict: Conflict) -> bool:
             conflict.recorded_ms,
             _next_change(tx),
             int(conflict.derived),
-            _packed_cells(conflict.cells),
+            _packed_cells(conflict.cells) if conflict.derived or _packed(conflict.ours) is None else None,
         ),
     )
     # An open conflict's attachments are downloaded even on demand, and undoing a delete may need any of the row's.

@@ -148,7 +148,7 @@ class RowConflicts:
         if relation is None and has_reference(values):
             relation, position = Relation.UNKNOWN, self._evidence.position(our_rank)
         if relation is not None and position is not None and len(values) == len(own):
-            ours = Side(our_rank, None if theirs.is_write else values)
+            ours = Side(our_rank, None) if theirs.is_write else Side(our_rank, values, cells=own)
             self._record_unless_history(DetectedConflict(None, ours, position, theirs, relation))
 
     def _compare_columns(self, ours: Mapping[str, Rank], rank: Rank, columns: Columns) -> None:
@@ -281,7 +281,7 @@ class RowConflicts:
                     self._end(pair, CONTINUED)
                 return
             assert not isinstance(ours.value, dict)
-            ours = replace(ours, value={column: ours.value})
+            ours = replace(ours, value={column: ours.value}, cells={column: ours.rank})
             column = None
         agreed = ours.kept and same_value(ours.value, value)
         self._record(DetectedConflict(column, ours, pair.position, Side(rank, value), relation, agreed))
@@ -291,11 +291,11 @@ class RowConflicts:
         """Compare columns after the other author recreated the row. Close the row conflict if it wrote all of ours."""
         # Our cells that conflicted with the delete. They are unknown if they were too large to be `kept`.
         written = pair.ours.value if isinstance(pair.ours.value, dict) else {}
+        ranks = pair.ours.cells or {}
         for name in written.keys() & columns.keys():
-            mine, theirs = Side(pair.ours.rank, written[name]), Side(rank, columns[name])
-            self._record(
-                DetectedConflict(name, mine, pair.position, theirs, relation, same_value(mine.value, theirs.value))
-            )
+            mine, theirs = Side(ranks.get(name, pair.ours.rank), written[name]), Side(rank, columns[name])
+            position = self._evidence.position(mine.rank) or pair.position
+            self._record(DetectedConflict(name, mine, position, theirs, relation, same_value(mine.value, theirs.value)))
         if pair.ours.kept and written.keys() <= columns.keys():
             self._end(pair, CONTINUED)
 
@@ -342,6 +342,7 @@ def _add_to_delete_conflict(on_row: _Pair, column: str, ours: Side) -> bool:
         return False
     assert not isinstance(ours.value, dict)
     if column not in cells and isinstance(on_row.stored, DetectedConflict):
-        on_row.ours = on_row.stored.ours = replace(on_row.ours, value={column: ours.value, **cells})
+        ranks = {column: ours.rank, **(on_row.ours.cells or dict.fromkeys(cells, on_row.ours.rank))}
+        on_row.ours = on_row.stored.ours = replace(on_row.ours, value={column: ours.value, **cells}, cells=ranks)
         return True
     return column in cells and same_value(cells[column], ours.value)

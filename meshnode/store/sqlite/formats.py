@@ -682,7 +682,7 @@ SELECT 'own_removed', value FROM meshnode_meta WHERE name = 'clock' AND EXISTS (
 
 -- 1 while the conflict follows from ancestry. Neither side need be this node's then.
 ALTER TABLE meshnode_conflicts ADD COLUMN derived INTEGER NOT NULL DEFAULT 0;
--- In a derived conflict with a delete, a CBOR map from each written column to the rank of its event
+-- In a conflict with a delete, a CBOR map from each written column to the rank of its event
 ALTER TABLE meshnode_conflicts ADD COLUMN cells BLOB;
 CREATE INDEX meshnode_conflicts_derived ON meshnode_conflicts (table_no, key) WHERE derived = 1;
 DROP INDEX meshnode_conflicts_site;

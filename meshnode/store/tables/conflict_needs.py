@@ -13,8 +13,10 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 from functools import cached_property
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from meshnode.codec import cbor
+from meshnode.errors import CodecError
 from meshnode.model.blobs import Blob, attachments_in, blobs_in
 from meshnode.model.event import Event
 from meshnode.model.hlc import Rank
@@ -31,7 +33,7 @@ from meshnode.store.tables.whole_rows import undeleted
 
 _OF_ENGINE: Final = """
     SELECT table_no, key, status = 'open', column_name, ours, theirs, our_value NOT NULL AND their_value NOT NULL,
-        derived
+        derived, cells
     FROM meshnode_conflicts WHERE watched = 1 AND (status = 'open' OR column_name IS NULL)"""
 _OF_FILES: Final = """
     SELECT table_no, key, status = 'open', active FROM meshnode_file_conflicts
@@ -49,6 +51,15 @@ class _Conflict(NamedTuple):
     has_values: bool = True  # the ledger holds the values of both sides
     is_derived: bool = False
     hides_row: bool = False
+
+
+def _cell_ranks(packed: bytes | None) -> list[Rank]:
+    """Return the events that wrote the cells of a conflict with a delete."""
+    try:
+        cells: Any = packed and cbor.decode_untrusted(packed)
+    except CodecError:  # `check` reports a damaged conflict
+        return []
+    return list(cells.values()) if isinstance(cells, dict) else []
 
 
 class ConflictNeeds:
@@ -144,10 +155,9 @@ class ConflictNeeds:
     def _conflicts(self) -> dict[RowId, list[_Conflict]]:
         """The conflicts of both ledgers, by row: the open ones, and acknowledged ones about a whole row."""
         by_row = defaultdict(list)
-        for table_no, key, is_open, column, ours, theirs, has_values, derived in self._tx.execute(_OF_ENGINE):
-            by_row[table_no, key].append(
-                _Conflict(bool(is_open), column, (ours, theirs), bool(has_values), bool(derived))
-            )
+        for table_no, key, is_open, column, ours, theirs, has_values, derived, cells in self._tx.execute(_OF_ENGINE):
+            sides = (ours, theirs, *_cell_ranks(cells))
+            by_row[table_no, key].append(_Conflict(bool(is_open), column, sides, bool(has_values), bool(derived)))
         for table_no, key, is_open, active in self._tx.execute(_OF_FILES):
             by_row[table_no, key].append(_Conflict(bool(is_open), hides_row=bool(active)))
         return dict(by_row)

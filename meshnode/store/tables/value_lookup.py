@@ -38,7 +38,7 @@ def lookup_side(tx: Tx, sites: SiteNumbers, side: Side, column: str | None) -> S
         return side
     if side.cells is not None:  # several writes against a delete, with a rank for each cell
         cells = lookup_values(tx, sites, side.cells)
-        return Side(side.rank, cells) if len(cells) == len(side.cells) else side
+        return Side(side.rank, cells, cells=side.cells) if len(cells) == len(side.cells) else side
     event = lookup_event(tx, sites, side.rank)
     if event is None or not event.columns:
         return side

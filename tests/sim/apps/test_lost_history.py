@@ -392,3 +392,22 @@ def test_a_write_from_the_backup_does_not_let_later_ones_replace_lost_writes():
         await a.flush()
 
     assert play(script, schema=TEXT_KEYS).findings == []
+
+
+def test_an_inferred_conflict_with_a_delete_keeps_a_large_value_of_an_earlier_write():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v1')")
+        await act(mesh, a, "sync", "cut")
+        for device, sql in (
+            (b, f"UPDATE t0 SET a = '{mesh.history.issue('x' * 2 * PAYLOAD_BYTES)}'"),
+            (a, "UPDATE t0 SET a = 'v2'"),
+            (a, "DELETE FROM t0"),
+            (b, "UPDATE t0 SET b = 'v3'"),
+        ):
+            await mesh.execute(device, sql)
+            await asyncio.sleep(1)
+        for device in (a, b):
+            await act(mesh, device, "sync", "compact")
+
+    assert play(script, "upgrade", schema=TEXT_KEYS).findings == []
