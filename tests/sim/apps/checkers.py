@@ -376,6 +376,12 @@ async def _choose(state: State, device: Device, conflict: ConflictView, side: Si
     mesh.happened["sides chosen"] += 1
     await device.flush()
     missing = writes - mesh.view(device).keys()
+    old_key = key_of(conflict.key)
+    # An incomplete row's side also lists the cells that it did not edit, which may have changed under a new key.
+    is_moved = conflict.kind == "incomplete" and old_key not in map(key_of, mesh.rows(device)[conflict.table])
+    if is_moved and (outdated := {each for each in missing if each.replaced_under - {old_key}}):
+        state.excuse("replaced under the row's new key")
+        missing -= outdated
     conflicts = await device.node.conflicts(everything=True)
     lost = missing - _listed(mesh, conflicts)
     for each in conflicts if conflict.column is not None else ():

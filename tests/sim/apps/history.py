@@ -42,6 +42,7 @@ class Write:
     cell: Cell  # where it was written
     step: int
     replaced: list[tuple[str, int]] = field(default_factory=list)  # the device and step of each who saw and removed it
+    replaced_under: set[tuple[Any, ...]] = field(default_factory=set)  # the keys that its row had at those times
     rejected: bool = False  # a user chose the other side of its conflict, although the file may still have shown it
     repeated: bool = False  # a user wrote it again: by moving its row, reverting or resolving
     put_back: bool = False  # an old copy of a file had it, after it was replaced
@@ -107,6 +108,8 @@ class History:
         """Record what a user did to a file."""
         seen, left = self.view(before), self.view(after)
         self.replace(device, seen.keys() - left.keys())
+        for write in seen.keys() - left.keys():
+            write.replaced_under.add(seen[write].key)
         for write, cell in left.items():
             write.repeated |= write not in seen or seen[write].key != cell.key
         for value, cell in _cells(after):
