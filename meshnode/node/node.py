@@ -27,7 +27,7 @@ from meshnode.features.pairing.invite_listener import InviteListener
 from meshnode.features.reconcile.coordinator import ComparisonCoordinator
 from meshnode.features.replication.network import Network
 from meshnode.features.retention.history_limit import limit_history
-from meshnode.features.retention.maintenance import follow_purges, run_maintenance
+from meshnode.features.retention.maintenance import follow_purges, follow_requests, run_maintenance
 from meshnode.features.settings.service import store_policy
 from meshnode.features.status.overview import SOFTWARE
 from meshnode.home import location
@@ -312,7 +312,8 @@ class Node(LocalNode):
         runtime, storage = self._runtime, self.storage
         work = {
             "meshnode-house": run_maintenance(storage, lambda tx: self._mesh.snapshot(tx, {})),
-            "meshnode-purges": follow_purges(storage, lambda: runtime.peers.ask(), lambda: runtime.peers.log_grew()),
+            "meshnode-purges": follow_purges(storage, lambda: runtime.peers.log_grew()),
+            "meshnode-requests": follow_requests(storage, lambda: runtime.peers.ask()),
             "meshnode-history": limit_history(storage, self._mesh),
             "meshnode-files": self._services.follow_files(),
             "meshnode-definitions": self._services.definitions.follow(),

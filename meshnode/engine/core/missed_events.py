@@ -130,6 +130,7 @@ def request_tables_again(context: Context, tx: Tx, tables: Sequence[tuple[str, s
         for peer_no in peers:
             request = _table_request(context, schema, table, covering=covering)
             history_requests.add_request(tx, request.id, peer_no, encode_frame(request))
+            context.pending.table_requests += 1
     return len(peers)
 
 

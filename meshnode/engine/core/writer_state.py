@@ -163,6 +163,7 @@ class PendingWork:
         self.untried_rows = False  # rows were skipped because their table caused too many rollbacks
         self.waiting_rows = False  # rows that waited for a large value may be ready
         self.merges = 0  # counts the changes to the merge queue
+        self.table_requests = 0  # counts the requests for a table's history
         self.stale_edits = 0  # counts the API writes that were based on an outdated value of a merged column
         self.jobs: dict[str, object] = {}  # in-memory progress, discarded on a rollback
         self.barred: Counter[tuple[int, bytes | None]] = Counter()  # rollbacks by table and row (None: all rows)

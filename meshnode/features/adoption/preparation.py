@@ -37,6 +37,7 @@ from meshnode.features.adoption.file.setup import Catalog, Traces
 from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.file.tables import AppTable, Values
 from meshnode.features.adoption.migrations import announce, empty_file, table_set
+from meshnode.features.adoption.migrations.mesh_schema import MeshTable
 from meshnode.features.adoption.profiles import fit, sharing
 from meshnode.features.adoption.questions import flags
 from meshnode.features.adoption.session import FileChangedError, Session
@@ -46,7 +47,7 @@ from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.features.adoption.unknown_rows import UnknownRows
 from meshnode.model.blobs import LargeValue
 from meshnode.model.profiles import Access
-from meshnode.model.tokens import plain_name, token_name
+from meshnode.model.tokens import is_internal, plain_name, token_name
 from meshnode.store.blobs import content, large_values, waiting_rows
 from meshnode.store.sqlite import meta
 from meshnode.store.tables import adopted_files
@@ -73,7 +74,7 @@ class Preparation:
     @property
     def problem(self) -> str:
         """Why a table cannot sync, or an empty string: the application has yet to create it, or its key differs."""
-        # `_problem` is a key that differs by `--own-numbers`, and `_token_problem` one that differs by profile.
+        # `_problem` is a key that differs by `--own-numbers`, and `_token_problem` one that differs otherwise.
         return empty_file.RUN_APPLICATION if self._needs_application else self._problem or self._token_problem
 
     def run(self, db: sqlite3.Connection, sign_captured: Callable[[], None]) -> None:
@@ -313,7 +314,13 @@ class Preparation:
         """
         # `rowid` is set only if the profile states the key. A moving key is one that a rule renumbers.
         has_key_from_profile = table.app.rowid and not table.app.has_moving_key
-        if not has_key_from_profile and not bindings.has_events(workspace.tx, table.no):
+        if not has_key_from_profile and _has_migrated_key(workspace, table):
+            if _is_other_form_in_use(workspace, table):
+                self._token_problem = (
+                    f"table {table.app.name!r} has another primary key on a member, and syncs with it once both have "
+                    "run the same migrations"
+                )
+        elif not has_key_from_profile and not bindings.has_events(workspace.tx, table.no):
             # Nothing has been written under this file's form, so binding it again switches to the members'.
             bindings.set_scan(workspace.tx, workspace.file_no, Scan.MATCH, only=table.no)
             self._prepared = None
@@ -508,12 +515,30 @@ def _token_problem(workspace: Workspace, table: BoundTable) -> str:
     key_is_from_profile = table.token is not None or (table.app.rowid and not table.app.has_moving_key)
     if not key_is_from_profile:
         return f"{start} the members that use a profile: {advice}"
-    other = plain_name(table.name) if table.token else token_name(table.name)
-    forms = (workspace.mesh.table(table.schema, name) for name in (other, table.name))
-    without, with_profile = ({site for site, _, _ in each.in_files()} for each in forms)
-    if all(map(workspace.context.membership.retired, without - with_profile)):  # no active member is left to tell
+    if not _is_other_form_in_use(workspace, table):
         return ""
     return f"{start} a member that adopted it without the profile: on that device, upgrade meshnode, {advice}"
+
+
+def _other_form(workspace: Workspace, table: BoundTable) -> MeshTable:
+    """Return the members' definitions of a table under the key form that this file does not use."""
+    return workspace.mesh.table(table.schema, plain_name(table.name) if table.token else token_name(table.name))
+
+
+def _has_migrated_key(workspace: Workspace, table: BoundTable) -> bool:
+    """Return whether the other key form differs in the key's columns, and not just in having a token."""
+    keys = [
+        {column.name for column in definition.key if not is_internal(column.name)}
+        for definition in _other_form(workspace, table).by_site.values()
+    ]
+    return bool(keys) and set(table.app.key_names) not in keys
+
+
+def _is_other_form_in_use(workspace: Workspace, table: BoundTable) -> bool:
+    """Return whether an active member has only the other key form. One that has switched has defined both."""
+    forms = (_other_form(workspace, table), workspace.mesh.table(table.schema, table.name))
+    with_other, with_ours = ({site for site, _, _ in each.in_files()} for each in forms)
+    return not all(map(workspace.context.membership.retired, with_other - with_ours - {workspace.context.site}))
 
 
 def _has_had_id(table: BoundTable, row_id: int, workspace: Workspace) -> bool:

@@ -71,9 +71,28 @@ async def finish_erasure(storage: Storage) -> None:
         log_deferred("removing the traces of a forgotten row", error)
 
 
-async def follow_purges(
-    storage: Storage, send_requests: Callable[[], Awaitable[None]], send_events: Callable[[], None]
-) -> None:
+async def follow_requests(storage: Storage, send_requests: Callable[[], Awaitable[None]]) -> None:
+    """Send each new request for a table's history, which would otherwise wait for the next connection.
+
+    Runs until cancelled.
+    """
+    sent = 0
+
+    def is_due() -> bool:
+        return storage.engine.context.pending.table_requests != sent
+
+    while True:
+        await storage.changed.until(is_due)
+        stored = storage.engine.context.pending.table_requests
+        try:
+            await send_requests()
+            sent = stored
+        except MeshError as error:
+            log_deferred("requesting a table's history", error)
+            await asyncio.sleep(RETRY_S)
+
+
+async def follow_purges(storage: Storage, send_events: Callable[[], None]) -> None:
     """Ask peers for the values that a retired device had overwritten, whenever its events have been purged.
 
     Compaction may have dropped those values here. Runs until cancelled.
@@ -90,7 +109,6 @@ async def follow_purges(
         try:
             # False means that a purge is running after all, so this is tried again when it ends.
             if await storage.write(lambda engine: refetch.rehydrate_partial_tables(engine.context)):
-                await send_requests()
                 send_events()
                 handled_snapshot = snapshot
         except MeshError as error:

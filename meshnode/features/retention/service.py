@@ -29,7 +29,6 @@ class RetentionService:
     async def rehydrate(self, table: str) -> HistoryRequest:
         schema, name = parse_table(table)
         asked = await self._runtime.write(lambda engine: eviction.rehydrate(engine.context, schema, name))
-        await self._runtime.peers.ask()
         return HistoryRequest(table=table_text(schema, name), asked=asked)
 
     async def compact(self, table: str | None = None) -> RetentionReport:
@@ -48,7 +47,6 @@ class RetentionService:
             copies = await asyncio.to_thread(copies_with_row, self._runtime.home.path, files, name, checked)
             return ForgetReport(table=text, events=events, copies=copies)
         asked = await self._runtime.write(lambda engine: unforget(engine.context, schema, name, checked))
-        await self._runtime.peers.ask()
         return ForgetReport(table=text, undone=True, asked=asked)
 
     async def _erase_from_files(self) -> None:

@@ -129,3 +129,23 @@ async def test_a_put_to_a_dropped_column_warns(tmp_path):
         assert (await node.put("t", {"id": 2}, {"name": "b"})).warnings == []
     assert query(file, "SELECT name FROM t") == [("a",), ("b",)]
     assert warning in (await asyncio.to_thread(done, home, "put", "t", "id=1", "price=9")).err
+
+
+@pytest.mark.parametrize(("old", "new"), [("id", "name"), ("name", "id"), ("name", "code")])
+async def test_a_table_syncs_again_once_both_files_have_its_new_primary_key(old, new, tmp_path):
+    create = "CREATE TABLE {} (id INTEGER, name TEXT, code TEXT, age, PRIMARY KEY ({}));".format
+    rebuild = (
+        f"BEGIN IMMEDIATE; {create('u', new)} INSERT INTO u SELECT * FROM t; DROP TABLE t; ALTER TABLE u RENAME TO t;"
+    )
+    rows = "INSERT INTO t VALUES (1, 'Rex', 'r', 3);"
+    async with pair(tmp_path, create("t", old) + rows, create("t", old)) as (a, b, desk, laptop):
+        await synced(b)
+        do(desk, f"{rebuild} INSERT INTO t VALUES (2, 'Cleo', 'c', 4); COMMIT")
+        do(laptop, "INSERT INTO t VALUES (3, 'Fido', 'f', 5)")
+        for node in (a, b, a):
+            await node.wait(timeout_s=0.3)  # the table may be reported as not syncing
+        do(laptop, f"{rebuild} COMMIT")
+        await synced(b, a)
+        for node, file in ((a, desk), (b, laptop)):
+            assert query(file, "SELECT name FROM t ORDER BY id") == [("Rex",), ("Cleo",), ("Fido",)]
+            assert not any("--own-numbers" in each.sample for each in await node.notices())
