@@ -34,6 +34,7 @@ _ROWS: Final = {
     "mended",
     "no-root",
     "partial",
+    "possible-ledger",
     "renumbered",
     "repeated-key",
     "replaced",

@@ -67,7 +67,18 @@ def choose(
     index_order.check(db, options.profile.collations)
     newer_sqlite.check_virtual_tables(db, path, (table.name for table in tables))
     warnings = _check_parents(db, options, tables, local, left_out)
+    warnings += ledger_warnings(db, [table for table in tables if table.name not in named]).values()
     return Choice(tables, dict(sorted(local.items())), [*warnings, *_unsynced_data(db, path, tables, options.profile)])
+
+
+def ledger_warnings(db: sqlite3.Connection, tables: Sequence[AppTable]) -> dict[str, str]:
+    """Return a warning for each of these tables that may be a ledger, by its name."""
+    return {
+        table.name: f"table {table.name!r} syncs, but may list the migrations that have run. If so, other devices will "
+        f"skip theirs: on every device, release the file and adopt it with {flags('--local', [table.name])}"
+        for table in tables
+        if ledgers.may_be_ledger(db, table.name)
+    }
 
 
 def _check_parents(

@@ -108,3 +108,41 @@ def test_a_ledger_of_an_earlier_release_stays_one_and_binds_the_devices_that_joi
     sync(a, b)
     a.do("INSERT INTO migrations (name) VALUES ('autumn')")
     assert agreed([a, b], "SELECT name FROM migrations ORDER BY id") == [("spring",), ("autumn",)]
+
+
+UNKNOWN_TOOLS = {
+    "tortoise_migrations": ("id INTEGER PRIMARY KEY, app, name, applied_at", "1, 'shop', '0001_initial', 5"),
+    "aerich": ("id INTEGER PRIMARY KEY, version, app, content", "1, '0_20240101120000_init.py', 'shop', '{}'"),
+    "kysely_migration": ("name TEXT PRIMARY KEY, timestamp", "'001_people', 5"),
+    "refinery_schema_history": ("version INT PRIMARY KEY, name, applied_on, checksum", "1, 'people', 5, 'ab'"),
+}
+
+
+@pytest.mark.parametrize("name", UNKNOWN_TOOLS)
+def test_adopting_warns_about_the_ledger_of_an_unknown_tool_until_it_is_local(name, tmp_path):
+    a, b = devices(tmp_path)
+    columns, row = UNKNOWN_TOOLS[name]
+    for device in (a, b):
+        device.do("CREATE TABLE bird_migrations (id INTEGER PRIMARY KEY, name)")
+        device.do(f"CREATE TABLE {name} ({columns}); INSERT INTO {name} VALUES ({row})")
+    (warning,) = a.adopt().warnings
+    assert f"--local {name}" in warning
+    b.receive(a)
+    b.adopt()
+    sync(a, b)
+    for device in (a, b):
+        device.release()
+        assert device.adopt(local=[name]).warnings == []
+        device.do("INSERT INTO bird_migrations (name) VALUES ('tern')")
+    assert agreed([a, b], "SELECT name FROM bird_migrations") == [("tern",), ("tern",)]
+    a.do(f"DELETE FROM {name}")
+    sync(a, b)
+    assert b.query(f"SELECT count(*) FROM {name}") == [(1,)]
+
+
+def test_a_possible_ledger_that_comes_later_is_reported(tmp_path):
+    (a,) = adopted(tmp_path, "CREATE TABLE t (id TEXT PRIMARY KEY)", count=1)
+    a.do("CREATE TABLE tortoise_migrations (id INTEGER PRIMARY KEY, app, name, applied_at)")
+    a.settle()
+    samples = a.transact(lambda _, tx: tx.execute("SELECT sample FROM meshnode_notices").fetchall())
+    assert any("--local tortoise_migrations" in sample for (sample,) in samples)

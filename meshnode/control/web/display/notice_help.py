@@ -128,6 +128,7 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     "conflicts-dropped": NoticeHelp("Too many conflicts; some were dropped", "Resolve the open ones: see Conflicts."),
     "unsigned": NoticeHelp("Local changes are not syncing yet", "They sync once this device may write: see Members."),
     "unsyncable": NoticeHelp("Some rows cannot sync", "Fix the reported problem in the application's database."),
+    "possible-ledger": NoticeHelp("A synced table may list migrations", "If it does, keep it local on every device."),
     "unwatched": NoticeHelp("Change capture on an adopted table was interrupted", _NO_ACTION),
     "mended": NoticeHelp("Rows or clocks were repaired", _NO_ACTION),
     "too-many-peers": NoticeHelp(

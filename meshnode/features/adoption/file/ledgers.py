@@ -43,6 +43,7 @@ _TOOL_STATE: Final = frozenset(
 _LOOKS_LIKE_LEDGER: Final = re.compile(
     r"migrat|upgrade|schema.?(version|history|info|change)|^_*(db|app|data)?_?versions?$"
 )
+_OTHER_TOOLS: Final = frozenset(("aerich", "databasechangelog", "atlas_schema_revisions"))
 _ABOUT_DATABASE: Final = re.compile(r"schema|^_|^(db|database|app|sql|sqlite)_?(migrat|upgrade|version)")
 # The words in the names of a ledger's columns: those that few other tables have, ids and times, and descriptions.
 _TYPICAL: Final = re.compile(
@@ -108,6 +109,17 @@ def with_new_ledgers(
             found.append(name)
     tables = [name for name in options.tables if name not in found]
     return replace(options, ledgers=[*options.ledgers, *found], tables=tables)
+
+
+def may_be_ledger(db: sqlite3.Connection, table: str) -> bool:
+    """Return whether a table looks like the ledger of a tool that is not recognized.
+
+    The user must decide. A member with an earlier release syncs such a table, and would never reach this version.
+    """
+    name = fold_case(table)
+    if name in _OTHER_TOOLS:
+        return True
+    return not has_tool_name(name) and bool(_LOOKS_LIKE_LEDGER.search(name)) and _is_ledger(db, table)
 
 
 def find_queries(db: sqlite3.Connection, options: FileOptions) -> list[str]:

@@ -28,7 +28,7 @@ from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync import base_rows, bindings
 from meshnode.features.adoption.sync.bindings import Binding, Scan
 from meshnode.features.adoption.sync.workspace import Workspace
-from meshnode.features.adoption.table_choice import stated_reason
+from meshnode.features.adoption.table_choice import ledger_warnings, stated_reason
 from meshnode.model.policy import TableClass
 from meshnode.model.profiles import Ids
 from meshnode.store.tables import adopted_files
@@ -54,12 +54,15 @@ def follow_tables(session: Session, db: sqlite3.Connection, catalog: Catalog) ->
     while lacking := missing_parents(db, [table.name for table in added], unfit, options.profile):
         unfit.update({each.table: f"{each.text}, which stays local" for each in lacking})
         added = [table for table in added if table.name not in unfit]
+    possible_ledgers = ledger_warnings(db, added)
 
     def job(workspace: Workspace, state: FileState) -> dict[str, str]:
         file = session.read_file(workspace.tx)
         after, refused = _rename(workspace, file.options, renames), dict[str, str]()
         if after.whole:
             after, refused = _adopt_new_tables(workspace, state, after, added, names)
+        for name in sorted(possible_ledgers.keys() - refused.keys()):
+            workspace.context.record_notice(workspace.tx, "possible-ledger", None, possible_ledgers[name], table=name)
         if after != file.options:
             adopted_files.save(workspace.tx, file.path, after, state)
         return refused
