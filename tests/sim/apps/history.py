@@ -108,8 +108,10 @@ class History:
         """Record what a user did to a file."""
         seen, left = self.view(before), self.view(after)
         self.replace(device, seen.keys() - left.keys())
+        new_keys = {(cell.table, cell.key): left[write].key for write, cell in seen.items() if write in left}
         for write in seen.keys() - left.keys():
-            write.replaced_under.add(seen[write].key)
+            table, key, _ = seen[write]
+            write.replaced_under.add(new_keys.get((table, key), key))  # the same transaction may have moved the row
         for write, cell in left.items():
             write.repeated |= write not in seen or seen[write].key != cell.key
         for value, cell in _cells(after):

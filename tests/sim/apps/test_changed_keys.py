@@ -48,10 +48,10 @@ def test_the_chosen_edit_goes_to_the_new_key(schema, order):
     assert play(script, schema=schema).findings == []
 
 
-def test_the_chosen_edit_leaves_a_later_edit_of_another_cell_alone():
+def test_the_chosen_edit_leaves_the_movers_edit_of_another_cell_alone():
     async def script(mesh):
         a, b = mesh.members
-        await write_apart(mesh, (a, MOVE), (a, EDIT), (b, "UPDATE t0 SET b = 'v4'"))
+        await write_apart(mesh, (a, f"{MOVE}, a = 'v3'"), (b, "UPDATE t0 SET b = 'v4'"))
         async with b.undone():  # the oracle makes the same choice afterwards
             await b.node.resolve_conflict((await b.node.conflicts())[0].id, prefer="b")
             await b.flush()
