@@ -13,6 +13,7 @@ from meshnode.model.formatting import pluralize
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.membership import Membership
 from meshnode.store.blobs import references
+from meshnode.store.delivery.inbound import read_request
 from meshnode.store.delivery.peer_delivery import PeerDelivery
 from meshnode.store.log import clock_ranges, gaps, history_requests
 from meshnode.store.sqlite import meta
@@ -83,8 +84,10 @@ def members_to_fetch_from(mesh: MeshSnapshot) -> list[str]:
     """Return the names of the members that may have events which a restored or rebuilt store has yet to get back."""
     if meta.read(mesh.tx, RESUMED) is None:  # not restored or rebuilt
         return []
-    # Before the first contact, it is unknown which members are `ahead`, so all of them count.
-    has_met_any = bool(history_requests.peers_that_sent(mesh.tx))
+    # Until a peer has returned this site's events, `ahead` is unknown or as old as the backup, so all members count.
+    pending = ((peer_no, read_request(body)) for _, peer_no, body in history_requests.requests(mesh.tx))
+    unanswered = {peer_no for peer_no, request in pending if request is not None and request.site == mesh.own}
+    has_met_any = not unanswered.issuperset(history_requests.peers_that_sent(mesh.tx))
     return [
         each.name or each.short for each in peer_views(mesh) if not each.retired and (each.ahead or not has_met_any)
     ]
