@@ -283,6 +283,8 @@ class AncestryWriter:
             # The row's state does not tell which evicted writes set only the key, or only a parent cell.
             seen.setdefault(KEY_ONLY, _seen_writes(heads, KEY_ONLY, view)).extend(evicted)
         claims = {column: self._claim(row, heads, column, writes) for column, writes in seen.items()}
+        if change.columns is None and KEY_ONLY not in view.stale:
+            _include_key_writes(claims)
         for name, sides in self._inferred_sides(row, view):
             claim = claims.get(name) or self._claim(row, heads, name, [])
             claims[name] = replace(claim, others=claim.others | sides)
@@ -406,6 +408,17 @@ def _parents_of_edit(heads: RowHeads, column: str, view: View) -> tuple[bytes, .
     if shown is not None and shown.kind is Kind.UPSERT:
         return (shown.rank[:CLOCK_BYTES],)
     return () if view.stale.get(column) is None else None
+
+
+def _include_key_writes(claims: dict[str | None, Claim]) -> None:
+    """Make a delete include the upserts without columns that precede a write which it has seen by the same author.
+
+    They have no cell to win, so compaction may have dropped them here.
+    """
+    claim = claims.get(KEY_ONLY, claims[None])
+    others = reduce(or_, (each.others for each in claims.values()))
+    if others != claim.others:
+        claims[KEY_ONLY] = replace(claim, others=others)
 
 
 def _include_earlier(claims: dict[str | None, Claim], earlier: _EarlierChanges) -> None:

@@ -148,6 +148,8 @@ class Derivation:
         `ancestry_cells` has the ancestry cells of the winners that arrived before an older event.
         """
         winners = dict(state.columns)
+        if state.upsert is not None and state.upsert not in winners.values():
+            return False  # the last upsert has no columns; it stays a head, but the state will no longer name it
         tombstone = state.tombstone or b""
         for rank, event in ranked:
             ancestry_cells[rank] = event.ancestry

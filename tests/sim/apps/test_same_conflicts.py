@@ -255,3 +255,24 @@ def test_a_chosen_value_is_kept_if_only_another_device_has_recognized_its_rename
         await mesh.migrate(a)
 
     assert play(script, "migrations", schema=RENAMING).findings == []
+
+
+@pytest.mark.parametrize("editor", [0, 1])
+def test_an_orphan_that_was_kept_can_be_deleted_after_compaction(editor):
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(a, DELETE)
+        await mesh.execute(b, "INSERT INTO t1 (tag, r0) VALUES ('v2', 1)")
+        conflict = await only_conflict(mesh)
+        async with mesh.deciding(b):
+            await b.node.resolve_conflict(conflict.id, prefer="b")
+        await mesh.wait()
+        await mesh.execute(mesh.members[editor], "UPDATE t1 SET a = 'v3'")
+        await act(mesh, a, "sync", "compact")
+        await mesh.execute(a, "DELETE FROM t1")
+        await act(mesh, a, "sync")
+        assert await b.node.conflicts() == []
+
+    assert play(script).findings == []
