@@ -416,7 +416,9 @@ def test_an_inferred_conflict_with_a_delete_keeps_a_large_value_of_an_earlier_wr
 def test_evict_does_not_trust_the_progress_reports_in_a_backup():
     async def script(mesh):
         a, b, _ = mesh.members
-        await act(mesh, b, "sync", "back_up")
+        await act(mesh, b, "sync")
+        await asyncio.sleep(200)  # for the reports
+        await act(mesh, b, "back_up")
         await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES (1, 'v1')")
         await act(mesh, b, "sync", "cut", "restore")
         assert (await b.node.evict("t0", before_ms=mesh.now_ms)).horizon is None
