@@ -348,6 +348,15 @@ def _repeat_restored_row(mesh: Mesh, device: Device, conflict: ConflictView, sit
     if conflict.kind == "write" and conflict.column is None and shown.value is None and lost.site == site:
         for value, cell in mesh.view(device).items():
             value.repeated |= (cell.table, cell.key) == (conflict.table, tuple(conflict.key.values()))
+    elif conflict.kind == "write" and conflict.column is None and lost.value is None and shown.site == site:
+        # The edit is the later side. Choosing it undoes the delete too, with the links that were deleted with the row.
+        key, parents = tuple(conflict.key.values()), mesh.schema.parents["j"]
+        for value in mesh.history.writes.values():  # the file may not show the links yet
+            cell = value.cell
+            rows = [(cell.table, cell.key)]
+            if cell.table == "j":
+                rows += [(parents[name], (each,)) for name, each in zip("xy", cell.key, strict=True)]
+            value.repeated |= (conflict.table, key) in rows and {name for name, _ in value.replaced} == {lost.name}
 
 
 def _reject_other_heads(mesh: Mesh, resolved: ConflictView, listed: list[ConflictView]) -> None:
