@@ -48,7 +48,13 @@ def changes_for(workspace: Workspace, conflict: FileConflict, *, prefer_first: b
         value = (detail.first if prefer_first else detail.second).value
         # Without a column, the value is a whole row, or None for a delete.
         cells = value if detail.column is None else {detail.column: value}
-        return write_version(workspace, row, cells, detail.deleted_row)
+        changes = write_version(workspace, row, cells, detail.deleted_row)
+        if cells is None and base is not None and base.hidden:
+            # The user has seen only the conflict's version of the row, so later edits must conflict with the delete.
+            listed = (detail.second if prefer_first else detail.first).value or {}
+            stale = {name: listed.get(name) for name in differing(base.values, listed, table.app.columns)}
+            return [replace(each, view=View(stale=stale)) for each in changes]
+        return changes
     if detail.kind == file_conflicts.CYCLE:  # keeping one move means undoing the other
         return cycles.undo_move(workspace, conflict, first=not prefer_first)
     if base is None:  # the hidden row has been deleted since

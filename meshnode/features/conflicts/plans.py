@@ -183,6 +183,8 @@ class Plan:
             row = self._row_of(change)
             if (settled := settled_ids.get(row, set())) or row in unwanted:
                 unseen = dict.fromkeys(self._undecided_edits(row, settled), DELETED)
+                if change.columns is None and change.view is not None:
+                    unseen = {**change.view.stale, **unseen}
                 view = View(stale=unseen, settles=frozenset(settled), deliberate=[None] if row in unwanted else ())
                 changes[at] = replace(change, view=view)
         if workspace is None:  # no adopted file is involved

@@ -424,3 +424,19 @@ def test_evict_does_not_trust_the_progress_reports_in_a_backup():
         assert (await b.node.evict("t0", before_ms=mesh.now_ms)).horizon is None
 
     assert play(script, devices=3).findings == []
+
+
+def test_choosing_a_delete_keeps_a_later_edit_of_a_row_that_the_file_hides():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v1'), ('l', 'v2')")
+        await act(mesh, b, "sync", "release")
+        await mesh.execute(b, "DELETE FROM t0 WHERE id = 'k'")
+        await act(mesh, b, "release", "sync", "cut")
+        (conflict,) = await b.node.conflicts()
+        await mesh.execute(b, "UPDATE t0 SET u = 'x' WHERE id = 'l'")
+        await mesh.execute(a, "UPDATE t0 SET u = 'x', a = 'v3' WHERE id = 'k'")
+        await act(mesh, b, "sync")
+        await b.node.resolve_conflict(conflict.id, prefer="b")
+
+    assert play(script, schema=TEXT_KEYS).findings == []
