@@ -4,7 +4,7 @@
 |--------------------------------------------------------------------|----------------------------------------|
 | An edit has outlived a delete, so the file hides an incomplete row | The one that has all the edited values |
 | A restored store meets a file that still has the losing side       | The engine's, which every device has   |
-| The file does not show an edit from before its migration           | The engine's                           |
+| The file does not show an edit from before its migration           | The file's, which says why             |
 | An old copy of the file is put back twice                          | The first                              |
 | Each edit of a row was also written to its hidden duplicates       | That of the shown row                  |
 
@@ -62,7 +62,7 @@ def _find_repeated(tx: Tx) -> set[bytes]:
                 repeated.update(copy.id for copy in copies_in(tx, each.row, shown))
         elif of_engine := repeated_by(tx, each):
             repeated |= of_engine
-        elif each.status is Status.OPEN and _is_covered(tx, each):
+        elif each.is_incomplete_row and each.status is Status.OPEN and _is_part_of_edit(tx, each.row):
             repeated.add(each.id)
     # A deleted row has no `duplicate` conflict to find it by, so look for rows that share a plain key.
     deleted = {row: (row[0], before_token(row[1])) for row in conflict_store.rows_against_deletes(tx)}
@@ -71,17 +71,6 @@ def _find_repeated(tx: Tx) -> set[bytes]:
         for conflict in conflict_store.derived(tx, *row):
             repeated.update(copy.id for copy in copies_in_deleted_rows(tx, conflict))
     return repeated
-
-
-def _is_covered(tx: Tx, conflict: FileConflict) -> bool:
-    """Return whether an undecided conflict of the engine has all the values of an active one of the file."""
-    if conflict.is_incomplete_row:
-        return _is_part_of_edit(tx, conflict.row)
-    detail = conflict.detail
-    others = conflict_store.derived(tx, *conflict.row) if detail.column is not None else ()
-    listed = (each for each in others if each.watched and each.status is not Status.UNLISTED)
-    values = detail.first.value, detail.second.value
-    return any(each.column == detail.column and _is_between(tx, each, *values) for each in listed)
 
 
 def copies_in_deleted_rows(tx: Tx, conflict: Conflict) -> Iterator[Conflict]:
@@ -117,15 +106,19 @@ def same_side(tx: Tx, conflict: Conflict, side: Side, copy: Conflict) -> Side:
 
 
 def repeated_by(tx: Tx, conflict: FileConflict) -> set[bytes]:
-    """Return the IDs of the engine's edit-against-delete conflicts that an incomplete row's conflict duplicates.
+    """Return the IDs of the engine's conflicts that repeat one about an incomplete row or an unshown edit.
 
     Both describe the same two writes, so only the file's is listed, and resolving it ends the others.
     """
+    detail = conflict.detail
+    if conflict.active and detail.column is not None:
+        others = _open_derived(tx, conflict.row, detail.column)
+        return {each.id for each in others if _is_between(tx, each, detail.first.value, detail.second.value)}
     if not conflict.is_incomplete_row:
         return set()
     # An edit is a duplicate only if it outlived the delete, and the file's conflict shows all its values.
     state = row_states.get(tx, *conflict.row)
-    shown = {name: value for name, value in conflict.detail.first.value.items() if state and name in state.columns}
+    shown = {name: value for name, value in detail.first.value.items() if state and name in state.columns}
     edits = _edits_against_deletes(tx, conflict.row)
     return {each.id for each, cells in edits if _is_edit_later(each) and _has_cells(shown, cells)}
 

@@ -39,9 +39,10 @@ def test_an_older_versions_edit_of_a_converted_cell_is_one_conflict(tmp_path):
     migrate(a, "UPDATE t SET price = price * 100")
     sync(a, b)
     b.do("UPDATE t SET price = 7 WHERE id = 'x'")
-    (conflict,) = listed(members)
-    assert (conflict.ours.value, conflict.theirs.value) == (100, 7)
-    a.resolve(conflict, first=True)
+    sync(a, b)
+    (conflict,) = listed([a])
+    assert (conflict.detail.first.value, conflict.detail.second.value, len(listed([b]))) == (7, 100, 1)
+    a.resolve(conflict, first=False)
     assert listed(members) == []
 
 
