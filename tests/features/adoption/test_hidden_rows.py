@@ -242,3 +242,17 @@ def test_choosing_a_delete_over_one_edit_keeps_another_devices_later_edit_listed
     assert agreed(everyone, "SELECT * FROM t") == []
     for device in everyone:
         assert [list(each.cells) for each in device.bench.read(conflict_store.open_deletes)] == [["y"]]
+
+
+def test_a_parent_that_is_restored_from_two_edits_which_break_a_check_is_made_valid(tmp_path):
+    schema = """CREATE TABLE p (id TEXT PRIMARY KEY, lo, hi, CHECK (lo <= hi));
+        CREATE TABLE c (id TEXT PRIMARY KEY, p REFERENCES p)"""
+    a, b, c = everyone = with_profile(tmp_path, schema, None, "INSERT INTO p VALUES ('k', 0, 9)", count=3)
+    a.do("UPDATE p SET lo = 7; INSERT INTO c VALUES ('c', 'k')")
+    b.do("UPDATE p SET hi = 3")
+    b.settle()
+    b.do("DELETE FROM p")
+    sync(a, b)
+    c.receive(a)
+    c.receive(b)
+    assert agreed(everyone, "SELECT * FROM p") == [("k", 7, 9)]
