@@ -342,7 +342,8 @@ def _released_state(context: Context, tx: Tx, file: AdoptedFile, checksum: int) 
     is_behind = bool(file.state.waiting) or pending_rows.exist(tx, file.no) or len(hidden) == _MOST_HIDDEN
     state.released_position = 0 if is_behind else context.next_position
     # From now on, writes to these tables are not captured.
-    state.gap = CaptureGap([*file.options.tables], now_ms, now_ms, state.released_position or None, hidden)
+    latest_ms = max(now_ms, context.clock.physical)  # events may be dated ahead, as after a rebuild
+    state.gap = CaptureGap([*file.options.tables], latest_ms, latest_ms, state.released_position or None, hidden)
     return state
 
 

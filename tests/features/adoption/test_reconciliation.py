@@ -188,3 +188,16 @@ def test_an_edit_between_matching_and_signing_does_not_fill_a_null(tmp_path, mon
     b.do("UPDATE t SET name = 'edited'")
     assert agreed([a, b], ROWS) == [("edited", None)]
     assert kept(b)["note"] == "old"
+
+
+def test_a_delete_in_a_released_file_is_offered_for_a_row_that_is_dated_ahead(tmp_path):
+    a, b = adopted(tmp_path, "CREATE TABLE t (id TEXT PRIMARY KEY, x)", "INSERT INTO t VALUES ('kept', 1)")
+    a.time.now_ms += 5000
+    a.do("INSERT INTO t VALUES ('own', 2)")
+    b.do("INSERT INTO t VALUES ('received', 3)")
+    sync(a, b)
+    a.time.now_ms -= 4000
+    a.release()
+    a.do("DELETE FROM t WHERE x > 1")
+    a.adopt()
+    assert sorted(each.detail.second.value["x"] for each in a.conflicts()) == [2, 3]
