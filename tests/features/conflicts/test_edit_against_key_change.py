@@ -48,3 +48,16 @@ def test_the_same_key_change_on_two_devices_is_no_conflict(tmp_path, is_signed):
         b.receive(a)
     assert agreed([a, b], "SELECT * FROM tags") == [("new",)]
     assert open_conflicts(a, b) == []
+
+
+def test_a_key_change_that_removes_a_hidden_duplicate_is_no_delete(tmp_path):
+    a, b = with_profile(tmp_path, "CREATE TABLE tags (id TEXT PRIMARY KEY, name UNIQUE)", None)
+    for device, key in ((a, "first"), (b, "second")):
+        device.do(f"INSERT INTO tags VALUES ('{key}', 'red')")
+        device.settle()
+    a.receive(b)
+    a.settle()
+    for device in (a, b):
+        device.do("UPDATE tags SET id = 'new'")
+    assert agreed([a, b], "SELECT * FROM tags") == [("new", "red")]
+    assert open_conflicts(a, b) == []
