@@ -38,20 +38,18 @@ SELECT coalesce(group_concat(hex(id) || change || status), '') FROM (
     SELECT id, change, status FROM meshnode_conflicts WHERE derived = 1
     UNION ALL SELECT id, change, status FROM meshnode_file_conflicts WHERE active
 )"""
-_last_result: Final[dict[bytes, frozenset[bytes]]] = {}
 
 
 def all_repeated(tx: Tx) -> frozenset[bytes]:
     """Return the IDs of the open conflicts, of either ledger, that are not listed because another stands for them.
 
-    Every status needs them, so the result is reused until a conflict changes.
+    Every status needs them, so a read connection reuses the result until a conflict changes.
     """
     fingerprint = blake3_256(tx.execute(_FINGERPRINT).fetchone()[0].encode())
-    if (repeated := _last_result.get(fingerprint)) is None:
-        repeated = frozenset(_find_repeated(tx))
-        _last_result.clear()
-        _last_result[fingerprint] = repeated
-    return repeated
+    last: tuple[bytes, frozenset[bytes]] | None = tx.cache.get(__name__)
+    if last is None or last[0] != fingerprint:
+        last = tx.cache[__name__] = fingerprint, frozenset(_find_repeated(tx))
+    return last[1]
 
 
 def _find_repeated(tx: Tx) -> set[bytes]:

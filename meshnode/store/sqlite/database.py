@@ -76,14 +76,16 @@ class Tx:
         "_fault",
         "adopted",
         "blobs_touched",
+        "cache",
         "files_touched",
         "log_touched",
         "manifest_touched",
     )
 
-    def __init__(self, connection: Any, fault: Fault) -> None:
+    def __init__(self, connection: Any, fault: Fault, cache: dict[str, Any] | None = None) -> None:
         self._connection = connection
         self._fault = fault
+        self.cache = {} if cache is None else cache  # a reader keeps it between snapshots, so entries may be outdated
         self.adopted: frozenset[int] = frozenset()  # the tables that an adopted file shows
         self.blobs_touched = False  # whether the blobs to download or to serve may have changed
         self.files_touched = False  # whether an adopted file may have something new to show

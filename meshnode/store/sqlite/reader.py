@@ -51,6 +51,7 @@ class Reader:
         self._sqlite = sqlite
         self._path = path
         self._key = key
+        self._cache: dict[str, object] = {}
         try:
             self._connection = connect(
                 sqlite,
@@ -72,7 +73,7 @@ class Reader:
     def snapshot(self) -> Iterator[Tx]:
         """Run the enclosed queries on one snapshot. Keep it short, because the WAL grows while it is open."""
         try:
-            tx = Tx(self._connection, no_fault)
+            tx = Tx(self._connection, no_fault, self._cache)
             tx.execute("BEGIN")
             try:
                 yield tx

@@ -1,5 +1,7 @@
 """One clash is listed once, and many open conflicts are not examined again and again."""
 
+import sqlite3
+from contextlib import closing
 from unittest.mock import patch
 
 import pytest
@@ -10,6 +12,7 @@ from meshnode.engine.apply.local_writes import write_captured
 from meshnode.engine.conflicts import conflict_store
 from meshnode.features.adoption.migrations import follow_up
 from meshnode.features.conflicts.conflict_queries import count_open
+from meshnode.store.sqlite.reader import Reader
 
 SCHEMA = "CREATE TABLE t (id TEXT PRIMARY KEY, name UNIQUE, price)"
 ROWS = "INSERT INTO t VALUES ('x', 'x', 1), ('y', 'y', 2), ('z', 'z', 3)"
@@ -51,11 +54,17 @@ def test_counting_reads_the_conflicts_only_after_one_has_changed(tmp_path):
     a.do("DELETE FROM t")
     b.do("UPDATE t SET price = 7")
     sync(a, b)
-    assert a.bench.read(count_open) == (3, 0)
-    with patch.object(conflict_store, "derived", wraps=conflict_store.derived) as derived:
-        assert (a.bench.read(count_open), derived.call_count) == ((3, 0), 0)
-    a.resolve(a.conflicts()[0], first=True)
-    assert a.bench.read(count_open) == (2, 0)
+
+    def count(reader):
+        with reader.snapshot() as tx:
+            return count_open(tx)
+
+    with closing(Reader(a.bench.path, sqlite=sqlite3)) as reader:
+        assert count(reader) == (3, 0)
+        with patch.object(conflict_store, "derived", wraps=conflict_store.derived) as derived:
+            assert (count(reader), derived.call_count) == ((3, 0), 0)
+        a.resolve(a.conflicts()[0], first=True)
+        assert count(reader) == (2, 0)
 
 
 def test_a_choice_between_two_rows_does_not_examine_the_other_conflicts(tmp_path):
