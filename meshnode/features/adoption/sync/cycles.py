@@ -101,7 +101,8 @@ def _conflicts(
     parents = _Parents(workspace, table, reference, after)
     # No row of a cycle is shown without its parent, so a cycle that enters the file does so in one checkout.
     entering = (cycle[0] for cycle in _cycles(parents.among_given, shown))
-    for cycle in _cycles(parents.of, sorted({*moved, *listed, *entering})):
+    former_parents = _Parents(workspace, table, reference, before)
+    for cycle in _cycles(parents.of, sorted({*moved, *listed, *entering, *parents.successors(former_parents)})):
         moves = sorted(_moves(workspace, table, reference, cycle), key=lambda move: move[1].rank, reverse=True)
         other = next((each for each in moves if each[1].site != moves[0][1].site), None)
         if other is None:
@@ -109,7 +110,7 @@ def _conflicts(
         moved_in_cycle = {key: moved[key] for key in cycle if key in moved}
         is_deliberate = _is_deliberate(workspace, reference, [move.rank for _, move in moves])
         if is_deliberate is None and listed.isdisjoint(cycle):  # it is the application's if the file had it before
-            earlier = _cycles(_Parents(workspace, table, reference, before).of, moved_in_cycle)
+            earlier = _cycles(former_parents.of, moved_in_cycle)
             is_deliberate = not moved_in_cycle or any(set(each).intersection(cycle) for each in earlier)
         if not is_deliberate:
             (key, last), (other_key, other_move) = sides = moves[0], other
@@ -170,6 +171,10 @@ class _Parents:
     def among_given(self, key: bytes) -> bytes | None:
         """Return the key of a row's parent if that is one of the given rows, which takes no query."""
         return self._holders.get(self._claim(key) or b"")
+
+    def successors(self, earlier: _Parents) -> Iterator[bytes]:
+        """Yield the given rows that have taken over another's unique value, and so perhaps its children."""
+        return (key for claim, key in self._holders.items() if earlier._holders.get(claim, key) != key)
 
     def _claim(self, key: bytes) -> bytes | None:
         base = self._given[key] if key in self._given else base_rows.get(self._tx, (self._table_no, key))
