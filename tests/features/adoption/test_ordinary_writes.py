@@ -328,3 +328,14 @@ def test_a_late_or_released_file_lists_a_cycle_only_if_no_application_made_it(co
     if concurrent:
         late.resolve(*late.conflicts(), first=True)
         assert (listed(members), agreed(members, PLACES)) == ([], [("x", "top"), ("y", "x")])
+
+
+def test_a_cycle_is_listed_when_a_new_row_takes_over_the_name_that_closes_it(tmp_path):
+    schema = "CREATE TABLE f (id TEXT PRIMARY KEY, name UNIQUE, up REFERENCES f (name))"
+    rows = "INSERT INTO f VALUES ('1', 'x', NULL), ('2', 'y', 'x'), ('3', 'z', NULL), ('4', 'w', 'z')"
+    a, b, c = members = with_profile(tmp_path, schema, None, rows, count=3)
+    a.do("UPDATE f SET up = 'y' WHERE name = 'z'")
+    sync(a, c)
+    b.do("REPLACE INTO f VALUES ('5', 'x', 'w')", foreign_keys=False)
+    sync(*members)
+    assert [kinds(each) for each in members] == [["cycle"]] * 3
