@@ -66,3 +66,22 @@ def test_a_choice_between_two_rows_can_be_changed(tmp_path):
     assert listed(members) == []
     b.resolve(*b.conflicts(everything=True), first=True)
     assert (listed(members), agreed(members, ROWS)) == ([], [("b", 2), ("k", "note")])
+
+
+@pytest.mark.parametrize("child", ["", "INSERT INTO c VALUES ('c', 'k')"])
+@pytest.mark.parametrize("chooser", range(3))
+def test_keeping_a_row_whose_edits_break_a_check_leaves_the_files_equal(chooser, child, tmp_path):
+    schema = """CREATE TABLE p (id TEXT PRIMARY KEY, lo, hi, CHECK (lo <= hi));
+        CREATE TABLE c (id TEXT PRIMARY KEY, p REFERENCES p ON DELETE CASCADE)"""
+    a, b, c, absent = members = with_profile(tmp_path, schema, None, "INSERT INTO p VALUES ('k', 0, 9)", count=4)
+    for device, sql in ((a, f"UPDATE p SET lo = 7; {child}"), (b, "UPDATE p SET hi = 3"), (b, "DELETE FROM p")):
+        device.do(sql)
+        device.settle()
+    listed([a, b, c])
+    entry = Entry.of(listed([members[chooser]])[0])
+    members[chooser].resolve(entry.record, first=entry.sides[0].is_write)
+    listed([a, b, c])
+    for author in (a, b, c):
+        absent.receive(author)
+    assert agreed(members, "SELECT * FROM p") == [("k", 7, 9)]
+    assert [each.column for each in listed(members)] == ["hi"]

@@ -274,8 +274,8 @@ class Repairs:
             return
         if base.hidden is Hidden.INVALID:  # this file has no valid version, but the other author's may still show one
             # Only a combination of two devices' writes to the columns in a CHECK is repaired.
-            authors = {stored.newest([name])[SITE_OF_RANK] for name in table.app.checked}
-            if (len(authors) < 2 and not is_restored) or (earlier := last_valid_version(workspace, row, base)) is None:
+            is_combined = is_restored or len(_authors_of_checked(workspace, row, stored)) > 1
+            if not is_combined or (earlier := last_valid_version(workspace, row, base)) is None:
                 return
             base = BaseRow({**base.mesh_row, **earlier})
         cells = valid_cells(table, base, stored.values)
@@ -420,6 +420,18 @@ def moved_parent(workspace: Workspace, reference: Reference, child: BaseRow) -> 
     new_key = key_changes.trace(workspace, table, key)
     new = store_rows.load(workspace.tx, table, new_key) if isinstance(new_key, bytes) else None
     return new.values if new is not None and new.whole else None
+
+
+def _authors_of_checked(workspace: Workspace, row: RowId, stored: store_rows.StoreRow) -> set[bytes]:
+    """Return who wrote a row's values in the columns of its CHECKs. Restoring a row repeats other authors' values."""
+    checked = workspace.tables[row[0]].app.checked
+    authors = {stored.newest([name])[SITE_OF_RANK] for name in checked}
+    if (tombstone := stored.state.tombstone) is not None:
+        earlier = (each for each in whole_rows.history(workspace.tx, *row) if each.rank < tombstone)
+        last_writes = {name: each for each in earlier for name in each.columns or () if name in checked}
+        if not any(differing(dict(each.columns or {}), stored.values, [name]) for name, each in last_writes.items()):
+            authors.update(each.site for each in last_writes.values())
+    return authors
 
 
 def last_valid_version(workspace: Workspace, row: RowId, base: BaseRow) -> Values | None:
