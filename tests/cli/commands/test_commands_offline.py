@@ -90,7 +90,7 @@ async def test_status_watch_and_wait(home: Path) -> None:
     assert status.json["running"] is False
     assert (len(status.json["site"]), len(status.json["mesh_tag"]), status.json["peers"]) == (32, 16, [])
     assert (await meshnode("wait", "--all", "--timeout", "1", home=home)).code == 0
-    live = await meshnode("wait", "--live", "--timeout", "0.2", home=home)
+    live = await meshnode("wait", "--live", "--timeout", "2", home=home)
     assert live.code == 2
     assert [line[:33] for line in live.err.splitlines()] == [
         "meshnode: waiting for a node to s",
