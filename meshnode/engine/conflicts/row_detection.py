@@ -291,11 +291,15 @@ class RowConflicts:
         """Compare columns after the other author recreated the row. Close the row conflict if it wrote all of ours."""
         # Our cells that conflicted with the delete. They are unknown if they were too large to be `kept`.
         written = pair.ours.value if isinstance(pair.ours.value, dict) else {}
-        ranks = pair.ours.cells or {}
+        # A cell that loses is named by its own write, so that its value stays in the log.
+        ranks = {name: each for name, each in (pair.ours.cells or {}).items() if each < rank}
         for name in written.keys() & columns.keys():
             mine, theirs = Side(ranks.get(name, pair.ours.rank), written[name]), Side(rank, columns[name])
             position = self._evidence.position(mine.rank) or pair.position
-            self._record(DetectedConflict(name, mine, position, theirs, relation, same_value(mine.value, theirs.value)))
+            # `relation` is that of the pair's write. They may have seen an earlier one.
+            is_alike = mine.rank == pair.ours.rank or self._evidence.relation(self._entry, mine.rank, rank) is relation
+            of_cell = relation if is_alike else Relation.UNKNOWN
+            self._record(DetectedConflict(name, mine, position, theirs, of_cell, same_value(mine.value, theirs.value)))
         if pair.ours.kept and written.keys() <= columns.keys():
             self._end(pair, CONTINUED)
 
