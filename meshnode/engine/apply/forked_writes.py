@@ -189,7 +189,8 @@ def _changes_for_row(
     logged = event_log.of_row(tx, table.no, key, annotations=True)
     own_positions = {event.rank: position for position, event in logged if event.site == context.site}
     returned_ranks = {rank for rank, position in own_positions.items() if position in returned}
-    if len(returned_ranks) == len(own_positions) and not any(new.values()):  # this copy has not written the row
+    may_be_compacted = any(pause is not None for pause in new.values())
+    if len(returned_ranks) == len(own_positions) and not may_be_compacted:  # this copy has not written the row
         return
     reader = HeadReader(tx, context.sites, table, periods(context, tx))
     row = RowHeads(reader.write_of(event) for _, event in logged if table.takes(event))

@@ -296,7 +296,7 @@ class RowConflicts:
         for name in written.keys() & columns.keys():
             mine, theirs = Side(ranks.get(name, pair.ours.rank), written[name]), Side(rank, columns[name])
             position = self._evidence.position(mine.rank) or pair.position
-            # `relation` is that of the pair's write. They may have seen an earlier one.
+            # `relation` holds for the write that met the delete. The other author may have seen an earlier one.
             is_alike = mine.rank == pair.ours.rank or self._evidence.relation(self._entry, mine.rank, rank) is relation
             of_cell = relation if is_alike else Relation.UNKNOWN
             self._record(DetectedConflict(name, mine, position, theirs, of_cell, same_value(mine.value, theirs.value)))

@@ -74,7 +74,8 @@ class Preparation:
     @property
     def problem(self) -> str:
         """Why a table cannot sync, or an empty string: the application has yet to create it, or its key differs."""
-        # `_problem` is a key that differs by `--own-numbers`, and `_token_problem` one that differs otherwise.
+        # `_problem` is a key that differs by `--own-numbers`, and `_token_problem` one that a profile or a
+        # migration has changed.
         return empty_file.RUN_APPLICATION if self._needs_application else self._problem or self._token_problem
 
     def run(self, db: sqlite3.Connection, sign_captured: Callable[[], None]) -> None:

@@ -60,10 +60,12 @@ def repeat(workspace: Workspace, row: RowId) -> dict[RowId, list[LocalChange]]:
 
 def _list_missed_deletes(workspace: Workspace, row: RowId, deletes: list[Write]) -> None:
     """Record a conflict if a row's concurrent deletes are a plain one by this device, and another's key change."""
+    if len(deletes) < 2:
+        return
     site, table = workspace.context.site, workspace.tables[row[0]]
     merges = (each.detail for each in file_conflicts.of_row(workspace.tx, row))
     stand_ins = (each.rival for each in merges if each.kind == file_conflicts.DUPLICATE and each.rival)
-    if len(deletes) < 2 or any(isinstance(key_changes.trace(workspace, table, key), bytes) for key in stand_ins):
+    if any(isinstance(key_changes.trace(workspace, table, key), bytes) for key in stand_ins):
         return  # changing a row's key also deletes its hidden duplicates
     for own, other in permutations(deletes, 2):
         if own.site == site != other.site and key_changes.trace(workspace, table, row[1], own.rank) is Fate.DELETED:
