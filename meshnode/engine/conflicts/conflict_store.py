@@ -80,6 +80,7 @@ class Conflict:
 
 def add(tx: Tx, conflict: Conflict) -> bool:
     """Insert a conflict. Return False, leaving it unchanged, if it already exists."""
+    our_value = _packed(conflict.ours)
     cursor = tx.execute(
         f"INSERT OR IGNORE INTO meshnode_conflicts ({_COLUMNS}) VALUES ({', '.join('?' * 18)})",  # noqa: S608
         (
@@ -88,7 +89,7 @@ def add(tx: Tx, conflict: Conflict) -> bool:
             conflict.key_bytes,
             conflict.column,
             conflict.ours.rank,
-            _packed(conflict.ours),
+            our_value,
             conflict.position,
             conflict.theirs.rank,
             _packed(conflict.theirs),
@@ -100,7 +101,7 @@ def add(tx: Tx, conflict: Conflict) -> bool:
             conflict.recorded_ms,
             _next_change(tx),
             int(conflict.derived),
-            _packed_cells(conflict.cells) if conflict.derived or _packed(conflict.ours) is None else None,
+            _packed_cells(conflict.cells) if conflict.derived or our_value is None else None,
         ),
     )
     # An open conflict's attachments are downloaded even on demand, and undoing a delete may need any of the row's.
