@@ -131,10 +131,11 @@ class Network:
     async def start(self) -> None:
         """Start listening, announcing and dialing. Raises TransportError, with nothing started, if binding fails."""
         await self._iroh_directory.load()
-        await self._listen()
+        # Read before listening: a joiner that is already dialing would be refused, and give up.
         self._known_to, addresses, self._pairing_until = await self._storage.read(
             lambda tx: (set(peers.read_all(tx)), peers.addresses(tx), self._pairing.open_until(tx))
         )
+        await self._listen()
         await self.membership_changed()
         self._spawn(self._reports.run())
         self._blobs.start()

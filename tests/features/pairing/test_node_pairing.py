@@ -21,6 +21,7 @@ from meshnode.engine.members.authority import issue_retirement
 from meshnode.errors import PairingError
 from meshnode.features.pairing import invite_handshake
 from meshnode.features.pairing.invite_format import Invite, parse_invite_untrusted
+from meshnode.features.replication.network import Network
 from meshnode.runtime.engine import Engine
 
 
@@ -166,6 +167,20 @@ async def test_a_restarted_inviter_prompts_again(desk: Process, tmp_path: Path) 
     await desk.client.decide(asked.who.site, approve=True)
     joined = await lap
     assert joined.code == 0, joined.err
+
+
+async def test_an_invite_is_valid_as_soon_as_the_restarted_inviter_listens(tmp_path, monkeypatch):
+    config, listen = loopback(port=free_port()), Network._listen
+    async with Node(tmp_path / "desk", config=config) as desk:
+        invite = (await desk.invite()).invite
+
+    async def listen_and_join(network):
+        await listen(network)
+        await join(tmp_path / "lap", invite, name="lap")
+
+    monkeypatch.setattr(Network, "_listen", listen_and_join)
+    async with Node(tmp_path / "desk", config=config) as desk:
+        assert "lap" in [member.name for member in await desk.members()]
 
 
 async def test_a_joiner_killed_while_waiting_can_retry(desk: Process, tmp_path: Path) -> None:
