@@ -93,9 +93,9 @@ def left_by_members(tx: Tx, entry: TableEntry) -> list[Gap]:
     return [gap for gap in found if not is_closed(tx, entry, gap)]
 
 
-def is_closed(tx: Tx, entry: TableEntry, gap: Gap) -> bool:
+def is_closed(tx: Tx, entry: TableEntry, gap: Gap, sums: LogSums | None = None) -> bool:
     """Return whether the log has the events that a gap was missing. A gap that cannot list them never closes."""
-    return gap.expected is not None and entry.no is not None and holds(tx, entry.no, gap.expected)
+    return gap.expected is not None and entry.no is not None and (sums or LogSums()).holds(tx, entry.no, gap.expected)
 
 
 def remove_closed(tx: Tx, entry: TableEntry) -> None:

@@ -40,7 +40,7 @@ class DeletedValues:
         self._entry = entry
         self._table_no = entry.no
         self._gaps = history_gaps.of_table(tx, entry)
-        self._is_open = cache(lambda gap: gap.expected is None or not sums.holds(tx, self._table_no, gap.expected))
+        self._is_open = cache(lambda gap: not history_gaps.is_closed(tx, entry, gap, sums))
 
     def may_have_erased(self, key: bytes) -> bool:
         """Return whether this device may have evicted values that a row had when it was deleted."""
