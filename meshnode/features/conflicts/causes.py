@@ -310,8 +310,11 @@ class Causes:
             case Kind.DELETE:
                 # A side without an event ID is a row that a file still had, and not a write.
                 did = "edited" if any(entry.write.event_id) else "kept"
+                deleter, writer = self.device(entry.delete), self.device(entry.write)
                 text = (
-                    f"{self.device(entry.delete)} deleted {self.phrase(row)} while {self.device(entry.write)} {did} it"
+                    f"{deleter} both deleted and {did} {self.phrase(row)}"
+                    if deleter == writer
+                    else f"{deleter} deleted {self.phrase(row)} while {writer} {did} it"
                 )
             case Kind.ORPHAN:
                 text = f"{first} {self._verb(entry)} {self.phrase(row)}, which belongs to {self._absent_parent(entry)}"
@@ -322,6 +325,8 @@ class Causes:
                     else f"{second} and {first} both used {self._clash(entry)}"
                 )
                 text = f"{used}, but only one {noun} may have it"
+            case Kind.DUPLICATE if first == second:
+                text = f"{first} added {self.phrase(row)} twice, and the two were merged"
             case Kind.DUPLICATE:
                 text = f"{second} and {first} each added {self.phrase(row)}, and the two were merged"
             case Kind.INVALID:
@@ -329,7 +334,8 @@ class Causes:
                 text = f"{first} wrote a version of {self.phrase(row)} that the database refuses ({problem})"
             case Kind.CYCLE:
                 one, other = (self.destination(entry, side) for side in entry.sides)
-                text = f"{first} moved {one} while {second} moved {other}, so each ended up inside the other"
+                link = "and" if first == second else f"while {second} moved"
+                text = f"{first} moved {one} {link} {other}, so each ended up inside the other"
             case Kind.ORIGIN:
                 text = f"{first} and {second} have different versions of {self.phrase(row)}"
         return f"{text}."
@@ -338,7 +344,10 @@ class Causes:
         """Say what each device wrote. Omit the values if one is unavailable or too long, or if they look the same."""
         column, (first, second) = entry.column or "", map(self.device, entry.sides)
         one, other = (self.value_text(entry.row, column, side.value) if side.kept else "" for side in entry.sides)
-        if one and other and one != other:
+        shows_values = one and other and one != other
+        if first == second:  # as before and after a restore
+            return f"{first} wrote two competing values for {column}" + (f": {one} and {other}" if shows_values else "")
+        if shows_values:
             return f"{first} set {column} to {one} while {second} set it to {other}"
         return f"{first} and {second} both changed {column}"
 

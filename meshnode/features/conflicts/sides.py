@@ -64,6 +64,8 @@ def candidates(causes: Causes, group: Group) -> list[Candidate]:
             identity = side.rank if isinstance(entry.record, Conflict) or entry.kind is Kind.ORIGIN else id(side)
             by_identity.setdefault(identity, Candidate(entry, side, loaded[at], at == shown))
     ordered = sorted(by_identity.values(), key=lambda each: each.side.rank)
+    if group.lead.kind is Kind.CELL and isinstance(group.lead.record, Conflict):
+        ordered.sort(key=lambda each: each.shown)  # a value that a restore lost is older than the event that carries it
     totals, seen = Counter(each.side.site for each in ordered), Counter[bytes]()
     for each in ordered:
         site = each.side.site

@@ -16,6 +16,8 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core import ancestry_periods
 from meshnode.engine.delivery.incarnation import resume
 from meshnode.engine.schema import merge_rules
+from meshnode.features.conflicts.causes import Causes, Entry
+from meshnode.features.conflicts.sides import candidates
 from meshnode.model.tokens import lost_name, parent_name
 from meshnode.store.log import event_log
 
@@ -81,6 +83,38 @@ def test_a_restore_after_the_clock_was_ahead_loses_neither_value(fork, wait_ms, 
     kept.write({"a": 2})
     assert loser in losers_after_sync(*fork)
     assert kept.shown()["a"] == winner
+
+
+@pytest.mark.parametrize(
+    ("write", "summary"),
+    [
+        ({"a": 9}, "wrote two competing values for a: 3 and 9."),
+        ({"a": "long\n" * 100}, "wrote two competing values for a."),
+        (None, "both deleted and edited the "),
+    ],
+    ids=["edit", "long value", "delete"],
+)
+def test_a_summary_names_the_forked_device_once(fork, write, summary):
+    lost, kept, peer = fork
+    lost.write({"a": 3})
+    kept.write(write)
+    losers_after_sync(*fork)
+    (entry,) = map(Entry.of, peer.conflicts())
+    with peer.engine.context.transaction() as tx:
+        causes = Causes(tx, peer.engine.context.membership)
+        assert causes.summary(entry).startswith(f"{causes.device(entry.write)} {summary}")
+
+
+def test_a_card_calls_the_lost_value_the_first_although_it_is_signed_last(fork):
+    lost, kept, peer = fork
+    lost.write({"a": 3})
+    kept.write({"a": 9})
+    losers_after_sync(*fork)
+    (entry,) = map(Entry.of, peer.conflicts())
+    with peer.engine.context.transaction() as tx:
+        causes = Causes(tx, peer.engine.context.membership)
+        versions = candidates(causes, *causes.groups([entry]))
+    assert [(each.owner.split()[-1], each.loaded.value) for each in versions] == [("first", 3), ("second", 9)]
 
 
 def test_a_foreign_key_keeps_the_cell_that_names_its_parent(fork):
