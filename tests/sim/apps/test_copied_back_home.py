@@ -5,6 +5,7 @@ import shutil
 
 import pytest
 
+from meshnode.engine.core import own_pauses
 from sim.apps.actions import send_bundle
 from sim.apps.scenarios import TEXT_KEYS, act, play
 
@@ -49,6 +50,24 @@ def test_a_hidden_value_survives_compaction_on_both_devices():
         assert await listed_values(b) == [{"v2", "v4"}]
 
     assert play(script, schema=TEXT_KEYS).findings == []
+
+
+@pytest.mark.parametrize("compactor", [0, 1], ids=["author", "peer"])
+def test_waiting_before_compaction_keeps_a_value_that_lies_in_no_pause(monkeypatch, compactor):
+    monkeypatch.setattr(own_pauses, "note_signed", lambda *_: None)
+
+    async def script(mesh):
+        a, b, c = mesh.members
+        await fork(mesh)
+        for devices in [(a, c), (b, c)]:
+            await mesh.connect(devices)
+        node = mesh.members[compactor].node
+        assert (await node.wait(timeout_s=300)).complete
+        await node.compact("t0")
+        await act(mesh, a, "sync")
+        assert await listed_values(b) == [{"v2", "v4"}]
+
+    assert play(script, devices=3, schema=TEXT_KEYS).findings == []
 
 
 @pytest.mark.parametrize("route", ["ac cb ba ab ba", "ac ca ac cb bc ca ac ca"], ids=["direct", "through the relay"])
