@@ -7,6 +7,7 @@ has lost without being seen:
 | A head that                                     | Is in conflict with | About    |
 |-------------------------------------------------|---------------------|----------|
 | Lost to another value                           | That value          | The cell |
+| Lost to a null that no event has written        | The row's insert    | The cell |
 | Lost to a delete                                | The delete          | The row  |
 | Won, and the delete below it is a head as well  | The delete          | The row  |
 
@@ -173,6 +174,7 @@ class RowHeads:
         for column in sorted(each for each in self.columns if each in columns or each == KEY_ONLY):
             winner = self.winner(column)
             if winner is None:
+                cell_clashes += self._clashes_with_null(column)
                 continue
             is_row_deleted = self.writes[0].kind is Kind.DELETE
             for loser in self._losers(column, winner):
@@ -183,6 +185,19 @@ class RowHeads:
             if winner.kind is Kind.UPSERT and self._is_delete_unseen(column):
                 against_delete.setdefault(winner, []).append(column)
         return cell_clashes + [Clash(None, heads, self._opposing_delete(heads)) for heads in _by_author(against_delete)]
+
+    def _clashes_with_null(self, column: str) -> Iterator[Clash]:
+        """Yield the conflicts of a cell that no event has written, because an insert omits its nulls.
+
+        Only a value that is marked as having lost to that null counts. Any other has arrived before its winner.
+        """
+        upserts = [each for each in reversed(self.writes) if each.kind is Kind.UPSERT]
+        claims = (each.claim(column) for each in self.heads(column))
+        if not upserts or not any(claim and claim.is_deliberate for claim in claims):
+            return
+        nulls = [Write(each.rank, Kind.UPSERT, {column: None}, each.claims) for each in upserts]
+        for loser in self._losers(column, nulls[0]):
+            yield Clash(column, {column: loser}, next((each for each in nulls if each.site != loser.site), nulls[0]))
 
     def revived_by_write_backs(self) -> list[str]:
         """Return a deleted row's cells if it exists only because edits from before the delete were merged after it.

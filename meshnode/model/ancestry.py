@@ -141,7 +141,9 @@ class Claim(msgspec.Struct, frozen=True, gc=False):
     others: Ranges = NOTHING
     parents: tuple[bytes, ...] | None = None  # under a merge rule, the clock of the edited write, if the cell had one
     is_write_back: bool = False  # a merge rule produced the value, and `parents` are the latest edits in it
-    is_deliberate: bool = False  # a user chose this delete over the row, or an application saw the cycle it closes
+    # A user chose this delete over the row, an application saw the cycle that this write closes, or this lost value's
+    # author knew that no event has written its cell.
+    is_deliberate: bool = False
 
     def of(self, rank: Rank) -> Ranges:
         """Return the event with this rank and all that it includes. It cannot include what is dated after it."""

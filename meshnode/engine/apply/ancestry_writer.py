@@ -224,7 +224,10 @@ class AncestryWriter:
         if earlier.claims:
             _include_earlier(claims, earlier)
         self._unmerged[row_id] = _EarlierChanges({**earlier.claims, **claims}, columns is None)
-        for name in claims.keys() & view.deliberate if view.deliberate else ():
+        deliberate = view.deliberate
+        if lost and not row.state.tombstone:  # a value that lost to an unwritten null has no winner to wait for
+            deliberate = {*deliberate, *(lost.keys() - row.state.columns.keys())}
+        for name in claims.keys() & deliberate if deliberate else ():
             claims[name] = replace(claims[name], is_deliberate=True)
         # Default claims need no cell, except about a column that an upsert does not write: that one ends a conflict.
         is_default = countOf(claims.values(), self._default) == len(claims) and not (change.lost or self._is_explicit)

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from meshnode.engine.apply.local_changes import UNSEEN, LocalChange, View, starting_from
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.core.ancestry_periods import derives_conflict_with
+from meshnode.engine.core.ancestry_periods import derives_conflict_with, writes_ancestry
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Values, differing, same_value
 from meshnode.features.adoption.file_conflicts import Version
@@ -144,6 +144,10 @@ class FileView:
 
         `written_by_app` has the columns that the application is known to have edited.
         """
+        if column is not None and not (self._deletes or any(column in (each.columns or ()) for each in self._changes)):
+            # Ours has lost. Share it only if it may be an edit, rather than an outdated value.
+            is_edit = column in written_by_app or self._is_unlogged(column, value)
+            return is_edit and self._can_lose_to(column, rank) and self._add_lost_values({column: value})
         if not self._can_share(rank):
             return False
         if column is None and value is None:  # our delete against their edits, which it leaves out already
@@ -155,12 +159,22 @@ class FileView:
         state = self._stored.state
         if rank != state.columns.get(column, state.tombstone):  # an event can only leave out the cell's last write
             return False
-        ours_wins = self._deletes or any(column in (each.columns or ()) for each in self._changes)
-        if ours_wins:
-            self._unseen[column] = rank
+        self._unseen[column] = rank
+        return True
+
+    def _can_lose_to(self, column: str, rank: Rank) -> bool:
+        """Return whether other devices would list a lost value against what the write `rank` has left in its cell."""
+        workspace, stored = self._workspace, self._stored
+        winner = stored.state.columns.get(column, stored.state.tombstone)
+        if rank == winner and self._can_share(rank):
             return True
-        # Ours has lost. Share it only if it is an edit, rather than an outdated value.
-        return (column in written_by_app or self._is_unlogged(column, value)) and self._add_lost_values({column: value})
+        if not (stored.whole and may_write(workspace.context) and writes_ancestry(workspace.context, workspace.tx)):
+            return False
+        if winner is None:  # the other side is listed as null, so the files must not show another value there
+            has_default = workspace.implied_defaults(self._table).get(column) is not None
+            return not has_default and column not in workspace.former_names(self._table)
+        # A winning upsert needs no ancestry, but its value is read from the log.
+        return rank == winner and any(each.rank == rank and each.columns for each in self._history)
 
     def _share_restored_row(self, delete: Rank) -> bool:
         """Try to make the cells that the changes bring back concurrent with their delete. Return success."""

@@ -1,0 +1,66 @@
+"""A file's value that loses before it is signed reaches every device, and any of them can decide about it."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+from support.working_copies import adopted, agreed, listed, used_separately
+
+from meshnode.engine.core import ancestry_periods
+from meshnode.testing import LocalMesh
+
+SCHEMA = "CREATE TABLE t (id TEXT PRIMARY KEY, v)"
+VALUES = "SELECT v FROM t"
+
+
+def choose(members, device, value):
+    """Choose a value in the only conflict, and check that this ends it everywhere."""
+    (conflict,) = listed(members)
+    device.resolve(conflict, first=conflict.ours.value == value)
+    assert (agreed(members, VALUES), listed(members)) == ([(value,)], [])
+
+
+@pytest.mark.parametrize("value", [None, "typed"])
+def test_a_value_where_the_mesh_has_none(tmp_path, value):
+    rows = "INSERT INTO t VALUES ('k', NULL)", "INSERT INTO t VALUES ('k', 'typed')"
+    members = used_separately(tmp_path, SCHEMA, None, *rows)
+    assert agreed(members, VALUES) == [(None,)]
+    choose(members, members[0], value)
+
+
+@pytest.mark.slow
+async def test_a_value_that_lost_to_a_null_reaches_a_device_that_joins_after_compaction(tmp_path):
+    async def adopt(node, name, *values):
+        with closing(sqlite3.connect(tmp_path / name, isolation_level=None)) as db:
+            db.execute(SCHEMA)
+            db.executemany("INSERT INTO t VALUES ('k', ?)", zip(values))
+        await node.adopt_file(tmp_path / name, existing="merge")
+        await mesh.wait_synced()
+
+    async with LocalMesh("a", "b") as mesh:
+        a, b = mesh
+        await adopt(a, "a.db", None)
+        await adopt(b, "b.db", "typed")
+        for node in mesh:
+            await node.compact()
+        late = await mesh.add("late")
+        await adopt(late, "late.db")
+        (conflict,) = await late.conflicts()
+        assert (conflict.theirs.name, conflict.theirs.value, conflict.shown) == ("a", None, "theirs")
+        assert (await late.check()).count == 0
+        await late.resolve_conflict(conflict.id, prefer="b")
+        await mesh.wait_synced()
+        assert ((await a.get("t", {"id": "k"})).columns["v"], await b.conflicts()) == ("typed", [])
+
+
+@pytest.mark.parametrize("value", ["earlier", "later"])
+def test_an_edit_that_loses_to_a_write_from_before_the_upgrade(tmp_path, value):
+    a, b = members = adopted(tmp_path, SCHEMA, "INSERT INTO t VALUES ('k', 'first')")
+    b.do("UPDATE t SET v = 'earlier'")
+    a.do("UPDATE t SET v = 'later'")
+    a.settle()
+    for device in members:
+        device.transact(ancestry_periods.announce)
+    b.receive(a)
+    assert agreed(members, VALUES) == [("later",)]
+    choose(members, a, value)
