@@ -349,11 +349,24 @@ async def conflicts_resolve(state: State) -> Findings:
                 except MeshError as error:
                     if _has_hidden_parent(state.mesh, conflict, side, state.conflicts[device]):
                         state.excuse("the parent's conflict comes first")
+                    elif "knows no former parent" in str(error) and await _ends_by_moving(device, conflict, side):
+                        state.excuse("the user must choose the parent")
                     else:
                         yield Finding(f"{text}: {error}")
                 else:
                     for write in missing[:1]:
                         yield Finding(f"{text}: the file does not show {write}")
+
+
+async def _ends_by_moving(device: Device, cycle: ConflictView, kept: SideView) -> bool:
+    """Move the other side's row to the top, as a refusal advises, and return whether that ends a cycle's conflict."""
+    moved = (cycle.theirs if kept is cycle.ours else cycle.ours).value
+    (column,) = moved.keys() - {"id"}
+    await device.until_unlocked()
+    with device.connect() as db:
+        db.execute(f"UPDATE {cycle.table} SET {column} = NULL WHERE id = ?", (moved["id"],))
+    await device.flush()
+    return all(each.id != cycle.id for each in await device.node.conflicts())
 
 
 def _has_lost_a_value(mesh: Mesh, device: str, table: str) -> bool:
