@@ -283,7 +283,7 @@ class Causes:
         """Say where one side of a cycle has moved its row: `“Work” into “Home”`."""
         row = entry.row if side is entry.sides[0] else entry.rival
         cells = side.value if isinstance(side.value, dict) else {}
-        foreign_key = entry.detail.undo[0]  # the cells that undo a move are those of the cycle's foreign key
+        foreign_key = cells.keys() - queries.key_of(row[1]).keys()
         parents = (name for column, name in self.parent_names(row, cells).items() if column in foreign_key)
         return f"{self.name(row)} into {next(parents, 'another row')}"
 

@@ -4,7 +4,9 @@ import pytest
 from support.working_copies import adopted, agreed, devices, listed, open_conflicts, sync, with_profile
 
 from meshnode.engine.core import ancestry_periods
-from meshnode.features.adoption.sync import id_clashes
+from meshnode.errors import UsageError
+from meshnode.features.adoption.sync import batches, id_clashes
+from meshnode.features.retention import eviction
 
 
 def kinds(*members):
@@ -290,14 +292,56 @@ def test_the_conflict_ends_when_the_application_breaks_the_cycle(tmp_path):
     assert kinds(*members) == []
 
 
-def test_a_row_that_was_inserted_into_the_cycle_goes_where_the_cycle_was_attached(tmp_path):
-    members = a, b = adopted(tmp_path, FOLDERS, TREE)
+def test_undoing_invents_no_parent_for_a_row_that_was_inserted_into_the_cycle(tmp_path):
+    members = a, b, c = adopted(tmp_path, FOLDERS, TREE, count=3)
     a.do("UPDATE f SET up = 'y' WHERE id = 'x'")
-    b.do("BEGIN; INSERT INTO f VALUES ('new', 'x'); UPDATE f SET up = 'new' WHERE id = 'y'; COMMIT")
+    c.do("INSERT INTO f VALUES ('new', 'x')")
+    sync(b, c)
+    b.do("UPDATE f SET up = 'new' WHERE id = 'y'")
     sync(*members)
+    with pytest.raises(UsageError, match="move it in your application"):
+        a.resolve(*a.conflicts(), first=True)
     a.resolve(*a.conflicts(), first=False)
-    assert agreed(members, "SELECT id FROM f WHERE up IS NULL AND id <> 'top'") in ([("new",)], [("y",)])
-    assert kinds(*members) == []
+    assert (agreed(members, PLACES), kinds(*members)) == ([("x", "y"), ("y", None)], [])
+
+
+def compact(device):
+    sweep = eviction.compaction(device.bench.engine.context, "main", "f")
+    while sweep.step():
+        pass
+    sweep.finish()
+
+
+@pytest.mark.parametrize("title", ["", ", title DEFAULT 'new'"], ids=["no parent is left", "an older parent is left"])
+def test_undoing_a_move_waits_for_its_compacted_history(title, tmp_path):
+    schema = f"CREATE TABLE f (id TEXT PRIMARY KEY, up REFERENCES f{title})"
+    members = a, b = adopted(tmp_path, schema, TREE.replace("INTO f", "INTO f (id, up)") + ", ('last', NULL)")
+    a.do("UPDATE f SET up = 'last' WHERE id = 'x'")
+    sync(a, b)
+    a.do("UPDATE f SET up = 'z' WHERE id = 'x'")
+    a.settle()
+    history = [event for _, event in a.own_log()]
+    compact(a)
+    b.do("UPDATE f SET up = 'x' WHERE id = 'y'")
+    sync(a, b)
+    with pytest.raises(UsageError, match="meshnode rehydrate f"):
+        a.resolve(*a.conflicts(), first=True)
+    a.bench.deliver(history, peer=b.number)
+    a.time.now_ms += batches.GIVE_UP_MS + 1  # no peer says here that the fetched changesets are complete
+    a.resolve(*a.conflicts(), first=True)
+    assert (agreed(members, PLACES), kinds(*members)) == ([("x", "last"), ("y", "x")], [])
+
+
+def test_undoing_a_move_uses_the_last_parent_outside_the_cycle_even_after_compaction(tmp_path):
+    members = a, b = adopted(tmp_path, FOLDERS, f"{TREE}, ('last', NULL)")
+    for parent in ("last", "y", "z"):
+        a.do(f"UPDATE f SET up = '{parent}' WHERE id = 'x'")
+        a.settle()
+    b.do("UPDATE f SET up = 'x' WHERE id = 'y'")
+    sync(a, b)
+    compact(b)
+    b.resolve(*b.conflicts(), first=True)
+    assert (agreed(members, PLACES), kinds(*members)) == ([("x", "last"), ("y", "x")], [])
 
 
 def test_a_cycle_that_an_application_makes_and_keeps_is_no_conflict(tmp_path):

@@ -10,6 +10,8 @@ A *checkout* writes the store's changes to the file. `before` and `after` have i
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from functools import cache, partial
+from itertools import pairwise
 from typing import Final, TypeAlias
 
 from msgspec.structs import replace
@@ -27,8 +29,10 @@ from meshnode.features.adoption.sync.signing_queue import SigningPage
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.ancestry import decode_untrusted
 from meshnode.model.conflict import Status
-from meshnode.model.hlc import Rank
-from meshnode.store.log import event_log
+from meshnode.model.formatting import key_text
+from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.model.tokens import without_internal
+from meshnode.store.log import event_log, history_gaps
 from meshnode.store.tables import pending_rows, whole_rows
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.queries import key_of
@@ -78,11 +82,16 @@ def record(workspace: Workspace, before: Bases, after: Bases) -> None:
     for table in workspace.tables.values():
         references = _self_references(table)
         undecided = file_conflicts.undecided(tx, table.no, CYCLE) if references else []
+        known = {(each.row[1], each.detail.first.rank, each.detail.second.rank) for each in undecided}
         current = set()
         for reference in references:
             for key, detail in _conflicts(workspace, table, reference, before, after, {x.row[1] for x in undecided}):
                 ranks = detail.first.rank, detail.second.rank
-                current.add(file_conflicts.add(tx, (table.no, key), detail, workspace.now_ms, *ranks))
+                # Keep the former parents now, because compaction may drop them before the user decides.
+                sides = () if (key, *ranks) in known else ((key, ranks[0]), (detail.rival or b"", ranks[1]))
+                undo = [_former_parent(workspace, table, reference, *each) for each in sides]
+                with_undo = replace(detail, undo=undo)
+                current.add(file_conflicts.add(tx, (table.no, key), with_undo, workspace.now_ms, *ranks))
         # A new one may have been closed before, while one of its rows was hidden.
         for conflict_id in sorted(current ^ {each.id for each in undecided}):
             file_conflicts.set_status(tx, conflict_id, Status.OPEN if conflict_id in current else Status.RESOLVED)
@@ -92,12 +101,12 @@ def _conflicts(
     workspace: Workspace, table: BoundTable, reference: Reference, before: Bases, after: Bases, listed: set[bytes]
 ) -> Iterator[tuple[bytes, Detail]]:
     """Yield the conflicts along one foreign key that involve a checkout's rows, or those with a `listed` conflict."""
-    moved: dict[bytes, Values] = {}  # as they were before
+    moved = set[bytes]()
     shown = {key: new for (table_no, key), new in after.items() if table_no == table.no and new and not new.hidden}
     for key, new in shown.items():
         old = before[table.no, key]
         if old is not None and not old.hidden and differing(old.file_row, new.file_row, reference.columns):
-            moved[key] = old.mesh_row
+            moved.add(key)
     parents = _Parents(workspace, table, reference, after)
     # No row of a cycle is shown without its parent, so a cycle that enters the file does so in one checkout.
     entering = (cycle[0] for cycle in _cycles(parents.among_given, shown))
@@ -107,15 +116,14 @@ def _conflicts(
         other = next((each for each in moves if each[1].site != moves[0][1].site), None)
         if other is None:
             continue
-        moved_in_cycle = {key: moved[key] for key in cycle if key in moved}
+        moved_in_cycle = [key for key in cycle if key in moved]
         is_deliberate = _is_deliberate(workspace, reference, [move.rank for _, move in moves])
         if is_deliberate is None and listed.isdisjoint(cycle):  # it is the application's if the file had it before
             earlier = _cycles(former_parents.of, moved_in_cycle)
             is_deliberate = not moved_in_cycle or any(set(each).intersection(cycle) for each in earlier)
         if not is_deliberate:
-            (key, last), (other_key, other_move) = sides = moves[0], other
-            undo = [_former_parent(workspace, table, reference, *each, moved_in_cycle) for each in sides]
-            yield key, Detail(CYCLE, last, other_move, text=_TEXT, rival=other_key, undo=undo)
+            (key, last), (other_key, other_move) = moves[0], other
+            yield key, Detail(CYCLE, last, other_move, text=_TEXT, rival=other_key)
 
 
 def _is_deliberate(workspace: Workspace, reference: Reference, moves: Collection[Rank]) -> bool | None:
@@ -131,16 +139,24 @@ def _is_deliberate(workspace: Workspace, reference: Reference, moves: Collection
 def undo_move(workspace: Workspace, conflict: FileConflict, *, first: bool) -> list[LocalChange]:
     """Return the changes that give one side's row its former parent, unless the cycle has ended.
 
-    `first` selects the row of the conflict's first side, which is the later move.
+    `first` selects the row of the conflict's first side, which is the later move. Raises UsageError.
     """
     table, detail = workspace.tables[conflict.row[0]], conflict.detail
     keys = conflict.row[1], detail.rival or b""  # `rival` is the second side's row
     key, kept_key = keys if first else keys[::-1]
-    if _cycle_through(workspace, (table.no, key)) is None:
+    move = detail.first if first else detail.second
+    references = (each for each in _self_references(table) if move.value.keys() >= set(each.columns))
+    reference = next((each for each in references if _Parents(workspace, table, each, {}).leads_to(key, key)), None)
+    if reference is None:
         return []
-    cells = detail.undo[0 if first else 1]
-    if _lacks_required(table, cells):
-        raise UsageError("this device does not know where that row was: move it yourself, or decide on another device")
+    cells = _former_parent(workspace, table, reference, key, move.rank) or detail.undo[0 if first else 1]
+    if not cells:
+        name = workspace.context.tables.numbered(workspace.tx, table.no).text
+        raise UsageError(
+            f"this device knows no former parent of row {key_text(without_internal(key_of(key)))}: move it in your "
+            f"application. If its history was dropped, you can also decide on another device, or after "
+            f"`meshnode rehydrate {name}`"
+        )
     changes = [table.change(key_of(key), cells)]
     # Write the other move again, or an opposite decision on another device would undo it too, without a conflict.
     kept = store_rows.load(workspace.tx, table, kept_key)
@@ -163,7 +179,15 @@ class _Parents:
 
     def of(self, key: bytes) -> bytes | None:
         """Return the key of a row's parent, or None if the row is hidden or has none."""
-        if (claim := self._claim(key)) is None:
+        return self.holder(self._claim(key))
+
+    def leads_to(self, start: bytes, key: bytes) -> bool:
+        """Return whether the ancestors of the row `start` end in a cycle through the row `key`."""
+        return any(key in cycle for cycle in _cycles(self.of, [start]))
+
+    def holder(self, claim: bytes | None) -> bytes | None:
+        """Return the key of the shown row that has a unique value, or None."""
+        if claim is None:
             return None
         stored = (row[1] for _, row in base_rows.linked(self._tx, self._table_no, claim, Role.HOLDER))
         return self._holders.get(claim) or next((each for each in stored if each not in self._given), None)
@@ -198,35 +222,41 @@ def _cycles(parent_of: Callable[[bytes], bytes | None], keys: Iterable[bytes]) -
     return found
 
 
-def _cycle_through(workspace: Workspace, row: RowId) -> Reference | None:
-    """Return the reference by which a row is its own ancestor, or None."""
-    table = workspace.tables[row[0]]
-    for reference in _self_references(table):
-        if any(row[1] in cycle for cycle in _cycles(_Parents(workspace, table, reference, {}).of, [row[1]])):
-            return reference
-    return None
+def _former_parent(workspace: Workspace, table: BoundTable, reference: Reference, key: bytes, move: Rank) -> Values:
+    """Return the cells that give a row its last parent outside its cycle, or `{}` if the log does not prove one."""
+    tx, parents = workspace.tx, _Parents(workspace, table, reference, {})
+    entry = workspace.context.tables.numbered(tx, table.no)
+    gaps = [gap for gap in history_gaps.of_table(tx, entry) if gap.reason != history_gaps.OLD_PEER]
+    is_closed = cache(partial(history_gaps.is_closed, tx, entry))
+    for cells, written_ms, replaced_ms in reversed(_earlier_parents(workspace, table, reference, key, move)):
+        if any(written_ms <= gap.until_ms and replaced_ms <= gap.exact_from_ms and not is_closed(gap) for gap in gaps):
+            break  # a missing event may have given it another parent in between
+        parent = parents.holder(reference.target.claim(reference.parent_values(cells)))
+        if parent is None or not parents.leads_to(parent, key):
+            is_valid = not any(cells[name] is None and table.app.columns[name].not_null for name in reference.columns)
+            return cells if is_valid else {}
+    return {}
 
 
-def _former_parent(
-    workspace: Workspace,
-    table: BoundTable,
-    reference: Reference,
-    key: bytes,
-    move: Version,
-    moved: Mapping[bytes, Values],
-) -> Values:
-    """Return the cells that undo a move. `moved` has the cycle's rows that this checkout has moved, as they were."""
-    events = [each for each in whole_rows.history(workspace.tx, table.no, key) if each.rank < move.rank]
-    logged = (whole_rows.undeleted(events[:end]) for end in range(len(events), 0, -1))
-    former = moved.get(key) or next((each for each in logged if differing(each, move.value, reference.columns)), None)
-    # A row that was inserted there, or whose history is gone, goes where the cycle was attached, or else to the top.
-    if former is None or _lacks_required(table, {name: former.get(name) for name in reference.columns}):
-        former = moved[min(moved)] if moved else {}
-    return {name: former.get(name) for name in (*reference.columns, reference.cell)}
+def _earlier_parents(
+    workspace: Workspace, table: BoundTable, reference: Reference, key: bytes, move: Rank
+) -> list[tuple[Values, int, int]]:
+    """Return a foreign key's cells after each event between a row's insert and a move, oldest first.
 
-
-def _lacks_required(table: BoundTable, cells: Values) -> bool:
-    return any(cells.get(name, ...) is None and column.not_null for name, column in table.app.columns.items())
+    Each comes with the time at which its oldest column was written, or -1 if one never was, and that of the next event.
+    """
+    events = [each for each in whole_rows.history(workspace.tx, table.no, key) if each.rank < move]
+    start = max((at + 1 for at, each in enumerate(events) if each.columns is None), default=0)
+    times = pairwise([*(each.hlc.physical for each in events[start:]), hlc_of_rank(move).physical])
+    renamed = {former: name for name, former in workspace.former_names(table).items() if former not in table.cells}
+    cells = {name: workspace.implied_defaults(table).get(name) for name in (*reference.columns, reference.cell)}
+    written_ms, versions = dict.fromkeys(reference.columns, -1), []
+    for event, (at_ms, next_ms) in zip(events[start:], times, strict=True):
+        written = {renamed.get(name, name): value for name, value in (event.columns or {}).items()}
+        cells = {name: written.get(name, value) for name, value in cells.items()}
+        written_ms.update(dict.fromkeys(written_ms.keys() & written.keys(), at_ms))
+        versions.append((cells, min(written_ms.values()), next_ms))
+    return versions
 
 
 def _moves(
