@@ -108,13 +108,14 @@ class Plan:
     def __init__(self, scope: Scope, picks: Sequence[Pick]) -> None:
         self.changes: dict[RowId, list[LocalChange]] = {}  # by row
         self.left_deleted: list[RowId] = []  # children whose values or other parents are missing
-        picks = [*picks, *(each for pick in picks for each in _for_duplicates(scope.causes.tx, pick))]
+        copies = [each for pick in picks for each in _for_duplicates(scope.causes.tx, pick)]
+        picks = [*picks, *copies]
         self._scope, self._tx, self._picks = scope, scope.causes.tx, picks
         self._ordered: list[LocalChange] = []  # the order of a key change has a meaning
         self._moved: dict[RowId, RowId] = {}  # the present key of each picked row that has got another
         skipped = scope.causes.family.skipped
         if scope.workspace is not None:
-            self._add_moved_edits(scope.workspace)
+            self._add_moved_edits(scope.workspace, {each.entry.row for each in copies})
         for pick in picks:
             if pick.entry.row not in self._moved:
                 self._add(self._changes_for(pick))
@@ -232,7 +233,7 @@ class Plan:
                 file_resolution.close(tx, record, wants_row=choice is not entry.sides[1])
         return settled_ids, confirmations
 
-    def _add_moved_edits(self, workspace: Workspace) -> None:
+    def _add_moved_edits(self, workspace: Workspace, duplicates: set[RowId]) -> None:
         """Add the changes for the picks between an edit and a key change. Those of one row are made together."""
         by_row = defaultdict(list)
         for pick in self._picks:
@@ -240,7 +241,8 @@ class Plan:
                 by_row[pick.entry.row].append(pick)
         for row, picks in by_row.items():
             moved = moved_edits.find(workspace, self._scope.causes, [entry for entry, _ in picks])
-            if moved is not None and moved.row not in self.changes:
+            # The new key takes one row's edits only, but those of a duplicate are the same.
+            if moved is not None and (moved.row not in self.changes or row in duplicates):
                 self._moved[row] = moved.row
                 self._add(moved.decide(entry for entry, choice in picks if choice is entry.write))
 

@@ -1,9 +1,10 @@
 """An edit or a delete that crossed a key change can be applied to the new key, however late it was signed."""
 
 import pytest
-from support.working_copies import agreed, open_conflicts, sync, with_profile
+from support.working_copies import agreed, listed, open_conflicts, sync, with_profile
 
 from meshnode.engine.conflicts import conflict_store
+from meshnode.features.conflicts.causes import Entry
 
 
 @pytest.mark.parametrize("is_signed", [True, False], ids=["signed in time", "signed after the key change arrived"])
@@ -61,3 +62,20 @@ def test_a_key_change_that_removes_a_hidden_duplicate_is_no_delete(tmp_path):
         device.do("UPDATE tags SET id = 'new'")
     assert agreed([a, b], "SELECT * FROM tags") == [("new", "red")]
     assert open_conflicts(a, b) == []
+
+
+@pytest.mark.parametrize(("second_id", "edit_is_later"), [(1, False), (2, False), (2, True)])
+def test_a_chosen_edit_of_a_hidden_duplicate_follows_the_key_change(tmp_path, second_id, edit_is_later):
+    members = a, b = with_profile(tmp_path, "CREATE TABLE tags (id INTEGER PRIMARY KEY, name UNIQUE, color)", None)
+    for device, row_id in ((a, 1), (b, second_id)):
+        device.do(f"INSERT INTO tags VALUES ({row_id}, 'work', 'red')")
+    sync(a, b)
+    writes = [(b, "UPDATE tags SET color = 'blue'"), (a, "UPDATE tags SET id = 9")]
+    for device, sql in reversed(writes) if edit_is_later else writes:
+        device.do(sql)
+    sync(a, b)
+    a.do("UPDATE tags SET name = 'job'")  # so that a restored duplicate would show
+    for entry in sorted(map(Entry.of, listed(members)), key=lambda each: each.row, reverse=True):
+        a.resolve(entry.record, first=entry.sides[0].is_write)
+        assert agreed(members, "SELECT * FROM tags") == [(9, "job", "blue")]
+    assert (listed(members), a.query("SELECT color FROM tags")) == ([], [("blue",)])

@@ -86,6 +86,24 @@ def mark(workspace: Workspace, row: RowId, delete: LocalChange, writes: list[Loc
     return [delete, *writes] if at is None else [*writes[:at], delete, writes[at], delete, *writes[at + 1 :]]
 
 
+def with_duplicates(
+    workspace: Workspace, table: BoundTable, move: list[LocalChange], deletes: list[LocalChange]
+) -> list[LocalChange]:
+    """Return a marked move with the `deletes` of the row's hidden duplicates, which are marked as moving with it.
+
+    One that a `merge` rule hides is only deleted: if it is restored, the rule carries its values over.
+    """
+    new_key = next((each.key for each in move if each.columns is not None), None)
+    plain, marked = [], []
+    for delete in deletes:
+        base = base_rows.get(workspace.tx, (table.no, table.encode_key(delete.key)))
+        if new_key and new_key != delete.key and base and base.hidden is Hidden.DUPLICATE and not base.merged:
+            marked += [delete, table.change(new_key, {}), delete]
+        else:
+            plain.append(delete)
+    return [*plain, *move, *marked]
+
+
 # --- The other devices
 
 

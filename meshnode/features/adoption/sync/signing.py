@@ -191,7 +191,8 @@ def _sign_row(
         delete, *duplicate_deletes = changes
         moved = (table.no, unsigned.new_key)
         writes = _sign_row(workspace, page, moved, at_ms, new_doubts, may_sign)
-        return [*duplicate_deletes, *key_changes.mark(workspace, moved, delete, writes)]
+        move = key_changes.mark(workspace, moved, delete, writes)
+        return key_changes.with_duplicates(workspace, table, move, duplicate_deletes)
     return changes
 
 
