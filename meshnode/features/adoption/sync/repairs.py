@@ -88,7 +88,7 @@ class Repairs:
         self._merged: set[RowId] = set()  # the duplicates whose values have been carried over
         self._counted: set[RowId] = set()  # the duplicates whose sums have been compared
         self._repaired: set[RowId] = set()  # so that no row is repaired twice in one checkout
-        self._restored: set[RowId] = set()  # the parents brought back, which may still be made valid
+        self._made_valid: set[RowId] = set()  # apart from those, because another repair may leave a row invalid
         self._changes: dict[RowId, list[LocalChange]] = {}
         self._followed: set[tuple[RowId, str]] = set()  # by row and reference; keys can be swapped, so only once
 
@@ -266,15 +266,11 @@ class Repairs:
         workspace, table = self._workspace, self._workspace.tables[row[0]]
         stored = store_rows.load(workspace.tx, table, row[1])
         # If the checks pass, a trigger has refused the row, which no repair can change.
-        if stored is None or not table.checks.problem({**stored.values, **base.kept}):
-            return
-        is_restored = row in self._restored  # its one write may combine several devices' edits
-        self._restored.discard(row)
-        if row in self._repaired and not is_restored:
+        if stored is None or row in self._made_valid or not table.checks.problem({**stored.values, **base.kept}):
             return
         if base.hidden is Hidden.INVALID:  # this file has no valid version, but the other author's may still show one
             # Only a combination of two devices' writes to the columns in a CHECK is repaired.
-            is_combined = is_restored or len(_authors_of_checked(workspace, row, stored)) > 1
+            is_combined = len(_authors_of_checked(workspace, row, stored)) > 1
             if not is_combined or (earlier := last_valid_version(workspace, row, base)) is None:
                 return
             base = BaseRow({**base.mesh_row, **earlier})
@@ -290,6 +286,7 @@ class Repairs:
                 ours = Version.local(workspace.context.site, workspace.now_ms, cells[name])
                 view.add_conflict(name, ours, Version(stored.newest([name]), stored.values.get(name)))
             self._changes[row] = view.changes()
+            self._made_valid.add(row)
 
     def _restore_parents(self, row: RowId, base: BaseRow, missing: list[Reference]) -> None:
         """Bring back the deleted parents of a row, if this device made it refer to them."""
@@ -320,7 +317,6 @@ class Repairs:
                 self.postponed.add(row)
             else:
                 self._changes[parent_row] = self._conflict_with_delete(parent_row, parent, tombstone, changes)
-                self._restored.add(parent_row)
 
     def _was_restored(self, parent: RowId, since: Rank) -> bool:
         """Return whether a deleted row has come back since a write. Its next delete may be a user's answer to that."""
