@@ -7,6 +7,7 @@ import pytest
 from sim.apps.profiles import Profile, Rule
 from sim.apps.scenarios import SCHEMA, act, play
 from sim.apps.schema import Schema, Table
+from sim.watch import EXCUSE
 
 pytestmark = pytest.mark.slow
 
@@ -109,17 +110,17 @@ def test_an_insert_without_a_base_continues_only_a_row_that_it_resembles(stateme
     assert play(script, schema=DENSE).findings == []
 
 
-@pytest.mark.parametrize("rewrite", ["id reused", "replaced entirely"])
-def test_a_reused_id_in_a_released_file_is_the_same_as_a_replaced_row(rewrite):
+def test_a_reused_id_in_a_released_file_leaves_references_with_the_old_row():
     async def script(mesh):
         a, b = mesh.members
         await mesh.execute(b, "INSERT INTO t1 (id, tag) VALUES (2, 'v1')")
         await act(mesh, a, "sync", "release")
         await mesh.execute(b, "INSERT INTO t0 (tag, r1) VALUES ('v2', 2)", "UPDATE t1 SET a = 'v3', b = 'v4'")
-        for statement in REWRITES[rewrite][0]:
+        for statement in REWRITES["id reused"][0]:
             await mesh.execute(a, statement)
         await act(mesh, a, "release", "sync")
-        assert tags(mesh, "t1") == ["v5"]
+        assert tags(mesh, "t1") == ["v1", "v5"]
+        assert [link.parent for link in mesh.history.links(mesh.rows(b))] == ["v1"]
 
     assert play(script, schema=Schema(TABLES, [])).findings == []
 
@@ -161,3 +162,20 @@ def test_a_reference_that_waits_for_a_migration_does_not_give_its_parent_to_the_
         assert len(mesh.rows(b)["t1"]) == 1
 
     assert play(script, "migrations", schema=Schema(TABLES, [("derive", "t1"), ("add", "t1")])).findings == []
+
+
+def test_a_cycle_whose_history_was_compacted_ends_by_moving_a_row():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1'), (2, 'v2'), (3, 'v3')")
+        await act(mesh, a, "sync")
+        await mesh.execute(a, "UPDATE t0 SET r0 = 3 WHERE id = 1")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(a, "UPDATE t0 SET r0 = 2 WHERE id = 1")
+        await a.flush()
+        await act(mesh, a, "compact")
+        await mesh.execute(b, "UPDATE t0 SET r0 = 1 WHERE id = 2")
+
+    outcome = play(script, "compaction")
+    assert outcome.findings == []
+    assert outcome.happened[EXCUSE + "the user must choose the parent"] == 1
