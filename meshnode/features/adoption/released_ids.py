@@ -81,7 +81,7 @@ def _compare(workspace: Workspace, table: BoundTable, gap: CaptureGap, rows: lis
     known = {key: BaseRow(each.values) for key, each in sample.items()}
     for new in (row for row in rows if limits.is_valid_key(table.app.key_of(row))):
         for key in table.keys_like(tx, new):
-            if (cells := _cells_at_release(workspace, table, gap, table.encode_key(key))) or not table.app.columns:
+            if (cells := _cells_at_release(workspace, table, gap, table.encode_key(key))) is not None:
                 old = {**workspace.implied_defaults(table), **cells, **key}
                 known[table.encode_key(key)] = BaseRow(old)
                 pairs.append((old, new))
@@ -93,12 +93,11 @@ def _compare(workspace: Workspace, table: BoundTable, gap: CaptureGap, rows: lis
     return [_Pair(old, new, likeness.is_same_row(old, new), is_distinctive(old, new)) for old, new in pairs]
 
 
-def _cells_at_release(workspace: Workspace, table: BoundTable, gap: CaptureGap, key: bytes) -> Values:
-    """Return a row's last known values from before the release. The log may lack some that the store's row has."""
+def _cells_at_release(workspace: Workspace, table: BoundTable, gap: CaptureGap, key: bytes) -> Values | None:
+    """Return a row's last values from before the release, or None if no write from then is known."""
     predates = partial(missed_deletes.predates, workspace, gap)
-    cells = whole_rows.undeleted(
-        each for each in whole_rows.history(workspace.tx, table.no, key) if predates(each.rank)
-    )
-    if stored := store_rows.load(workspace.tx, table, key):
+    events = [each for each in whole_rows.history(workspace.tx, table.no, key) if predates(each.rank)]
+    cells = whole_rows.undeleted(events)
+    if stored := store_rows.load(workspace.tx, table, key):  # its events may have been evicted
         cells.update({name: stored.values.get(name) for name, rank in stored.state.columns.items() if predates(rank)})
-    return cells
+    return cells if cells or any(each.columns is not None for each in events) else None

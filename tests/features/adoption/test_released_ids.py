@@ -41,3 +41,16 @@ def test_an_edit_of_the_only_text_keeps_the_row(keyword, rows, title, tmp_path):
     b.do(f"UPDATE album SET title = '{title}' WHERE id = 2")
     b.adopt()
     assert (agreed(members, TRACKS)[-1], open_conflicts(a, b)) == ((title, "Words"), [])
+
+
+def test_a_new_subtree_with_reused_ids_keeps_its_own_parents_and_links(tmp_path):
+    schema = """CREATE TABLE t (id INTEGER PRIMARY KEY, name, up REFERENCES t);
+        CREATE TABLE link (t REFERENCES t ON DELETE CASCADE, tag, PRIMARY KEY (t, tag))"""
+    subtree = "INSERT INTO t (name, up) VALUES ('{}', 1), ('{}', 2); INSERT INTO link VALUES (3, '{}')"
+    rows = "INSERT INTO t VALUES (1, 'root', NULL);" + subtree.format("work", "taxes", "old")
+    members = _, b = with_profile(tmp_path, schema, None, rows)
+    b.release()
+    b.do("DELETE FROM t WHERE id > 1;" + subtree.format("home", "garden", "new"))
+    b.adopt()
+    paths = "SELECT p.name, t.name, tag FROM link JOIN t ON t.id = link.t JOIN t p ON p.id = t.up ORDER BY 1"
+    assert agreed(members, paths) == [("home", "garden", "new"), ("work", "taxes", "old")]
