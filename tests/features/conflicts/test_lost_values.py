@@ -4,7 +4,7 @@ import sqlite3
 from contextlib import closing
 
 import pytest
-from support.working_copies import adopted, agreed, listed, used_separately
+from support.working_copies import adopted, agreed, listed, sync, used_separately, with_profile
 
 from meshnode.engine.core import ancestry_periods
 from meshnode.testing import LocalMesh
@@ -18,6 +18,29 @@ def choose(members, device, value):
     (conflict,) = listed(members)
     device.resolve(conflict, first=conflict.ours.value == value)
     assert (agreed(members, VALUES), listed(members)) == ([(value,)], [])
+
+
+@pytest.mark.parametrize("value", [None, "first"])
+def test_a_value_that_is_cleared_or_set_back_in_a_released_file(tmp_path, value):
+    a, b = members = with_profile(tmp_path, SCHEMA, None, "INSERT INTO t VALUES ('k', NULL)")
+    for each in ("first", "second"):
+        a.query("UPDATE t SET v = ?", each)
+        sync(a, b)
+    b.release()
+    b.query("UPDATE t SET v = ?", value)
+    b.adopt()
+    assert agreed(members, VALUES) == [("second",)]
+    choose(members, a, value)
+
+
+def test_a_value_that_was_replaced_while_its_file_was_released_is_not_signed(tmp_path):
+    a, b = with_profile(tmp_path, SCHEMA, None, "INSERT INTO t VALUES ('k', 'first')")
+    b.release()
+    a.do("UPDATE t SET v = 'second'")
+    a.settle()
+    b.receive(a)
+    b.adopt()
+    assert (agreed([a, b], VALUES), b.own_log()) == ([("second",)], [])
 
 
 @pytest.mark.parametrize("value", [None, "typed"])

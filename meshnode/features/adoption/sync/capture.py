@@ -223,6 +223,7 @@ class Capture:
             # These two mark cells whose earlier value awaits a decision, which a new value makes unnecessary.
             postponed=[name for name in earlier.postponed if name not in changed],
             nulls=[name for name in earlier.nulls if name not in changed],
+            reverted=earlier.reverted,
             was_postponed=earlier.was_postponed or bool(earlier.postponed),
         )
 

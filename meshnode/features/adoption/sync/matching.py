@@ -179,8 +179,13 @@ class Matcher:
             for name in self._ambiguous[key].columns
             if written_ms(stored.newest([name])) <= cutoff_ms and not _has_had(events, name, own.get(name))
         ]
-        for name in self._ambiguous[key].columns:
-            if name not in edited and base.file_row.get(name) is None:
+        # A foreign key is never taken as reverted, because a checkout may have cleared or redirected it.
+        foreign_keys = {name for each in self._table.app.references for name in each.columns}
+        reverted = []
+        for name in (each for each in self._ambiguous[key].columns if each not in edited):
+            if name not in foreign_keys and self._has_shown(workspace, key, stored.newest([name])):
+                reverted.append(name)
+            elif base.file_row.get(name) is None:
                 self._keep_null(workspace, key, stored, name)
         # Only the store's values that the file has shown enter the base. Signing makes conflicts of the others.
         seen = [name for name in edited if self._has_shown(workspace, key, stored.newest([name]))]
@@ -192,6 +197,7 @@ class Matcher:
             written=edited,
             unproven=[name for name in base.unsigned.unproven if name not in edited],
             nulls=[name for name in base.unsigned.nulls if name not in seen],
+            reverted=reverted,
         )
         base_rows.replace(tx, row, base, replace(base, values=values, kept=kept, unsigned=unsigned))
 

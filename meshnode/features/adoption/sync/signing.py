@@ -174,8 +174,9 @@ def _sign_row(
     changes = outcome.changes
     if stored is not None:  # say what the file had seen, so that other devices find the same conflicts
         view = FileView(workspace, target, stored, base.values, changes, base.seen_dropped)
+        edited = (*unsigned.written, *unsigned.reverted)
         for column, ours, theirs in outcome.losers.conflicts:
-            view.add_conflict(column, Version.local(workspace.context.site, at_ms, ours), theirs, unsigned.written)
+            view.add_conflict(column, Version.local(workspace.context.site, at_ms, ours), theirs, edited)
         view.keep_delete_conflicts(unsigned.unproven)
         changes = view.changes(unsigned.written if unsigned.action is Action.UPDATE else (), outcome.uncertain)
     elif outcome.uncertain:
@@ -445,6 +446,10 @@ class _RowSigner:
                 payload[name] = value
             elif self._cell_wins(unsigned, stored, name, value):
                 payload[name] = value
+        for name in unsigned.reverted:  # a found null never wins, but this one has replaced a value
+            is_cleared = name in syncable and own.get(name) is None and stored.values.get(name) is not None
+            if is_cleared and name not in payload:
+                self._contest(stored).record(name, None, stored.newest([name]))
         return payload, [name for name in syncable if name not in defaults and name not in postponed]
 
     def _is_unset_null(self, unsigned: Unsigned, stored: StoreRow, name: str) -> bool:
