@@ -233,30 +233,3 @@ def test_a_row_that_waits_through_two_migrations_follows_its_deleted_parent(tmp_
     migrate(b, CENTS, stopped=True)
     migrate(b, CENTS, 2)
     assert agreed(members, "SELECT * FROM t") == [("c", 20_000, None)]
-
-
-def convert_and_rebuild(column):
-    """Return the statements of sqlite-utils' `convert`, and of a `transform` that gives the price this name."""
-    copy = f"CREATE TABLE new (id TEXT PRIMARY KEY, {column}); INSERT INTO new SELECT * FROM t"
-    return f"{CENTS}; {copy}; DROP TABLE t; ALTER TABLE new RENAME TO t"
-
-
-@pytest.mark.parametrize(("column", "online"), [("price", True), ("cents", True), ("cents", False)])
-def test_a_conversion_before_a_rebuild_yields_to_an_older_versions_edit(pair, column, online):
-    a, b = pair
-    a.do("INSERT INTO t VALUES (4, 0), (5, NULL)")
-    sync(a, b)
-    b.acknowledge(a)
-    migrate(a, convert_and_rebuild(column))
-    b.do("UPDATE t SET price = 7 WHERE id = 1")
-    sync(*pair[: 1 + online])
-    migrate(b, convert_and_rebuild(column))
-    assert (agreed(pair, f"SELECT {column} FROM t WHERE id = 1"), contested(pair)) == ([(700,)], set())
-
-
-@pytest.mark.parametrize("column", ["price", "cents"])
-def test_values_typed_while_a_converted_table_has_no_triggers(pair, column):
-    for device in pair:
-        migrate(device, convert_and_rebuild(column), then=f"UPDATE t SET {column} = {device.number}1 WHERE id = 3")
-        sync(*pair)
-    assert contested(pair) == {11, 21}

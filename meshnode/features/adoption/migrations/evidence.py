@@ -10,7 +10,6 @@ import math
 import sqlite3
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
-from itertools import product
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -58,8 +57,7 @@ def record_rewrites(
 ) -> bool:
     """Remember the columns that the migration to `version` changed. Return whether a sweep may hide a user's writes.
 
-    A column is swept if one statement has updated every row, or if one factor explains all its changes. A new
-    column's factor is relative to a dropped one, as when `cents` replaces `price`.
+    A column is swept if one statement has updated every row, or if one factor explains all its changes.
 
     `largest_update` is the most rows that one statement has updated, and `has_other_notes` says whether the table had
     other writes too.
@@ -67,8 +65,6 @@ def record_rewrites(
     binding = bindings.read_binding(workspace.tx, table.no)
     rows = file_rows.count_shown(workspace.tx, table.no)
     changes = defaultdict[str, _ColumnChange](_ColumnChange)
-    added = (name for name in binding.added if name not in binding.renamed)
-    replacements = {pair: _ColumnChange() for pair in product(binding.dropped, added)}
     has_edits = False
     inserted = 0
     # These rows have captured changes that are not signed yet. `written` columns are known to be the application's
@@ -79,10 +75,6 @@ def record_rewrites(
             # These changed together with this migration. The postponed ones did with an earlier one.
             for name in set(base.unsigned.unproven).difference(base.unsigned.postponed):
                 changes[name].add(base.values.get(name), base.mesh_row.get(name))
-            for (former, name), change in replacements.items():
-                old, new = base.values.get(former), base.mesh_row.get(name)
-                if old or old != new:  # zero and null fit any factor
-                    change.add(old, new)
         elif not base.hidden:
             inserted += 1
 
@@ -91,8 +83,7 @@ def record_rewrites(
 
     # One changed row among several is more likely an edit than a rewrite.
     rewritten = [name for name, each in changes.items() if name not in binding.added and each.rows >= min(2, rows)]
-    scaled_copies = {name for (_, name), each in replacements.items() if each.is_scaled}
-    scaled = [name for name, each in changes.items() if each.is_scaled or name in scaled_copies]
+    scaled = [name for name, each in changes.items() if each.is_scaled]
     swept = list(changes) if largest_update >= max(2, rows - inserted) else scaled
     after = replace(
         binding,

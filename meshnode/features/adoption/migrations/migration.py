@@ -66,7 +66,6 @@ class Migration:
         tables = session.tables if self.changes_version else ()
         # By table: the most rows that one statement has updated, and whether the table had other writes.
         self._updates = {table.no: app_file.largest_update(db, table.app, after) for table in tables}
-        self._rebuilt = {table.no for table in tables if session.bindings[table.no].scan is Scan.REBUILT}
         self.exact = self._is_exact()
 
     def study_new_columns(self) -> None:
@@ -84,10 +83,9 @@ class Migration:
         if not (self.changes_version and session.saw_migration):
             return False
         is_prompt = session.now_ms - (app_file.first_note_ms(db, after) or session.now_ms) < _PROMPT_MS
-        # A rebuilt table's notes are from before the rebuild. Only a single bulk update looks like a migration's.
-        converted = {no for no, (updated, others) in self._updates.items() if updated > 1 and not others}
-        expected = {each.app.number for each in session.tables if each.no in converted or each.no not in self._rebuilt}
-        if not (is_prompt and app_file.noted_tables(db, after) <= expected):
+        # A rebuilt table has lost its triggers, so any notes for it are from writes before the migration.
+        watched = {each.app.number for each in session.tables if session.bindings[each.no].scan is not Scan.REBUILT}
+        if not (is_prompt and app_file.noted_tables(db, after) <= watched):
             return False
         return not any(app_file.has_repeated_notes(db, table.app, after) for table in session.tables)
 
@@ -97,8 +95,7 @@ class Migration:
         after = clock = workspace.context.clock
         if version is not None and self.changes_version:
             for table in session.tables:
-                # Writes after a rebuild leave no notes, so only the values can show a sweep there.
-                updated, others = (0, False) if table.no in self._rebuilt else self._updates[table.no]
+                updated, others = self._updates[table.no]
                 if evidence.record_rewrites(workspace, table, AppVersion.of(version), updated, has_other_notes=others):
                     self.exact = False  # a user seems to have written too
             # Changesets that were signed just before the version changed may be the migration's too.
