@@ -110,7 +110,10 @@ def normalize_passphrase(text: str) -> bytes:
 
 
 def _from_keyring(entry: str) -> tuple[bytes | None, str]:
-    """Return the stored passphrase, or None and a reason. A failure is not fatal: the user can still type it."""
+    """Return the stored passphrase, or None and a reason. A failure is not fatal: the user can still type it.
+
+    The reason continues the error "PATH needs a passphrase", which is raised if there is no way to prompt.
+    """
     try:
         stored = os_keyring.load_passphrase(entry)
     except MeshError as error:

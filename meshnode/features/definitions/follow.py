@@ -108,7 +108,7 @@ class DefinitionFollower:
         number = context.tables.number(tx, entry)
         # The table's history may use the columns' former names.
         former = [Rename(old, column.name) for column in first.columns for old in column.former_names]
-        if former and not renames.read(tx, number):
+        if former and not renames.read(tx, number):  # `write` would replace the renames already known here
             renames.write(tx, number, former[:RENAMES_PER_TABLE])
         if any(each.raw for each in definitions):
             context.tables.set_class(tx, entry, TableClass.RAW)

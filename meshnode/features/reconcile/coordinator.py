@@ -75,7 +75,7 @@ class ComparisonCoordinator:
         return initiator
 
     def close(self, initiator: ComparisonInitiator) -> None:
-        """End a comparison that this node started."""
+        """End a comparison that this node started. Closing it again leaves a newer one with that peer running."""
         initiator.end()
         if self._initiators.get(initiator.driver.peer) is initiator:
             del self._initiators[initiator.driver.peer]

@@ -64,7 +64,7 @@ class QueryLimits(NamedTuple):
     denied_functions: frozenset[str] = frozenset()
 
 
-class _Version(NamedTuple):
+class _VersionCounters(NamedTuple):
     """Counters that reveal a change: SQLite's data and schema versions, and the end of the change feed."""
 
     commits: int
@@ -185,7 +185,7 @@ class LiveQuery:
         self._reader = self._file.reader()
         self._reads: set[str] = set()  # the tables that the last run read
         self._last: list[tuple[Any, ...]] | None = None
-        self._version: _Version | None = None
+        self._version: _VersionCounters | None = None
         self._ended = False
         self._stamp_when_closed: object = None  # the file's stamp at the last poll, while the connection is closed
 
@@ -269,7 +269,7 @@ class LiveQuery:
         """Close the connection."""
         self._reader.close()
 
-    def _may_differ(self, tx: Tx, before: _Version, now: _Version) -> bool:
+    def _may_differ(self, tx: Tx, before: _VersionCounters, now: _VersionCounters) -> bool:
         """Return whether a table that the query reads may have changed.
 
         The change feed covers only replicated tables. For any other, or if the feed was trimmed, every commit counts.
@@ -369,11 +369,11 @@ def _convert_params(sql: str, params: Params) -> Any:
         raise UsageError(f"invalid parameter for {short_sql(sql)}: {error}") from error
 
 
-def _version(tx: Tx) -> _Version:
+def _version(tx: Tx) -> _VersionCounters:
     """Read the counters that show whether the database has changed. An adopted file has no change feed, hence 0."""
     commits = tx.execute("PRAGMA data_version").fetchone()[0]
     schema = tx.execute("PRAGMA schema_version").fetchone()[0]
-    return _Version(commits, schema, queries.last_change(tx) if migrations.is_present(tx) else 0)
+    return _VersionCounters(commits, schema, queries.last_change(tx) if migrations.is_present(tx) else 0)
 
 
 def _mesh_tables(tx: Tx) -> dict[str, int]:
