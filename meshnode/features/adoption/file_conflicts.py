@@ -30,6 +30,7 @@ DUPLICATE: Final = "duplicate"
 
 _INCOMPLETE: Final = "incomplete"
 _CLOSED_KEPT: Final = 10_000
+# The values of the column `active`. The last is also active, but an automatic repair of its row has been postponed.
 _INACTIVE, _ACTIVE, _AWAITS_REPAIR = range(3)
 _encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode
 
@@ -233,6 +234,7 @@ def undecided_keys(tx: Tx, table_no: int) -> list[bytes]:
 
 def awaiting_repair(tx: Tx) -> list[RowId]:
     """Return the rows that this device will repair as soon as it can."""
+    # 2 is `_AWAITS_REPAIR`.
     return list(tx.execute("SELECT table_no, key FROM meshnode_file_conflicts WHERE active = 2"))
 
 

@@ -543,6 +543,7 @@ def _is_other_form_in_use(workspace: Workspace, table: BoundTable) -> bool:
 
 
 def _has_had_id(table: BoundTable, row_id: int, workspace: Workspace) -> bool:
+    """Return whether the store has a live or deleted row with this id."""
     return bool(table.keys_like(workspace.tx, {table.key_names[0]: row_id}))
 
 

@@ -290,6 +290,7 @@ class FileReader:
             yield from notes.values()  # the deleted rows
 
         self._read_with(matcher, table, rows())
+        # A delete cannot be signed while the store lacks its row. The gap makes it a conflict once that row arrives.
         if matcher.lacks_deleted_row and stamp is not None:
             session.update(partial(missed_deletes.note_gap, [table.app.name], stamp.at_ms))
         check_moved_ids(session.state, table.app.name, matcher.moved)

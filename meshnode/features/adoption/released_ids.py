@@ -41,6 +41,7 @@ class _Pair(NamedTuple):
 def find_reused(session: Session, db: sqlite3.Connection, table: BoundTable) -> set[int]:
     """Return the ids whose rows seem to be new, in a table that foreign keys refer to."""
     gap, id_column = session.state.gap, table.key_names[0]
+    # EDITED marks a released file that is adopted again, and `gap` is the time that it spent without triggers.
     if session.state.existing is not Existing.EDITED or gap is None or not table.is_numbered:
         return set()
     children = [
@@ -49,6 +50,7 @@ def find_reused(session: Session, db: sqlite3.Connection, table: BoundTable) -> 
         for each in child.app.references
         if each.parent == table.app.name and each.target.is_key
     ]
+    # The application's own AUTOINCREMENT rules out reuse. `setup.AUTOINCREMENT` is the node's, which a release removes.
     if not children or not (setup.AUTOINCREMENT in table.app.sql or setup.lacks_autoincrement(table.app)):
         return set()
 
@@ -77,6 +79,7 @@ def find_reused(session: Session, db: sqlite3.Connection, table: BoundTable) -> 
 def _compare(workspace: Workspace, table: BoundTable, gap: CaptureGap, rows: list[Values]) -> list[_Pair]:
     """Pair the file's rows with those that had their keys before the release."""
     tx, pairs = workspace.tx, []
+    # A value identifies a row only if no other has it, which `Likeness` judges from a sample.
     sample = store_rows.load_all(tx, table, row_states.keys_after(tx, table.no, b"", _PAGE_ROWS))
     known = {key: BaseRow(each.values) for key, each in sample.items()}
     for new in (row for row in rows if limits.is_valid_key(table.app.key_of(row))):
@@ -100,4 +103,5 @@ def _cells_at_release(workspace: Workspace, table: BoundTable, gap: CaptureGap, 
     cells = whole_rows.undeleted(events)
     if stored := store_rows.load(workspace.tx, table, key):  # its events may have been evicted
         cells.update({name: stored.values.get(name) for name, rank in stored.state.columns.items() if predates(rank)})
+    # An insert may have no cells besides its key. Only a delete has None for `columns`.
     return cells if cells or any(each.columns is not None for each in events) else None

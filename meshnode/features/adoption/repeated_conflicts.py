@@ -8,6 +8,11 @@
 | An old copy of the file is put back twice                          | The first                              |
 | Each edit of a row was also written to its hidden duplicates       | That of the shown row                  |
 
+The engine's conflicts (`Conflict`) and the files' (`FileConflict`) are in separate *ledgers*. One of the engine's is
+`derived` if the events themselves show it, and `watched` until it is closed. It has no `column` if one side is a
+delete. A file's is `active` while its row is hidden or invalid, and its `rival` is the row shown instead. A *plain key*
+lacks the *token*, the key column that tells apart rows which got one id on different devices.
+
 This module does not load the engine.
 """
 
@@ -53,6 +58,7 @@ def all_repeated(tx: Tx) -> frozenset[bytes]:
 
 
 def _find_repeated(tx: Tx) -> set[bytes]:
+    """Return the IDs for `all_repeated`: copies in duplicate rows, and clashes that both ledgers have."""
     repeated = set[bytes]()
     for each in file_conflicts.active_beside_derived(tx):
         if each.detail.kind == file_conflicts.DUPLICATE and each.detail.rival is not None:
@@ -134,15 +140,17 @@ def close_repeated_values(tx: Tx, after: int) -> int:
 
 
 def _is_open_value(conflict: FileConflict) -> bool:
+    """Return whether a file's conflict is open and only keeps a losing value, without holding anything back."""
     return conflict.detail.kind == file_conflicts.VALUE and conflict.status is Status.OPEN and not conflict.active
 
 
 def _is_recorded_twice(tx: Tx, conflict: FileConflict) -> bool:
+    """Return whether the row has another open file conflict between the same two values."""
     detail = conflict.detail
     others = (each for each in file_conflicts.of_row(tx, conflict.row) if each.id != conflict.id)
     return any(
         other.column == detail.column
-        and other.sweep in (None, detail.sweep)  # or it could end by itself, before this one would
+        and other.sweep in (None, detail.sweep)  # one with a `sweep` ends if its loser proves to be a migration's
         and same_value(other.first.value, detail.first.value)
         and same_value(other.second.value, detail.second.value)
         for other in (each.detail for each in others if _is_open_value(each))
@@ -150,12 +158,13 @@ def _is_recorded_twice(tx: Tx, conflict: FileConflict) -> bool:
 
 
 def _is_derived_too(tx: Tx, conflict: FileConflict) -> bool:
+    """Return whether one of the engine's open conflicts offers the same choice as a file's."""
     row, detail = conflict.row, conflict.detail
     first, second = detail.first.value, detail.second.value
     if detail.column is not None:
         return any(_is_between(tx, each, first, second) for each in _open_derived(tx, row, detail.column))
     edits = [cells for _, cells in _edits_against_deletes(tx, row)]
-    if not edits or (first is None) is (second is None):  # both conflicts must be with a delete
+    if not edits or (first is None) is (second is None):  # exactly one side must be a delete, whose value is None
         return False
     # Choosing an edit over a delete brings back the rest of the row from the log.
     logged = whole_rows.undeleted(whole_rows.history(tx, *row))
@@ -193,11 +202,13 @@ def _values(tx: Tx, conflict: Conflict) -> dict[str, Any]:
 
 
 def _is_between(tx: Tx, conflict: Conflict, one: Any, other: Any) -> bool:
+    """Return whether a conflict's sides have these two values, in either order."""
     values = _values(tx, conflict)
     return same_value(values, {"ours": one, "theirs": other}) or same_value(values, {"ours": other, "theirs": one})
 
 
 def _is_edit_later(conflict: Conflict) -> bool:
+    """Return whether the edit has won a conflict between an edit and a delete."""
     return (conflict.ours.rank > conflict.theirs.rank) is conflict.ours.is_write
 
 

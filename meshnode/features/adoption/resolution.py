@@ -112,6 +112,7 @@ def keep_former_values(workspace: Workspace, row: RowId, chosen: Rank, cells: Va
     followed, stored = workspace.former_names(table), store_rows.load(workspace.tx, table, row[1])
     current = stored.values if stored else {}
     for name, former in (dict(workspace.reported_renames(table)) | followed).items():
+        # A former name that the table uses again belongs to another column.
         if former in table.app.columns or former not in cells:
             continue
         shown = cells.get(name, cells[former] if name in followed else current.get(name))

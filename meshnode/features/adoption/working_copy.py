@@ -443,6 +443,7 @@ class WorkingCopy:
         self._roots.report_missing(plan.edits)
         if unlinked:
             session.run(partial(_report_unlinked, sorted(unlinked)))
+        # This connection has the write lock, so only the checkout's own writes can have added a note.
         if app_file.last_note(db) != session.state.note:
             raise StoreError(f"the triggers of {self._path} could not be turned off for a checkout")
         for table in session.numbered:

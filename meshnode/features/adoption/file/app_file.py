@@ -53,8 +53,8 @@ class FileRow(NamedTuple):
     """What the file has under one key."""
 
     key: tuple[Any, ...]
-    values: Values | None
-    note: Note | None = None
+    values: Values | None  # None if no row has the key now
+    note: Note | None = None  # None if a scan found the row, rather than a trigger
 
 
 class Stamp(NamedTuple):

@@ -71,4 +71,5 @@ def _key_fault(db: sqlite3.Connection, table: str) -> str:
     exact = " AND ".join(f"+b.{quote(name)} = a.{quote(name)} COLLATE BINARY" for name, _ in key)
     found = f"SELECT 1 FROM main.{quote(table)} AS b WHERE {same} AND {exact}"  # noqa: S608
     sql = f"SELECT 1 FROM main.{quote(table)} AS a WHERE NOT EXISTS ({found}) LIMIT 1"  # noqa: S608
+    # `key` is empty for a table with a rowid, which `integrity_check` covers.
     return "a row cannot be found by its key" if key and db.execute(sql).fetchall() else ""

@@ -38,6 +38,7 @@ def announce(workspace: Workspace, conflicts: Sequence[Conflict]) -> None:
     for table_no in sorted({each.table_no for each in conflicts}):
         table = workspace.tables[table_no]
         own = workspace.mesh.table(table.schema, table.name).by_site.get(workspace.context.site)
+        # Proofs travel in this device's definition of the table, so they cannot be published before it.
         if own is not None and own.file is not None:
             ids = (*own.file.harmless, *(_id(each) for each in conflicts if each.table_no == table_no))
             publish(workspace.context, workspace.tx, replace(own, file=replace(own.file, harmless=ids[-_KEPT:])))

@@ -120,6 +120,7 @@ def include_added_tables(workspace: Workspace, options: FileOptions, present: Co
     return replace(
         options,
         tables=[*options.tables, *added],
+        # These tables already replicate under their plain keys, so their ids must get no birth token.
         flags=options.flags.with_tables(added, ids=Ids.OWN),
         created=[*options.created, *(name for name in added if fold_case(name) not in present)],
     )

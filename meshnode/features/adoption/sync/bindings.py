@@ -264,6 +264,7 @@ def has_later_key_form(tx: Tx, table: BoundTable) -> bool:
 
 def with_other_key_form(tx: Tx, tables: Iterable[BoundTable]) -> list[BoundTable]:
     """Return the tables for which events are held under the key form that this file does not use."""
+    # Events are held while their table is not registered here, and only one key form can be.
     held = set(tx.execute("SELECT schema, name FROM meshnode_held JOIN meshnode_tables ON no = table_no"))
     forms = ((each, plain_name(each.name) if each.token else token_name(each.name)) for each in tables)
     return [table for table, other in forms if (table.schema, other) in held]

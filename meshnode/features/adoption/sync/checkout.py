@@ -159,6 +159,7 @@ def _record_hidden(workspace: Workspace, affected: AffectedRows, postponed: Coll
             file_conflicts.keep_deleted_row(tx, row, before.values)  # its open conflicts may have to restore it
         if detail is not None or any_active:  # without a detail, this ends the row's conflict, if it has one
             status = Status.OPEN
+            # A user has chosen this row over its rival, but it is still hidden, as after opposite choices.
             if unique_choices.is_disputed(workspace, row, base):
                 file_conflicts.reopen(tx, row)
             elif base is not None and _is_decided(workspace, row, base):

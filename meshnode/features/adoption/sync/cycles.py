@@ -114,6 +114,7 @@ def _conflicts(
     for cycle in _cycles(parents.of, sorted({*moved, *listed, *entering, *parents.successors(former_parents)})):
         moves = sorted(_moves(workspace, table, reference, cycle), key=lambda move: move[1].rank, reverse=True)
         other = next((each for each in moves if each[1].site != moves[0][1].site), None)
+        # One device made all the moves, so the cycle is the application's own.
         if other is None:
             continue
         moved_in_cycle = [key for key in cycle if key in moved]
@@ -130,6 +131,7 @@ def _is_deliberate(workspace: Workspace, reference: Reference, moves: Collection
     """Return whether a move was signed as deliberate, or None if the last one is evicted or has no ancestry."""
     cells = event_log.ancestry_cells(workspace.tx, moves)
     for claims in map(decode_untrusted, filter(None, cells.values())):
+        # A claim is the event's ancestry in one column. The one under None applies to the columns without their own.
         if any(claims.get(name, claims[None]).is_deliberate for name in reference.columns):
             return True
     last = max(moves)
@@ -160,6 +162,7 @@ def undo_move(workspace: Workspace, conflict: FileConflict, *, first: bool) -> l
     changes = [table.change(key_of(key), cells)]
     # Write the other move again, or an opposite decision on another device would undo it too, without a conflict.
     kept = store_rows.load(workspace.tx, table, kept_key)
+    # A write to a row that is not `whole` would bring back part of a deleted row.
     if kept is not None and kept.whole:
         changes.append(table.change(kept.values, {name: kept.values.get(name) for name in cells}))
     return changes
@@ -226,6 +229,7 @@ def _former_parent(workspace: Workspace, table: BoundTable, reference: Reference
     """Return the cells that give a row its last parent outside its cycle, or `{}` if the log does not prove one."""
     tx, parents = workspace.tx, _Parents(workspace, table, reference, {})
     entry = workspace.context.tables.numbered(tx, table.no)
+    # A gap is a period in which the log may lack events. OLD_PEER is only a suspected one, so it does not count.
     gaps = [gap for gap in history_gaps.of_table(tx, entry) if gap.reason != history_gaps.OLD_PEER]
     is_closed = cache(partial(history_gaps.is_closed, tx, entry))
     for cells, written_ms, replaced_ms in reversed(_earlier_parents(workspace, table, reference, key, move)):
@@ -246,6 +250,7 @@ def _earlier_parents(
     Each comes with the time at which its oldest column was written, or -1 if one never was, and that of the next event.
     """
     events = [each for each in whole_rows.history(workspace.tx, table.no, key) if each.rank < move]
+    # Start after the last delete, which has no `columns`.
     start = max((at + 1 for at, each in enumerate(events) if each.columns is None), default=0)
     times = pairwise([*(each.hlc.physical for each in events[start:]), hlc_of_rank(move).physical])
     renamed = {former: name for name, former in workspace.former_names(table).items() if former not in table.cells}

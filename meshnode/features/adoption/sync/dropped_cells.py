@@ -38,7 +38,7 @@ def unseen(
         if is_seen and (replacement is None or replacement[SITE_OF_RANK] == workspace.context.site):
             continue
         value = read_cell(workspace.tx, table, stored, column)
-        if is_seen and value is None:
+        if is_seen and value is None:  # replacing a null has lost no value
             continue
         if not any(name in shown and same_value(value, shown[name]) for name in (column, renamed_to or column)):
             yield DroppedCell(column, rank, value)
@@ -65,6 +65,7 @@ def seen_clocks(
 def _columns(workspace: Workspace, table: BoundTable, stored: StoreRow) -> dict[str, str | None]:
     """Map each of a row's written columns that the file no longer has to its new name, or None."""
     binding = workspace.bindings[table.no]
+    # Both map new names to old ones. After an unchecked rename, it is unknown whether the values were converted too.
     renames = binding.unchecked_renames | binding.renamed
     former = dict.fromkeys(binding.once_dropped) | {old: new for new, old in renames.items()}
     return {old: new for old, new in former.items() if old in stored.state.columns and old not in table.app.columns}

@@ -98,6 +98,7 @@ def with_duplicates(
     for delete in deletes:
         base = base_rows.get(workspace.tx, (table.no, table.encode_key(delete.key)))
         if new_key and new_key != delete.key and base and base.hidden is Hidden.DUPLICATE and not base.merged:
+            # The empty write only names the new key, which `move` has filled.
             marked += [delete, table.change(new_key, {}), delete]
         else:
             plain.append(delete)

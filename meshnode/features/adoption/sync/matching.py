@@ -255,6 +255,7 @@ class Matcher:
             key = matched or mesh_key(workspace, table, values)
         row = (table.no, table.encode_key(key))
         stored = None if self._store_is_empty else store_rows.load(workspace.tx, table, row[1])
+        # The mesh may have renumbered the row since this file last saw it. Match it under its present key.
         renumbered = key_changes.load_renumbered(workspace, table, stored)
         if renumbered and not self._is_matched(workspace, renumbered.values):
             key = {name: renumbered.values[name] for name in table.key_names}
@@ -501,6 +502,7 @@ class Matcher:
             candidates = [key for key in keys if self._count_shared_values(workspace, own, key) == column_count]
         elif not candidates and state.existing is Existing.COPY and not (inserted_ms or state.released_ms):
             candidates = [key for key in keys if self._resembles(workspace, own, key)]
+        # SQLite may have given this id to a new row while the file was released, so the id alone proves nothing.
         elif own[self._table.key_names[0]] in self.reused_ids:
             candidates = [key for key in candidates if self._resembles(workspace, own, key)]
         # Leave out an unrelated row whose id the application has given to this one by an UPDATE.
@@ -587,6 +589,7 @@ class Matcher:
         plain, keyed = (
             workspace.mesh.table(table.schema, name).by_site.get(site) for name in (plain_name(table.name), table.name)
         )
+        # Both are this device's published definitions. One has a `file` if it describes a table of an adopted file.
         return bool(plain and plain.file and not (keyed and keyed.file) and self._state.released_ms)
 
     def _most_alike(self, workspace: Workspace, own: Values, keys: list[Values]) -> Values:
@@ -645,6 +648,7 @@ class Matcher:
         """Return whether a row was hidden or unknown when the file was released, so the file cannot have it."""
         if self._was_hidden_at_release((self._table.no, self._table.encode_key(key))):
             return True
+        # The position is None without a release, and 0 if the log cannot show which rows the file had then.
         if not (end := self._state.released_position):
             return False
         events = event_log.of_row(workspace.tx, self._table.no, self._table.encode_key(key))

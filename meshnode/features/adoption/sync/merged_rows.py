@@ -129,6 +129,7 @@ def list_equal_sums(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
         return []
     rival = base_rows.get(tx, (table.no, base.rival))
     stored = store_rows.load_all(tx, table, [row[1], base.rival])
+    # One of the two rows is not signed yet, or has been deleted.
     if rival is None or len(stored) < 2 or not all(each.whole for each in stored.values()):
         return []
     hidden = _Side(workspace, row, base, stored[row[1]])

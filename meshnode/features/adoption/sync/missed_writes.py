@@ -40,6 +40,7 @@ def repeat(workspace: Workspace, row: RowId) -> dict[RowId, list[LocalChange]]:
     context, tx, table = workspace.context, workspace.tx, workspace.tables[row[0]]
     old = store_rows.load(tx, table, row[1])
     replicated = context.destination(tx, context.tables.numbered(tx, table.no))
+    # A `whole` row is live under this key. Otherwise it is deleted, or is only what an edit has left of it.
     if old is None or old.whole or replicated is None:
         return {}
     heads = HeadReader(tx, context.sites, replicated, periods(context, tx)).of_history(row[1], old.state)
@@ -76,6 +77,7 @@ def list_missed_delete(workspace: Workspace, row: RowId, ours: Version, theirs: 
     """Record a conflict with this device's delete of a row, if the unseen delete `theirs` has moved it to a new key."""
     table = workspace.tables[row[0]]
     key = key_changes.trace(workspace, table, row[1], theirs)
+    # `trace` returns bytes only for a key change, and `whole` means that the row is still live under that key.
     if isinstance(key, bytes) and (new := store_rows.load(workspace.tx, table, key)) and new.whole:
         moved = Version(theirs, without_internal(new.values))
         file_conflicts.keep_value(workspace.tx, (table.no, key), None, ours, moved, workspace.now_ms)

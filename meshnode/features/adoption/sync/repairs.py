@@ -414,6 +414,7 @@ def moved_parent(workspace: Workspace, reference: Reference, child: BaseRow) -> 
     if key is None or old is None or old.whole:
         return None
     new_key = key_changes.trace(workspace, table, key)
+    # `trace` returns bytes only if the delete was part of a key change.
     new = store_rows.load(workspace.tx, table, new_key) if isinstance(new_key, bytes) else None
     return new.values if new is not None and new.whole else None
 
@@ -425,6 +426,7 @@ def _authors_of_checked(workspace: Workspace, row: RowId, stored: store_rows.Sto
     if (tombstone := stored.state.tombstone) is not None:
         earlier = (each for each in whole_rows.history(workspace.tx, *row) if each.rank < tombstone)
         last_writes = {name: each for each in earlier for name in each.columns or () if name in checked}
+        # If the row has the same values as before its delete, it was restored, so their original authors count too.
         if not any(differing(dict(each.columns or {}), stored.values, [name]) for name, each in last_writes.items()):
             authors.update(each.site for each in last_writes.values())
     return authors

@@ -184,6 +184,7 @@ def _sign_row(
     if outcome.base is None:
         file_conflicts.keep_deleted_row(workspace.tx, row, base.values)  # its open conflicts may have to restore it
     is_plain_delete = unsigned.action is Action.DELETE and unsigned.new_key is None
+    # Another device has deleted the key too. If that was a key change, the row lives on, in conflict with our delete.
     if is_plain_delete and stored is not None and not stored.whole and stored.state.tombstone:
         own_delete = Version.local(workspace.context.site, at_ms, None)
         missed_writes.list_missed_delete(workspace, row, own_delete, stored.state.tombstone)

@@ -58,6 +58,7 @@ def is_disputed(workspace: Workspace, row: RowId, base: BaseRow | None) -> bool:
     """Return whether a user has chosen a hidden row over its rival, and no later choice has overruled that."""
     if base is None or base.hidden is not Hidden.UNIQUE or base.rival is None:
         return False
+    # Opposite choices with equal numbers were made without knowing of each other, so neither overrules the other.
     in_favor = _last_number(workspace, (row[0], base.rival), row[1])
     return in_favor > 0 and in_favor >= _last_number(workspace, row, base.rival)
 
@@ -84,6 +85,7 @@ def _choices(workspace: Workspace, row: RowId, rival: bytes) -> list[Choice]:
 
 
 def _last_number(workspace: Workspace, row: RowId, rival: bytes) -> int:
+    """Return the number of the latest choice of `rival` over `row`, or 0 if there is none."""
     return max((each.number for each in _choices(workspace, row, rival)), default=0)
 
 

@@ -96,6 +96,7 @@ class FileView:
         # Keeping the row must not write values from before a migration, so that side has only the key.
         key = {name: self._stored.values[name] for name in self._table.app.key_names}
         for each in conflict_store.derived(tx, *self._row):
+            # Only a conflict with a delete has `cells`: the rank of its edit in each column.
             if each.status is Status.OPEN and each.cells and each.cells.items() <= replaced:
                 ours, theirs = (Version(side.rank, key if side.is_write else None) for side in (each.ours, each.theirs))
                 file_conflicts.keep_value(tx, self._row, None, ours, theirs, self._workspace.now_ms)
@@ -114,6 +115,7 @@ class FileView:
         """Return the change that signs the lost values. If an upsert would bring back a deleted row, it is a delete."""
         remainder = self._remainder()
         change = self._table.change(self._stored.values, {} if self._stored.state.exists and not remainder else None)
+        # UNSEEN leaves the remainder's writes out of the ancestry, so that they stay in conflict with the delete.
         stale = {**self._view(self._lost).stale, **dict.fromkeys(remainder, UNSEEN)}
         return replace(change, view=View(stale=stale), lost=self._lost)
 
@@ -125,6 +127,7 @@ class FileView:
         # The row's state lacks the columns that this device does not have, and the log lacks evicted writes.
         later = (each for each in self._history if each.rank > tombstone)
         ranks = {name: each.rank for each in later for name in written_cells(each.columns or {})}
+        # KEY_ONLY is the pseudo-column of a write that has no other.
         return {KEY_ONLY: stored.latest, **ranks, **stored.state.columns} if stored.state.exists else {}
 
     def _edited_defaults(self, change: LocalChange, edited: Collection[str]) -> Values:
@@ -290,6 +293,7 @@ class FileView:
                 continue  # the cell's initial value
             if provenance.order(rank) is Order.OLDER:  # the column was dropped before this file's first version
                 is_edit, is_renamed = rank != events[0].rank, name in workspace.former_names(table).values()
+                # A value from the row's insert matters only if a rename will keep it.
                 if not (is_edit or is_renamed) or not self._awaits_migration(name, rank, value):
                     continue
             if provenance.came_with_migration(rank) and any(same_value(value, each) for each in self._shown.values()):

@@ -94,7 +94,7 @@ class _Link(NamedTuple):
     reference: Reference
     claim: _Claim
     named: list[_Row]  # several rows may have the value
-    is_optional: bool
+    is_optional: bool  # the row is shown even without this parent
 
 
 class _Row:

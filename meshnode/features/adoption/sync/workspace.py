@@ -130,7 +130,10 @@ class Workspace:
         return missed | binding.renamed
 
     def former_names(self, table: BoundTable) -> dict[str, str]:
-        """Return the renames that a value follows if a user has chosen it."""
+        """Map columns to former names, for a value that a user has chosen.
+
+        Unlike `known_renames`, this includes the *unchecked* renames, whose migration may also have converted values.
+        """
         binding = self.bindings[table.no]
         return self.known_renames(table) | binding.unchecked_renames | binding.renamed
 
