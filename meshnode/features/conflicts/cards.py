@@ -393,6 +393,7 @@ class Card:
             start = lead.detail.first.value.get(column)
             yield from _value_option(f"Correct the {column}", effect, "" if start is None else start)
         if not valid.is_write:
+            # The second side stands for a delete, both of the refused row and of each child that is hidden with it.
             picks = [Pick(each, each.sides[1]) for each in self._group.entries]
             effect = f"Deletes all of {self._phrase}{self._hidden_children()} on every device."
             yield _Option("delete", f"Delete this {self._noun}", effect, picks)

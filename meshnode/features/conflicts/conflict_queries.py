@@ -386,6 +386,7 @@ def _has_cells(tx: Tx, sites: SiteNumbers, state: RowState, write: Side) -> bool
     """Return whether a row has the values of a write, as far as the log can tell."""
     cells = write.value if isinstance(write.value, dict) else {}
     ranks = {name: state.columns[name] for name in cells.keys() & state.columns.keys()}
+    # An unwritten column is null. One whose event has left the log is not compared.
     current = dict.fromkeys(cells.keys() - ranks.keys()) | lookup_values(tx, sites, ranks)
     return all(same_value(value, cells[name]) for name, value in current.items())
 

@@ -2,6 +2,9 @@
 
 A key change replicates as a delete and an insert, so the edits conflict with a delete. A chosen edit is written to the
 new key, because restoring the old one would make a second copy. This needs ancestry, to tell what each edit had seen.
+
+`heads.writes` has the old key's writes, latest first. A write's `included` has the writes to a column that its author
+had seen. An entry's record is a `Conflict` if the engine found it, and otherwise the file's, about an incomplete row.
 """
 
 from __future__ import annotations
@@ -49,6 +52,7 @@ def find(workspace: Workspace, causes: Causes, entries: Sequence[Entry]) -> Move
     if new is None or not new.whole or causes.is_missing((row[0], key)) or (new.state.tombstone or b"") > move.rank:
         return None
     ranks = (move.rank, *state.ranks(), *new.state.ranks())
+    # Every write must have ancestry and be in the log, or the edit could overwrite a value without a conflict.
     if not all(derives_conflict_with(context, tx, rank) for rank in ranks):
         return None
     if any(_has_inserted_separately(heads, each.write.site, move) for each in entries):
@@ -69,9 +73,10 @@ def _last_move(workspace: Workspace, row: RowId, heads: RowHeads) -> tuple[Write
         if write.kind is WriteKind.UPSERT:
             later_writers.add(write.site)
         elif write.kind is WriteKind.DELETE:
-            if write.site in later_writers:
+            if write.site in later_writers:  # the deleter has inserted the old key again
                 break
             key = key_changes.trace(workspace, workspace.tables[row[0]], row[1], write.rank)
+            # `trace` returns bytes only if the delete was part of a key change.
             if isinstance(key, bytes) and key != row[1]:
                 return write, key
     return None
@@ -111,6 +116,7 @@ class MovedRow:
 
     def _edited_cells(self, entries: Iterable[Entry]) -> dict[str, Rank]:
         """Return the rank of these conflicts' latest edit in each column."""
+        # A file's conflict lists no cells. Its edits are those that have outlived the delete of the old key.
         remainder = without_internal(self._state.columns)
         edits = (each.record.cells if isinstance(each.record, Conflict) else remainder for each in entries)
         return dict(sorted(cell for each in edits for cell in each.items()))
@@ -128,6 +134,7 @@ class MovedRow:
         """Return a view that keeps as a conflict each overwritten value that its editor had not seen."""
         former_names, unseen = self._workspace.former_names(self._table), []
         for name in without_internal(change.columns or {}).keys() & self._new.values.keys():
+            # The edit may predate a rename of its column.
             edited = name if name in ranks else former_names[name]
             if not self._has_seen(ranks[edited], edited, self._new.values[name]):
                 unseen.append(name)

@@ -92,7 +92,7 @@ def dismiss(tx: Tx, entry: Entry) -> None:
 def _for_duplicates(tx: Tx, pick: Pick) -> Iterator[Pick]:
     """Yield the same decision for the copies of a conflict in its row's hidden duplicates, which are not listed."""
     record, choice = pick.entry.record, pick.choice
-    if not isinstance(record, Conflict):
+    if not isinstance(record, Conflict):  # only a conflict between two events has copies
         return
     copies = list(repeated_conflicts.copies_in_deleted_rows(tx, record))
     for _, duplicate in base_rows.linked(tx, *pick.entry.row, Role.DUPLICATE):
@@ -178,6 +178,7 @@ class Plan:
         context, workspace, tx = self._scope.context, self._scope.workspace, self._tx
         settled_ids, confirmations = self._close_conflicts()
         changes = [*self._ordered, *confirmations]
+        # A chosen delete is marked as deliberate, so that a concurrent decision to keep the row conflicts with it.
         unwanted = {each.entry.row for each in self._picks if each.is_delete}
         # Each event lists the conflicts that it settles, so that other devices close them too.
         for at, change in enumerate(changes):
@@ -203,6 +204,7 @@ class Plan:
         state = row_states.get(self._tx, *row)
         if state is None or row not in self.changes or self.changes[row][-1].columns is not None:
             return []
+        # A conflict is `watched` until it is closed. Its `cells` have the ranks of the edits that oppose a delete.
         others = (each for each in conflict_store.derived(self._tx, *row) if each.watched and each.id not in settled)
         return [name for each in others for name, rank in each.cells.items() if state.columns.get(name) == rank]
 
@@ -216,6 +218,7 @@ class Plan:
         confirmations = []
         for entry, choice in self._picks:
             record = entry.record
+            # A kept orphan is confirmed too, so that a concurrent decision to delete it conflicts with this one.
             needs_event = isinstance(record, Conflict) or entry.kind is Kind.ORPHAN
             if needs_event and entry.row not in self.changes and not settled_ids[entry.row]:
                 confirmations += resolution.confirmation(context, tx, entry.row, entry.column)
@@ -357,6 +360,7 @@ class Plan:
         return values
 
     def _present(self, row: RowId) -> RowId:
+        """Return a picked row under its present key, which may differ from the one in its conflict."""
         return self._moved.get(row, row)
 
     def _row_of(self, change: LocalChange) -> RowId:

@@ -56,7 +56,10 @@ def confirmation(context: Context, tx: Tx, row: RowId, column: str | None) -> li
 
 
 def _current_cells(context: Context, tx: Tx, state: RowState, column: str) -> dict[str, Cell]:
-    """Return a column's value with its parent cell, or nothing if they cannot be signed as lost values."""
+    """Return a column's value with its parent cell, or nothing if they cannot be signed as lost values.
+
+    The *parent cell* says which row a foreign key means. A *lost value* travels in an event without changing its cell.
+    """
     ranks = {name: state.columns[name] for name in (column, parent_name([column])) if name in state.columns}
     cells = large_values.load_available(tx, lookup_values(tx, context.sites, ranks))
     return dict(cells) if column in cells and all(fits_reference(lost_name(name)) for name in cells) else {}

@@ -189,6 +189,7 @@ def resolve(context: Context, conflict_id: bytes, choice: bytes | Values) -> Eve
 
 
 def _scope(context: Context, tx: Tx, workspace: Workspace | None, *, writes: bool = True) -> Scope:
+    """Build the scope for decisions. Without `writes`, a preview skips the search of very large deletes."""
     return Scope(context, Causes(tx, context.membership, thorough=writes), workspace)
 
 
