@@ -207,6 +207,7 @@ def _commit(
         )
         relay_positions.record(tx, first, stream_of=None)
         keep_hidden_values(context, tx, first)
+        # The peer's new events could mask a rollback of its store, so ask whether it still has its previous newest.
         if newest is not None and newest != event_log.newest(tx, stream.no):
             rollback_probes.add(tx, stream.peer, newest, content.epoch, first)
         frontier.merge(tx, context.site, content.clock)
@@ -262,6 +263,7 @@ def apply_watermarks_untrusted(context: Context, peer: bytes, reported: Sequence
         if len(claims) < len(reported):
             future = pluralize(len(reported) - len(claims), "watermark")
             context.record_notice(tx, "skew", peer, f"its bundle has {future} in the future")
+        # The peer has later events by this device than its own log has, as after a restore.
         if own_ahead_untrusted(context, tx, claims) is not None:
             request_lost_events(context, tx, stream)
         return apply_relay_watermarks_untrusted(context, tx, stream, claims, context.policy.scope)

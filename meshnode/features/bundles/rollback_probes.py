@@ -6,6 +6,7 @@ this *probe* in its bundles until one is acknowledged. A device that has never h
 
 That covers any rollback, but only between two devices. If either the lost or the new events came through a third, the
 author's published pauses reveal the lost ones (`store/log/pauses.py`), whose clocks are then sent as probes too.
+A *pause* is a range of clocks in which a device's store has never had an event of its own.
 """
 
 from __future__ import annotations
@@ -66,6 +67,7 @@ def _lost_clocks(context: Context, tx: Tx, peer: bytes, cursor: int, record_curs
     for _, hlc in pauses.with_lost_events(tx, context.sites, peer):
         new_subjects = (each[1:4] for each in schema_records.subjects(tx, record_cursor))
         position = event_log.position_up_to(tx, context.sites.number(tx, peer), hlc) or 0
+        # The probe is new if the event, or the record with the peer's pauses, arrived after the acknowledged positions.
         if position > cursor or (peer, *PAUSES_TABLE) in new_subjects:
             yield clock_bytes(hlc, peer)
 
@@ -79,6 +81,7 @@ def detect_rollback_untrusted(context: Context, tx: Tx, asks: Iterable[BundleReq
     own = (hlc_of_rank(each) for each in clocks if each.endswith(context.site))
     site_no, removed_up_to = context.sites.number(tx, context.site), own_events.removed_up_to(tx)
     published = pauses.of_site(tx, context.site)
+    # An older event may be missing only because it has left the log, unless it lies in a pause.
     never_removed = (each for each in own if each > removed_up_to or pauses.containing(published, each))
     return any(not event_log.has_clock(tx, site_no, each) for each in never_removed)
 
