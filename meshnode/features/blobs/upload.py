@@ -46,6 +46,7 @@ class Upload:
             await self._storage.transact(lambda context, tx: uploads.finish(tx, number, blob, context.env.wall_ms()))
             self.blob = blob
         finally:
+            # This also runs after success. It only removes an upload that has not been given a hash.
             with suppress(MeshError):  # the next start cleans up instead
                 await self._storage.transact(lambda _context, tx: uploads.abandon(tx, number))
                 while await self._storage.transact(lambda _context, tx: garbage.remove_abandoned(tx)):
@@ -63,12 +64,14 @@ def _check_room(context: Context, tx: Tx, size: int) -> None:
 
 
 def _begin(context: Context, tx: Tx, *, size: int) -> int:
+    """Start an upload, and return its blob's number. `size` is 0 if it is unknown."""
     _check_size(size)
     _check_room(context, tx, size)
     return uploads.begin(tx, context.env.wall_ms())
 
 
 def _append(context: Context, tx: Tx, *, at: tuple[int, int], data: bytes) -> bytes:
+    """Store a chunk, and return its digest. `at` has the numbers of the blob and of the chunk."""
     _check_room(context, tx, len(data))
     return uploads.append(tx, *at, data, context.env.wall_ms())
 
