@@ -108,7 +108,7 @@ class UnansweredError(PairingError):
 
     def __init__(self, message: str, *, asked: bool) -> None:
         super().__init__(message)
-        self.asked = asked
+        self.asked = asked  # the inviter has the request, and has yet to approve it
 
 
 class BundleError(MeshError):

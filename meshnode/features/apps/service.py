@@ -120,7 +120,7 @@ class _Position(NamedTuple):
     """An app's position in the change feed, and the table definitions last sent to it."""
 
     cursor: change_cursor.ChangeCursor
-    version: int = -1
+    version: int = -1  # of the schema when `shapes` was read; -1 makes the first page read them
     shapes: list[TableShape] | None = None
 
 
