@@ -82,12 +82,14 @@ def _trigger(name: str, event: str, table: str, statements: list[str]) -> str:
 
 # These two avoid INSERT OR IGNORE, because the statement that fires a trigger overrides its conflict clauses.
 def _allocate(table: str, condition: str) -> str:
+    """Return SQL that gives a local ID to each matching row that has none."""
     known = f"SELECT 1 FROM {IDS} WHERE content_id = s.content_id AND origin = s.{ORIGIN}"
     rows = f'SELECT content_id, {ORIGIN} FROM "{table}" AS s WHERE {condition} AND NOT EXISTS ({known})'
     return f"INSERT INTO {IDS} (content_id, origin) {rows}"
 
 
 def _store(tier: Tier, condition: str) -> str:
+    """Return SQL that copies the matching memories of a tier into its table, unless they are there already."""
     stored = f"SELECT 1 FROM {tier_table(tier)} WHERE id = ids.id"
     return f"INSERT INTO {tier_table(tier)} {_in_tier(tier)} AND {condition} AND NOT EXISTS ({stored})"
 
@@ -97,4 +99,5 @@ def _in_tier(tier: Tier) -> str:
 
 
 def _with_ids(table: str) -> str:
+    """Return a join of a replicated table with its local IDs. It ends in a WHERE clause that callers may extend."""
     return f'{IDS} AS ids JOIN "{table}" USING (content_id) WHERE origin = {ORIGIN}'
