@@ -313,6 +313,7 @@ def _ssid_errors(ssids: list[str]) -> Iterator[str]:
 
 
 def _is_valid_unicode(text: str) -> bool:
+    """Return whether the text has no surrogates, which UTF-8 cannot encode."""
     return not any(0xD800 <= ord(character) < 0xE000 for character in text)
 
 

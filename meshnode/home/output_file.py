@@ -61,6 +61,7 @@ class OutputFile:
         self._temporary.discard()
 
     def _rename(self) -> None:
+        """Give the file its final name. Without `force`, one that has appeared there meanwhile is not replaced."""
         temporary = self._temporary.path
         if self._force:
             replace_file(temporary, self.path)

@@ -24,6 +24,7 @@ def scratch_folder(parent: Path) -> Iterator[Path]:
     _remove_abandoned(parent)
     folder = Path(tempfile.mkdtemp(prefix=_PREFIX, dir=parent))
     try:
+        # The lock shows other processes that the folder is in use. "backup" only labels its holder.
         with try_lock(folder / _LOCK, "backup") or nullcontext():
             yield folder
     finally:
