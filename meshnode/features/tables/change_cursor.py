@@ -78,6 +78,7 @@ def is_retained(tx: Tx, seq: int) -> bool:
     """Return whether the feed can continue after `seq`: it has not been trimmed, and its next change is readable."""
     if queries.oldest_change(tx) > seq + 1:
         return False
+    # This reads at most one change, which is None if its event is damaged or lost.
     return all(change for _, _, _, change, _ in changes.read_after(tx, seq, 1))
 
 

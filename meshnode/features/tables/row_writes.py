@@ -299,6 +299,7 @@ class _Plan:
             stale |= self._collect_unseen(
                 write, table, stored, before.row or stored.row, overwritten, {**base, **stale}
             )
+        # This makes the write wait for the merge, so that the caller reads back both its edit and the missed one.
         self._context.pending.stale_edits += not rule_columns.isdisjoint(stale)
         # The base shows only the winners, so the edit ends no conflict.
         change = replace(change, columns=columns, view=View(stale, edits=None))

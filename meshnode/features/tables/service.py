@@ -121,6 +121,7 @@ class TableService:
                 alter.add_column(context, tx, entry, column, declared)
             if rules:
                 merge_rules.declare(context, tx, schema, name, rules)
+                # Publish the table's definition, with its new rules, in the same transaction.
                 context.on_definitions(context, tx)
 
         await self._runtime.write(lambda engine: engine.context.transact(lambda tx: change(engine.context, tx)))
@@ -138,6 +139,7 @@ class TableService:
         await self._runtime.storage.transact(change)
 
     async def remove_table(self, table: str) -> RemovedTableView:
+        # Frames staged for the table are discarded. The sessions of the `linked` peers restage their own.
         (schema, name), linked = parse_table(table), self._runtime.peers.linked
 
         def remove(context: Context, tx: Tx) -> tuple[list[str], PolicyChange]:
@@ -176,6 +178,7 @@ class TableService:
         return await self._policy()
 
     async def put(self, table: str, key: Values, columns: Values, *, base: Values | None = None) -> Receipt:
+        # With a `base`, the row that the caller had read, only the columns that differ from it are written.
         if base is not None:
             return await self.write_rows([untyped_write(table, Intent.PUT, key, columns, base)])
         return await self._put_rows(table, [RowChange(key=key, columns=columns)], marking_inserts)
@@ -213,6 +216,8 @@ class TableService:
         return await self._write_changes(table, changes, prepare)
 
     async def _write_changes(self, table: str, changes: Sequence[LocalChange], prepare: Prepare) -> Receipt:
+        """Sign changes to one table. `rows_of` allows a group commit, and skips unrelated adopted files."""
+
         def write(engine: Engine) -> Receipt:
             context = engine.context
 
