@@ -48,6 +48,7 @@ class CheckedFile:
         report, converter, valid = self._report, Converter(self.table, self._options), 0
         rows = self._source.rows(ColumnMatcher(self.table, self._options))
         keeps_strings = self._options.mixed_types  # JSON strings are then not parsed, so have no decimal mark
+        # Semicolons suggest a locale that writes a decimal comma.
         decimals = DecimalCheck(self.table, likely=self._source.delimiter == ";")
         with closing(SeenKeys()) as seen:
             for report.checked, row in enumerate(rows, 1):

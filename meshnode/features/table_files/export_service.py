@@ -139,6 +139,7 @@ def _read_chunks(
 
 
 def _all_rows(table: queries.Table) -> Iterator[RowView]:
+    """Yield every row. Nothing is read before the first is needed, since a bulk export does not use them."""
     yield from map(row_queries.row_view, table.rows())
 
 

@@ -108,6 +108,7 @@ class Lines:
     def continue_quoted(self) -> str:
         """Return the next lines of a quoted cell, at most up to the one that closes it. A cell can have millions."""
         lines = self._read(_QUOTED_LINES)
+        # `_read` has counted one line. Add one for each line break, except a final one.
         self.number += lines.count("\n") + lines.count("\r") - lines.count("\r\n") - lines.endswith(("\r", "\n"))
         return lines
 

@@ -61,6 +61,7 @@ class Workbook:
                     if (row := next(rows, None)) is None:
                         return
                     record = reader.read(row, line)
+                # The XML omits empty rows, but they matter: one sets a footer apart from the data.
                 yield from (FileRecord(blank, []) for blank in range(line, record.line))
                 yield record
                 line = record.line + 1
@@ -136,6 +137,7 @@ def _cell_name(column: int, line: int) -> str:
 
 @contextmanager
 def _reading(line: int) -> Iterator[None]:
+    """Turn any parser error in the block into an UnreadableError at this line."""
     try:
         with warnings.catch_warnings():
             warnings.filterwarnings("ignore", module="openpyxl")  # about styles and extensions that it drops

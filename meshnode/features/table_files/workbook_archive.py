@@ -52,6 +52,7 @@ class CheckedArchive(zipfile.ZipFile):
                 element.tag = element.tag.rpartition("}")[2]
                 if (root, len(parents) + 1, element.tag) in _ITEMS:
                     yield element
+                    # The parser would otherwise keep every item in memory.
                     parents[-1].clear()
 
     def scan(self, name: str) -> PartScan:
