@@ -82,6 +82,7 @@ def problems(status: Status) -> Iterator[Problem]:
 
 
 def _node_problems(status: Status) -> Iterator[Problem]:
+    """Yield the reasons why the whole node does not sync. `moved` is set after its identity has been exported."""
     if status.retired or status.role == "none":
         what = "retired" if status.retired else "not a member"
         text = f"This device is {what} and no longer syncs. Its rows are kept."
