@@ -111,6 +111,7 @@ async def store_policy(runtime: Runtime, config: Config) -> None:
 
     blobs = blob_settings.BlobSettings(config.blob_quota_mib * MIB, tuple(config.attachments_on_demand))
     await runtime.storage.transact(lambda _context, tx: blob_settings.write(tx, blobs))
+    # A narrower policy discards staged frames. The sessions of the `linked` peers restage their own.
     policy, linked = policy_of(config), runtime.peers.linked
     change = await runtime.storage.write(lambda engine: apply_policy(engine.context, policy, linked=linked))
     if change.any:
