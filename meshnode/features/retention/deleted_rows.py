@@ -157,7 +157,9 @@ class DeletedRows:
                 site_no = context.sites.number(tx, each.event.site)
                 event_log.append(tx, [(position, site_no, table.no, event_log.APPLIED, each.event)])
                 context.newest.observe(site_no, max(each.event.hlc, context.newest.get(tx, site_no) or each.event.hlc))
+        # Record that these events bypassed their authors' streams, whose state cannot reveal their loss in a restore.
         relay_positions.record(tx, first, stream_of=None)
+        # Some may be our own events, lost in a restore. Keep their values if later writes overwrote them unseen.
         keep_hidden_values(context, tx, first)
         return all(each.verdict in (Verdict.APPLIED, Verdict.DUPLICATE, Verdict.BELOW_HORIZON) for each in results)
 

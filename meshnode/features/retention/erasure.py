@@ -208,6 +208,7 @@ def _remove_events(context: Context, tx: Tx, table_no: int, key_bytes: bytes) ->
                 held.remove_held(tx, site_no, table_no, 1, len(data))
     event_log.remove(tx, receipts)
     removed_ranges.record(tx, receipts, removed_ranges.FORGOTTEN)
+    # If these events return, conflict detection must not treat them as new.
     replay_bounds.record_removed(tx, context.site, clocks)
     abandon(context, tx)  # rebuilds in progress may have read these events
     held.save_receipts(tx, receipts.values())

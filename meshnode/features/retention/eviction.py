@@ -124,6 +124,7 @@ def _eviction_sweep(context: Context, entry: TableEntry, unconfirmed: Hlc | None
         return event.hlc < min(horizon, entry.horizon) and not is_kept  # `rehydrate` may lower the horizon meanwhile
 
     assert entry.no is not None
+    # Members are told that events before this time may be missing even if rows need them. 0 means none.
     erased_ms = horizon.physical if everything else 0
     return Sweep(
         context,

@@ -67,6 +67,7 @@ async def compact_if_due(storage: Storage, mesh: Mesh, now_ms: int) -> bool:
             return False
         removed_bytes += sweep.bytes
     # Large values are released from events that stay, so a pass can free space without removing any.
+    # `expired_ms=0` spares the attachments that were added for rows that are not written yet.
     await maintenance.collect_blobs(storage, expired_ms=0)
     total, free = await storage.read(space_queries.usage)
     if removed_bytes or free >= total * MIN_GAIN:

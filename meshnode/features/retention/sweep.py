@@ -292,7 +292,9 @@ class Sweep:
         clocks = [(chosen[position].site, chosen[position].hlc) for position in positions]
         event_log.remove(tx, positions)
         removed_ranges.record(tx, positions, self._why)
+        # If these events return, conflict detection must not treat them as new.
         replay_bounds.record_removed(tx, self._context.site, clocks)
+        # A later clock repair must also cancel the peers' copies of our removed events.
         clock_bounds.note_removed(tx, [hlc for site, hlc in clocks if site == self._context.site])
         for stream in outbound_stream.streams(tx) if positions else ():
             # If these events are fetched again, a peer that once offered them may have dropped them too.
@@ -306,6 +308,7 @@ class Sweep:
         """
         if self._expected is None:
             self._expected = self._announce(self._context, tx, entry)
+        # List the writes that `evict --all` erases, so that the table's other rows are still known to be complete.
         if erased := {at: each.fingerprint for at, each in removals.items() if each.fingerprint is not None}:
             erased_writes.record(tx, entry, erased)
         gaps = [each.gap for each in removals.values()]
