@@ -119,6 +119,7 @@ class Network:
         self._iroh_directory = IrohDirectory(settings, storage, self._discovery.plans.set_iroh_address)
         self._transports = Transports(
             EndpointIdentity.create(settings.mesh_id, settings.key, wall_ms()),
+            # With `yields`, a full node drops a connection to make room for a member with a closer site id.
             EndpointConfig(live_links=settings.config.max_links, yields=True),
             admit=self._admit,
             on_link=self._on_link,
@@ -489,6 +490,7 @@ class Network:
             self._discovery.redial(peer)
 
     def _on_retirement_proof(self, _driver: SessionDriver) -> None:
+        """Follow the membership change after a peer's records have proved that this device is retired."""
         self._spawn(self.membership_changed())
 
     async def _finish_session(self, driver: SessionDriver) -> None:
@@ -633,5 +635,6 @@ class Network:
         await self._storage.transact(store, peer)
 
     async def _record_duplicate_identity(self, text: str) -> None:
+        """Store that another copy of this device is running, so that sending stays paused after a restart."""
         await self._storage.write(lambda engine: incarnation.record_duplicate_identity(engine.context))
         await self.record_notice("twin", None, text)

@@ -215,6 +215,7 @@ class SessionDriver:
         links_before, incoming_before = self.session.peer_links, self.session.incoming
         self._execute(self.session.control_untrusted(data, self._now_ms()))
         if self.session.incoming > incoming_before:
+            # Prepare the signature verifiers for the announced backlog.
             self._storage.expect_events(self.session.incoming)
         if (self.session.peer_links, self.session.incoming) != (links_before, incoming_before):
             self._hooks.on_state_change(self)  # the peer may now need reports that it used to get directly
@@ -304,6 +305,7 @@ class SessionDriver:
         """Record the tables and features that the peer asks for in its first frame, and notify the network."""
         self.offered = PeerFilter.of(effect.hello, effect.scope, effect.features)
         self.clock_offset_ms = effect.clock_offset_ms
+        # Discovery compares this boot id with the announced one, to notice that the peer has restarted.
         self.link.boot = effect.hello.boot
         self._spawn(
             self._storage.transact(
@@ -331,6 +333,7 @@ class SessionDriver:
         """Ask the peer for the events that this node lost by being restored from an old copy (profile §8.8)."""
         if job.claimed is not None:  # the peer knows of an event of ours that we lack, so local writes must wait
             self._hooks.on_rollback(self)
+        # `everything` asks for other authors' events too: the peer will not offer those that we once said we had.
         requests = await self._storage.write(
             lambda engine: session_setup.request_own_history(
                 engine.context, self.peer, PATH, everything=job.everything
@@ -353,6 +356,7 @@ class SessionDriver:
     def _submit_outbound(self, job: OutboundJob) -> Awaitable[Reply]:
         """Queue a job of the outbound stream. It has its place in the queue when this returns."""
         peer, offered = self.peer, self.offered
+        # `Advance` settles acks and stages frames. As a `joinable` job, it may share another job's commit.
         return self._storage.submit(
             lambda engine: run_outbound(engine.context, peer, offered, job), peer, joinable=isinstance(job, Advance)
         )

@@ -23,7 +23,10 @@ Reply: TypeAlias = Callable[[SyncSession, int], list[Effect]]
 def run_commit(
     context: Context, peer: bytes, job: Commit, checked: Mapping[int, Sequence[VerificationResult]] | None
 ) -> CommitResult | None:
-    """Apply received frames. `checked` has the signatures that were verified in advance, by frame number."""
+    """Apply received frames. Return None, with nothing committed, if they do not continue the stored stream.
+
+    `checked` has the signatures that were verified in advance, by frame number.
+    """
     return inbox.receive(
         context,
         peer,

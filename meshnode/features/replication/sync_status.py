@@ -105,6 +105,7 @@ def request_from_members(
         name = name if entry is None else entry.name  # an adopted table may replicate under a marked name
         for member in members:
             number = context.sites.number(tx, member.site)
+            # This asks only for the events that still determine rows, not for the whole history.
             request = request_covering(context, tx, number, schema, name)
             asked.append(_request_view(member, request, member.site in linked))
     return asked
