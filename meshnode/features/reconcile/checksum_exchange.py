@@ -160,6 +160,7 @@ class ChecksumExchange:
         try:
             while (request := peer.request) is not None and not driver.link.closed:
                 peer.request, begun = None, loop.time()
+                # The peer is waiting to be in sync, so stop delaying offers of events to it.
                 driver.hurry()
                 try:
                     response = await self._own_checksums(driver, request)
@@ -258,6 +259,7 @@ class ChecksumExchange:
         driver.send_requests(
             await self._storage.write(lambda engine: outstanding_requests(engine.context, driver.peer, PATH))
         )
+        # Wake the sender for our half of the exchange.
         driver.log_grew()
 
 

@@ -169,5 +169,6 @@ class ComparisonInitiator:
                 self._budget_s -= loop.time() - started
 
     def _protocol_failure(self, how: str) -> TransportError:
+        """Close the connection, and return the error for the caller to raise."""
         self.driver.link.close(CloseCode.PROTOCOL_ERROR, f"a comparison: {how}")
         return TransportError(f"the other side broke the comparison protocol: {how}")

@@ -58,6 +58,7 @@ async def answer_request(storage: Storage, driver: SessionDriver, side: LocalSid
     if query.what == comparison.AGAIN:
         peer, positions = driver.peer, side.positions(query.of)
         count = await storage.write(lambda engine: queue_resend(engine.context, peer, PATH, positions), peer)
+        # Wake the sender, which starts with the resend queue.
         driver.log_grew()
         return (count,)
     if not query.of and query.what != comparison.TABLES:  # only the peer was asked anything in this step
