@@ -97,6 +97,7 @@ class ReportExchange:
                 has_more = self._send_all()
                 while has_more:
                     await asyncio.sleep(_FLUSH_POLL_S)
+                    # Also wait until the peers have acknowledged the bytes, since the connections close next.
                     has_more = self._send_all() or any(driver.link.control_backlog for driver in self._drivers.values())
 
     def _postpone_signing(self) -> bool:

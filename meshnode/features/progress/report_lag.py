@@ -111,6 +111,7 @@ class ReportReader:
         return min(self._holdings.table(tag).days, report.days.get(tag, inf))
 
     def _window_start(self, days: float) -> Hlc:
+        """Return the oldest clock that still replicates, which is zero if `days` is infinite."""
         return Hlc(int(max(self._now_ms - days * DAY_MS, 0)), 0)
 
     def _watermark(self, group: GroupProgress) -> Hlc:
