@@ -58,6 +58,7 @@ class PairingMode:
     async def open(self, ttl_ms: int) -> None:
         """Listen and announce. Raises TransportError if no port can be bound."""
         listen = self._settings.config.listen
+        # A guest is not a member and does not know the mesh, so any key may connect. The code authenticates it.
         self._endpoint = await Endpoint.create(
             "" if listen == "::" else listen,
             0,
@@ -77,6 +78,7 @@ class PairingMode:
         if self._answer is None or self._answer.done() or code != self.view.code:
             raise NotFoundError("this pairing code is not awaiting confirmation: start pairing again")
         self._answer.set_result(yes)
+        # A declined code needs no state of its own: the handshake ends, which closes pairing.
         if yes:
             self._update_view(state="agreed")
         return self.view
@@ -159,6 +161,7 @@ class PairingMode:
         await self._close_endpoint("closed", "no device connected in time")
 
     async def _cancel_handshakes(self) -> None:
+        """Cancel the handshakes. The expiry task is stored among them and calls this, so it must not cancel itself."""
         await cancel_and_wait(*(self._handshakes - {asyncio.current_task()}))
 
     async def _close_endpoint(self, state: str, reason: str) -> None:
