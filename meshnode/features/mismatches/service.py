@@ -24,6 +24,7 @@ class TableDetailService:
 def _details(mesh: MeshSnapshot, schema: str, name: str) -> TableDetails:
     """Describe a table, even one that was removed or that only other members have. Raises NotFoundError otherwise."""
     entry = TableNumbers().named(mesh.tx, schema, name)
+    # The adopted tables whose file has been compared with the mesh, so that the rows in the file can be counted.
     in_files = file_rows.countable_tables(mesh.tx)
     details = TableDetails(
         table=entry.text,
