@@ -49,6 +49,7 @@ class MemberService:
         passphrase: str | None = None,
     ) -> RecordView:
         key = await administration.recovery_signer(recovery, passphrase)
+        # The preview warns of the writes that would be reverted, so it must run before the retirement reverts them.
         preview = await self._queries.preview_retirement(subject, at_ms=at_ms, alone=alone)
         record = await self._runtime.write_membership(
             lambda engine: administration.retire(engine, subject, at_ms, key, alone=alone)
