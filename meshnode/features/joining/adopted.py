@@ -77,7 +77,7 @@ def start_over(context: Context, tx: Tx, table_nos: Collection[int]) -> None:
             state = file.state
             state.existing = Existing.MERGE
             state.awaits_peer = True
-            state.modified_ms = context.env.wall_ms()
+            state.modified_ms = context.env.wall_ms()  # the latest time at which its rows can have been written
             adopted_files.save_state(tx, file.no, state)
 
 

@@ -34,6 +34,7 @@ def merge_home(
     """
     file, backup_file = database_of(home, key), ""
     with closing(file.writer()) as database:
+        # The manifest names the mesh, so `begin_merge` deletes it. This engine must not write it again.
         engine = Engine.open(database, replace(environment(file), manifests=None), key)
         context = engine.context
         while engine.follow_schema():  # row states must be final before they are signed

@@ -52,6 +52,7 @@ def sign_winners(context: Context, tx: Tx, advance: Callable[[int], None]) -> No
         advance(len(page))
     context.clock = max(context.clock, last)
     held.recount(tx)
+    # A group is this site's events in one table. Those that wait for a missing table hold its watermark back.
     for group in groups.values():
         group.advance(held=held.has_held(tx, site_no, group.table_no))
     watermarks.save(tx, list(groups.values()))

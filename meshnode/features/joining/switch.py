@@ -75,6 +75,7 @@ def switch_mesh(context: Context, tx: Tx, mesh: JoinedMesh, rematched: Collectio
             "this device is a reader in the other mesh and cannot add its rows: run `meshnode role DEVICE member` "
             "there and join again, or join with a new home; nothing was changed"
         )
+    # Announce from when our events record the writes that they replace. That must cover the old rows signed below.
     announce_from_the_start(context, tx)
     resign.sign_schema(context, tx, schema)
     progress.begin("signing", total)
@@ -115,6 +116,7 @@ def _forget_mesh(context: Context, tx: Tx) -> None:
 
 
 def _enter_mesh(context: Context, tx: Tx, mesh: JoinedMesh) -> None:
+    """Store the new mesh's identity, and rebuild the membership from the records that pairing delivered."""
     meta.write(tx, meta.MESH_ID, mesh.mesh_id)
     meta.write(tx, meta.FOUNDER, mesh.founder)
     meta.write(tx, RESUMED, 1)  # the site may have been in this mesh before, and written to it
