@@ -90,6 +90,7 @@ def file_damage(path: Path, stand_ins: Mapping[str, Collation] | None = None) ->
     except (BusyError, NotFoundError, NewerSqliteError):
         return ""
     except MeshError as error:
+        # Only SQLite's corruption errors count. The low byte of an extended result code is the primary one.
         primary_code = getattr(error.__cause__, "sqlite_errorcode", 0) & 0xFF
         return str(error.__cause__) if primary_code in _DAMAGED else ""
     return findings.differences[0].what if findings.needs_rebuild else ""

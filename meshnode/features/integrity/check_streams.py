@@ -45,6 +45,7 @@ def reset_streams(context: Context, tx: Tx) -> None:
         for (epoch,) in epochs:
             if type(epoch) is bytes and len(epoch) == EPOCH_BYTES:  # an unknown epoch would look like a restored backup
                 outbound_stream.remember_epoch(tx, stream, epoch, _ANY_FRAME)
+        # What the peer acknowledged is now unknown, so conflict detection assumes that it may have any event.
         ack_history.start_epoch(tx, stream, context.next_position - 1, forget=True)
     for stream in _damaged_streams(tx, RECEIVING, _can_receive):
         _discard(context, tx, stream, RECEIVING)

@@ -100,6 +100,7 @@ class WatermarkChecker:
         so that watermark is counted as `assumed`.
         """
         found: dict[_Key, list[tuple[Hlc, int]]] = {}
+        # Log state 1 is `event_log.HELD`: the event waits for its table.
         for site_no, table_no, physical, logical, position in self._tx.execute(
             "SELECT l.site_no, l.table_no, l.physical, l.logical, l.position FROM meshnode_log AS l"
             " JOIN meshnode_watermarks AS w ON w.site_no = l.site_no AND w.table_no = l.table_no"

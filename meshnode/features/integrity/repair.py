@@ -79,6 +79,7 @@ class RepairJob:
             for first, last in damage.gaps:
                 removed_ranges.record_lost(tx, first, last)
             history_gaps.record_loss(tx, context.clock.physical)
+            # If a peer returns one of our lost events, it must not be taken for a write by a copy of this device.
             own_events.note_removed(tx, context.clock)
         for group in damage.watermarks:
             watermarks.forget_group(tx, *group)
@@ -124,6 +125,7 @@ class _RowRepair(Rebuild):
     """Rewrites rows whose clocks or values do not match their events."""
 
     def _rematerializer(self, tx: Tx) -> Rematerializer:
+        """Return a writer that rewrites every row in full, without comparing it first."""
         return Rematerializer(self._context, tx, self._entry, self._destination, anew=True)
 
     def _kept_state(self, tx: Tx, state: RowState) -> RowState:

@@ -207,6 +207,7 @@ class Rebuilder:
         context.notices = NoticeBuffer()  # the replay only repeats old notices
         relay_positions.record(tx, 1, stream_of=None)  # offer peers their own events too: they may have lost them
         bundles.mark_exported(tx, context.next_position - 1)  # any peer may already have these events
+        # Our own events up to now may be lost. Conflict detection must not treat them as new when peers return them.
         replay_bounds.record(tx, context.sites.number(tx, context.site), context.clock)
         own_events.note_removed(tx, context.clock)
         meta.write(tx, meta.LOST_UNTIL, self._env.wall_ms())

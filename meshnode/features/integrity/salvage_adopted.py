@@ -56,6 +56,7 @@ def _reset_state(row: dict[str, Any]) -> bytes | None:
         state.modified_ms = 0
         state.wait = Wait.NONE
         state.awaits_peer = True
+        # The file may have synced rows that the rebuilt store lacks, so one peer may not be enough.
         state.was_ahead = True
         # The rebuilt log has other positions, so they no longer say what a released file has shown.
         if state.released_position:

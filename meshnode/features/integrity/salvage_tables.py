@@ -26,6 +26,7 @@ class TableCopier:
     def copy_tables(self, tx: Tx) -> dict[str, int]:
         """Return the number of rows copied per table. Raises StoreError rather than leave a table out."""
         copied = {}
+        # A readable row must be kept even if it breaks a CHECK constraint.
         tx.execute("PRAGMA ignore_check_constraints = ON")
         tables = self._objects("table")
         search_tables, created_by_fts5 = search_index.derived_tables(table.name for table in tables)

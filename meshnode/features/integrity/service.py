@@ -28,6 +28,7 @@ class IntegrityService:
         """Repair the open database, and request lost events from peers."""
 
         async def check() -> Findings:
+            # Sync the adopted files first. For a stopped node, the check reports any backlog, so wait for all of it.
             await self._runtime.files.flush(FLUSH_S if self._runtime.running else math.inf)
             return await self._find()
 
