@@ -28,6 +28,7 @@ class IdentityService:
         Sending is paused while the two ids differ, because the database may then be a copy.
         """
         incarnation = secrets.token_bytes(INCARNATION_BYTES)
+        # `asked` counts the peers from which this device's own events are requested.
         asked = await self._runtime.storage.write(
             lambda engine: delivery_incarnation.resume(engine.context, incarnation)
         )
