@@ -77,6 +77,7 @@ def _may_grow(condition: str) -> bool:
 
 
 def _stored_membership(tx: Tx) -> Membership:
+    """Load the membership from the database, because the child process has no runtime to ask."""
     return load_membership(tx, meta.read_bytes(tx, meta.FOUNDER))
 
 

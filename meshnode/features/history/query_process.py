@@ -95,6 +95,7 @@ def _send(answer: object) -> None:
 
 
 def _pickled(job: Job) -> bytes:
+    """Serialize a job. Modules cannot be pickled, so the child imports them by name."""
     pickler = pickle.Pickler(data := io.BytesIO())
     pickler.dispatch_table = {ModuleType: lambda module: (importlib.import_module, (module.__name__,))}
     pickler.dump(job)

@@ -352,6 +352,7 @@ class UndoPlan(RevertPlan):
 
 
 def _oldest_rank(state: RowState) -> bytes | None:
+    """Return the rank of a row's oldest winning write, or None if the row does not exist."""
     return min(state.columns.values(), default=state.upsert)
 
 

@@ -117,6 +117,7 @@ def _past_pages(source: RowSource, search: Search, at_ms: int) -> Generator[RowP
 
 
 def _create_copy(copy: Tx, table: ReplicatedTable) -> None:
+    """Create the table for past rows. `_decode_copied_row` describes its `meshnode_flags`."""
     columns = ", ".join(f"{quote(each.name)} {each.affinity}" for each in (*table.key, *table.columns.values()))
     own = "meshnode_no INTEGER PRIMARY KEY, meshnode_flags TEXT"
     copy.execute("BEGIN")

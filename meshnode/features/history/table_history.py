@@ -141,6 +141,7 @@ class TableHistory:
         return merge_events(row_states.get(self.tx, self.table.no, key), waiting).state
 
     def _waiting_ranks(self, key: bytes) -> set[Rank]:
+        """Return the ranks of a row's events that are logged but not merged, because a large value has not arrived."""
         return set(waiting_rows.ranks(self.tx, self.table.no, key)) if key in self.waiting else set()
 
     def events(self, key: bytes) -> list[tuple[int, Event]]:
@@ -233,4 +234,5 @@ class TableHistory:
 
 
 def _ranks(state: RowState) -> set[Rank | None]:
+    """Return the ranks of a row's last delete and winning writes, with None for one that it lacks."""
     return {state.tombstone, state.upsert, *state.columns.values()}
