@@ -42,6 +42,7 @@ class EncryptedOutput(OutputFile):
         super().commit(verify)
 
     def _push(self, tag: int) -> None:
+        """Encrypt and write one chunk. The file's name is authenticated with it, so a renamed file is rejected."""
         chunk, name = bytes(self._pending[:CHUNK_BYTES]), self.path.name.encode()
         del self._pending[:CHUNK_BYTES]
         super().write(sodium.crypto_secretstream_xchacha20poly1305_push(self._state, chunk, name, tag))
@@ -60,6 +61,7 @@ class EncryptedInput:
             raise
 
     def seek(self, offset: int) -> int:
+        """Restart decryption, and read `prefix` again. Each chunk depends on those before it, so `offset` must be 0."""
         if offset:
             raise io.UnsupportedOperation("an encrypted file can only be rewound")
         self._file.seek(0)

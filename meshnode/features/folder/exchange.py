@@ -63,6 +63,7 @@ class PeerExchange:
 
     def scan(self) -> bool:
         """List both channels, and return whether either changed. Blocks."""
+        # The list makes both scans run, which refreshes their `files`.
         return any([self.inbox.scan(), self.outbox.scan()])
 
     def retry(self) -> None:
@@ -128,6 +129,7 @@ class PeerExchange:
             return
         # Allow an immediate reply.
         self._next_write = 0.0
+        # `gap` says that the bundle builds on events that have not arrived.
         await self._save(
             read=number,
             read_by_peer=min(read_by_peer, _MAX_NUMBER),

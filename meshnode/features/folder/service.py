@@ -100,6 +100,7 @@ class FolderSync:
         return await in_thread(self._list_files) or has_news or is_unfinished
 
     def _list_files(self) -> bool:
+        """Refresh every peer's file listing, and return whether any changed. Blocks."""
         self._folder.stat()  # raises if it is not mounted
         changed = [each.scan() for each in self._exchanges.values()]
         return any(changed)
