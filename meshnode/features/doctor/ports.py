@@ -83,6 +83,7 @@ async def probe_port(context: DiagnosticContext) -> PortFacts:
         status = await context.status()
         taken_tcp_ports = await asyncio.to_thread(_tcp_ports_taken, context.config, status.pid)
         return PortFacts(port, listen, running=True, bound=status.port, online=status.online, foreign=taken_tcp_ports)
+    # Without its settings, the ports that a stopped node would use are unknown.
     if not context.settings_readable:
         raise CheckSkippedError("the settings cannot be read (see the `config` check)")
     udp_facts = await asyncio.to_thread(_try_udp_port, context, port, listen)

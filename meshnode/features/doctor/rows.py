@@ -197,6 +197,7 @@ def evaluate_notices(notices: Iterable[NoticeView]) -> list[FindingView]:
     """Report unacknowledged notices (profile §6)."""
     kinds: dict[str, int] = {}
     for notice in notices:
+        # A stored notice stands for `count` occurrences.
         kinds[notice.kind] = kinds.get(notice.kind, 0) + notice.count
     if not kinds:
         return passed("notices", "none")
