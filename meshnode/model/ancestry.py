@@ -86,6 +86,7 @@ class Ranges(msgspec.Struct, frozen=True, gc=False):
     def up_to(cls, rank: Rank, after: Reading) -> Ranges:
         """Return the set of the event `rank` and its author's earlier writes above the reading `after`."""
         last = reading_of(rank)
+        # The range includes the event itself, even if `after` is not below it.
         return cls({_author_of(rank): (min(after, last - 1), last)})
 
     def __contains__(self, rank: Rank) -> bool:
@@ -199,6 +200,7 @@ def _encode_claim(claim: Claim, count: int) -> tuple[bytes, ...]:
 @lru_cache(maxsize=64)  # most are the start of a period
 def _encode_clock(value: Reading) -> bytes:
     """Encode a reading as the CBOR pair of its physical and logical parts."""
+    # A range that includes the clock 0 starts at -1, but the cell's numbers are unsigned.
     value = max(value, 0)
     return _PAIR_HEAD + cbor.head(0, value >> 64) + cbor.head(0, value & U64_MAX)
 

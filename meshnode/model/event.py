@@ -337,6 +337,7 @@ def _draft(
         raise UsageError(str(error)) from None
     referring = _NO_COLUMNS  # the columns that refer to blobs
     ancestry = _take_ancestry(ordered)
+    # Decode the references again, so that the author applies the same cells as its peers.
     if ordered and _REFERENCE_BYTES in payload:
         ordered, referring = decode_references_untrusted(ordered)
     return Draft(payload, schema, table, ordered_key, key_bytes, ordered, hlc, referring, ancestry)

@@ -106,6 +106,7 @@ def redate(original: Hlc, floor: Hlc) -> Hlc:
     floor, and keeps the result clear of counter values that ordinary writes have used.
     """
     distance = (max(original.physical - floor.physical, 1) << 16) + original.logical
+    # The cap keeps a very distant date from overflowing the counter.
     return _carried(floor.physical, floor.logical + min(distance, U64_MAX >> 2))
 
 

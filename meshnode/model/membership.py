@@ -215,6 +215,7 @@ class _Evaluation:
 
     def _apply_voids(self, signer: bytes) -> None:
         """Cancel the records that a signer voided. A retired signer's voids count only if they are honoured."""
+        # `honours` is None unless the signer is retired.
         honours = None if signer == self.founder else self.subjects[signer].honours
         signed = sorted(self._signed_voids.get(signer, {}).items())
         voids = {record_id: void for record_id, void in signed if honours is None or record_id in honours}
@@ -252,6 +253,7 @@ class _Evaluation:
         if voided and not isinstance(body, Retirement) and body.site != record.signer:
             return
         if isinstance(body, Vouch):
+            # A site id is the hash of its key, so this vouch would give the site another device's key.
             if site_id_of(body.public_key) != body.site:
                 return
         elif body.site in self.settled and body.site != record.signer:

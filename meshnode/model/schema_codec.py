@@ -199,6 +199,7 @@ def _check_cut(cut: HistoryCut) -> None:
         _check_hlc(author.newest)
         _require(len(author.site) == SITE_BYTES, f"a site id has {SITE_BYTES} bytes")
         _require(0 <= author.events <= U64_MAX and 0 <= (author.checksum or 0) <= CHECKSUM_MASK, "invalid sums")
+    # A pause is a span of clocks in which the signer's store has had no event of its own (profile §27.8).
     pauses = cut.pauses or ()
     _require(len(pauses) <= limits.PAUSES_PER_SITE, f"a cut has at most {limits.PAUSES_PER_SITE} pauses")
     for pause in pauses:

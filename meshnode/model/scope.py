@@ -73,6 +73,7 @@ def added_patterns(before: Scope, after: Scope) -> list[tuple[str, str]]:
         return [(WILDCARD, WILDCARD)]
     pairs = [(schema, table) for schema in sorted(schemas) for table in sorted(tables)]
     added = [pair for pair in pairs if after.contains(*pair) and not before.contains(*pair)]
+    # Leave out the pairs that a wider one already matches.
     return [pair for pair in added if not any(_covers(other, pair) for other in added if other != pair)]
 
 
@@ -83,4 +84,5 @@ def _covers(wide: tuple[str, str], narrow: tuple[str, str]) -> bool:
 
 def parse_scope_untrusted(patterns: Sequence[object]) -> Scope:
     """Parse the scope in a peer's `hello`. Raises ProtocolError if it is malformed."""
+    # `_parse_pattern` filters nothing out: it raises for a malformed pattern.
     return Scope(tuple(pattern for pattern in patterns if _parse_pattern(pattern)))  # type: ignore[misc]
