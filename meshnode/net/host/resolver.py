@@ -35,6 +35,7 @@ class HostResolver:
             if parse_host(host) is not None:
                 return socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM, flags=socket.AI_NUMERICHOST)
             async with asyncio.timeout(seconds):
+                # Shielded, so that one caller's timeout does not cancel the lookup for the others.
                 found = await shielded(self._shared_lookup(host, port))
         except TimeoutError:
             raise TransportError(

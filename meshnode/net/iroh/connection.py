@@ -83,6 +83,7 @@ class IrohConnection:
                 self._events.finish()
                 await asyncio.wait(self._writers, timeout=_FLUSH_S)  # iroh discards unacknowledged data on close
         finally:
+            # Without an ending, this task was cancelled, so there is no close code to send.
             if self._raw is not None and self._ending.done():
                 ending = self._ending.result()
                 self._raw.close(int(ending.code or CloseCode.DONE), ending.reason.encode())
@@ -220,6 +221,7 @@ class IrohConnection:
             self._unconsumed += len(data)
             if self.sink is not None:
                 self.sink.received_untrusted(data if control else b"", b"" if control else data)
+            # Once the peer has closed, read on regardless: the connection ends only when its readers have finished.
             while self._unconsumed >= CHUNK_BYTES and not self._peer_closed:  # iroh's own window then fills up
                 await self._changed.listen().wait()
 

@@ -43,6 +43,7 @@ class IrohEndpoint:
         self._authenticator = authenticator
         self._mesh_id = mesh_id
         self._spki = _spki_of(self.socket.id)
+        # The binding's issue time is never checked, so it is 0.
         binding = seal_binding(key, mesh_id, self._spki, 0, TRANSPORT_IROH)
         self._greeting = _GREETING.pack(authenticator.instance, len(binding)) + binding
         self._connections: dict[IrohConnection, asyncio.Task[None]] = {}
@@ -92,6 +93,7 @@ class IrohEndpoint:
             cause = "the peer is offline, or neither a relay nor a direct path reaches it"
             raise TransportError(f"{address.label}: no answer within {seconds:g} s: {cause}") from None
         finally:
+            # After a timeout or a cancellation, the handshake would otherwise go on.
             if not opened.done() or opened.cancelled():
                 connection.close(CloseCode.DONE, "the connection attempt was cancelled")
 

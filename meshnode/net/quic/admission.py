@@ -46,6 +46,7 @@ class HandshakeAdmission:
 
         `size` is that of the datagram, and `handshaking` counts the handshakes in progress. May send a reply.
         """
+        # Answering a short datagram could amplify spoofed traffic, and answering a negotiation could loop.
         if size < SMALLEST_MAX_DATAGRAM_SIZE or header.packet_type == QuicPacketType.VERSION_NEGOTIATION:
             return None
         if header.version not in _VERSIONS:
@@ -58,6 +59,7 @@ class HandshakeAdmission:
                 address,
             )
             return None
+        # Only an Initial packet starts a connection, and its id must have at least 8 bytes (RFC 9000 §7.2).
         if header.packet_type != QuicPacketType.INITIAL or len(header.destination_cid) < CONNECTION_ID_BYTES:
             return None
         if header.token:  # the client is answering a Retry

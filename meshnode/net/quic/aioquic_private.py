@@ -252,6 +252,7 @@ class MutualConnection(QuicConnection):
 
     def may_open(self, stream_id: int) -> bool:
         """Return whether the peer's limit allows this bidirectional stream."""
+        # The limit counts streams of one type, and the low two bits of an id are its type.
         return stream_id // 4 < self._remote_max_streams_bidi
 
     def _write_stream_limits(self, builder: QuicPacketBuilder, space: QuicPacketSpace, stream: QuicStream) -> None:

@@ -294,6 +294,7 @@ class Endpoint:
         )
         connection = self._add_connection(quic, address, opened_by_us=False)
         connection.address_proven = admitted.retry_source is not None  # the peer answered a Retry
+        # The client keeps using this id until it has received ours.
         self.add_connection_id(connection, header.destination_cid)
         self.authenticator.track_incoming(connection)
         return connection
@@ -329,6 +330,7 @@ class Endpoint:
             cause = silence if error is None else f"sending failed: {describe_socket_error(error)}"
             raise TransportError(f"{address_text(address)}: no answer within {seconds:g} s: {cause}") from None
         finally:
+            # After a timeout or a cancellation, the handshake would otherwise go on.
             if not opened.done() or opened.cancelled():
                 connection.close_now(CloseCode.DONE, "the connection attempt was cancelled")
 

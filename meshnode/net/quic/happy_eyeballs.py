@@ -24,6 +24,7 @@ async def first_link(
     Attempts start a short time apart, and share the timeout `seconds`. `on_proven` is called when one has authenticated
     the peer, which may be well before its link is ready.
     """
+    # Even the last attempt gets at least half of the timeout.
     stagger_s = min(STAGGER_S, seconds / 2 / len(addresses))
     waiting = list(addresses)
     running: dict[asyncio.Future[Link], Address] = {}

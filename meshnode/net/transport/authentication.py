@@ -112,6 +112,7 @@ class Authenticator:
         if len(self._unadmitted) >= self.config.handshakes:
             self._notices.post("handshakes", "", f"more than {self.config.handshakes} concurrent handshakes")
             by_host = self._counts_by_host()
+            # `max` returns the first match, which is the oldest connection of the busiest address.
             oldest = max(self._unadmitted, key=lambda pending: by_host[pending.source])
             if oldest.usable:  # authenticated, so it is given a reason
                 oldest.close(CloseCode.LIMIT, "too many connections from non-members")

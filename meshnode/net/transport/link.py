@@ -121,6 +121,7 @@ class Link:
     @boot.setter
     def boot(self, boot: bytes) -> None:
         self._boot = boot
+        # The registry compares boot ids to detect a second process with the peer's identity.
         self._on_boot(self)
 
     @property

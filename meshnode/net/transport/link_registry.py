@@ -143,7 +143,7 @@ class LinkRegistry:
 
     def _make_room(self, link: Link) -> bool:
         """Return whether the link fits the limit, evicting another if needed. If not, close it."""
-        # This is the new link's own site if it is no ring neighbour, or no other link can be spared.
+        # None means that there is room. The new link's own site means that it may not displace any other.
         evicted = link_to_evict(self._own_site, self._live, link.site, self._limit)
         if evicted is None:
             return True
@@ -171,6 +171,7 @@ class LinkRegistry:
         loop, ping_s = asyncio.get_running_loop(), self._config.duplicate_ping_s
         deadline = loop.time() + ping_s
         may_be_twins = older.instance != newer.instance  # they lead to different processes
+        # The time for which the older link has already been silent counts towards its timeout.
         older_timeout_s = max(min(_MIN_PING_S, ping_s), ping_s - older.unanswered_s)
         if keep is Keep.NEWER_IF_ALIVE and not may_be_twins:
             keep_newer = await newer.ping(ping_s)

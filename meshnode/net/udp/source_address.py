@@ -63,6 +63,7 @@ class SourceAddresses:
         pin = _outgoing_packet_info(info)
         if self._packet_info.get(address) == pin:
             return
+        # Remove it first, so that the changed entry becomes the newest.
         self._packet_info.pop(address, None)
         if len(self._packet_info) >= ANSWERED_ADDRESSES:
             del self._packet_info[next(iter(self._packet_info))]
