@@ -190,6 +190,7 @@ class Node(LocalNode):
             return await self._services.integrity.check()
         in_place = partial(self._services.integrity.repair_in_place, self._reconnect)
         holder = holder_of(self.home.lock_path)
+        # Only `meshnode up` can close the database and rebuild its file, since no application shares its process.
         is_embedded = holder is None or holder.verb != "up"
         if is_embedded:
             return await in_place()
@@ -285,9 +286,11 @@ class Node(LocalNode):
         await self._start(online=config.enabled)
 
     async def _open_storage(self, key: SiteKey) -> None:
+        """Open the database. Local writes wait while a restored node fetches its own history from a peer."""
         self._runtime.opened_storage = await asyncio.to_thread(
             open_storage, self.home, key, lambda: self._runtime.peers.recovering
         )
+        # Opening may have moved the store out of an adopted file, which changes the setting `database`.
         self._services.live_config.follow_store_move()
 
     async def _start(self, *, online: bool) -> None:
@@ -392,6 +395,7 @@ class Node(LocalNode):
                 await self._connect()
 
     async def _connect(self) -> None:
+        """Start the network, after checking again whether this node may send changes."""
         self._mesh.settings = replace(self._mesh.settings, publishing=await self._may_publish())
         network = create_network(self._mesh.settings, self._runtime)
         await network.start()

@@ -129,6 +129,7 @@ class Engine:
             claim(context, tx, spec)  # takes over a table that was created from a member's definition
             registered = registry.register(context, tx, spec, linked=linked)
             merge_rules.declare(context, tx, spec.schema, spec.name, spec.merge)
+            # Publish the definition in this transaction, so that it precedes the table's events.
             context.on_definitions(context, tx)
             return registered
 

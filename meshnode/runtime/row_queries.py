@@ -65,6 +65,7 @@ def table_view(
     For the table numbers in `in_files`, also count the *hidden* rows: those that the adopted file cannot show. Adopted
     tables get no warnings about column types, which their application has chosen.
     """
+    # Events below the horizon may have been evicted. It is zero if the table has none.
     horizon = (entry.horizon.physical, entry.horizon.logical) if any(entry.horizon) else None
     view = TableView(table=entry.text, key=[], columns=[], horizon=horizon, table_class=entry.table_class.value)
     table = open_replicated_table(tx, entry)

@@ -91,6 +91,7 @@ class Storage:
                 "otherwise run `meshnode check --repair`, or `meshnode restore FILE`"
             )
         if key is None:
+            # A reader cannot migrate an older database, so it gets a stand-in that shows the current format.
             storage = cls(in_current_format(file), None)
             try:
                 with storage._reader.snapshot() as tx:
@@ -196,6 +197,7 @@ class Storage:
                 loop.call_soon_threadsafe(self._finish_job, done, answer)
 
         try:
+            # A peer's joinable job only stages frames, so any events in its commit count as local ones.
             queued = writer.submit(
                 lambda: self._run(self.engine, job, OWN if joinable else lane, queued_at), lane, joinable=joinable
             )
@@ -308,6 +310,7 @@ class Storage:
             try:
                 self.file = move()
             finally:
+                # If the move has failed, this reopens the original file.
                 env = replace(environment(self.file), writes_paused=engine.context.env.writes_paused)
                 self._engine = engine.open(self.file.writer(self.meter.timing), env, engine.context.key)
 
