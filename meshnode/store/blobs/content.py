@@ -159,6 +159,7 @@ def drop_chunks(tx: Tx, stored: StoredBlob, numbers: Sequence[int]) -> None:
     """Discard damaged chunks, so that they are fetched again."""
     sql = "UPDATE meshnode_blob_chunks SET data = NULL WHERE blob_no = ? AND no = ?"
     tx.executemany(sql, [(stored.no, number) for number in numbers])
+    # A stray row beyond the last chunk would keep the digests from ever matching the blob's address.
     tx.execute("DELETE FROM meshnode_blob_chunks WHERE blob_no = ? AND no >= ?", (stored.no, stored.blob.chunks))
     set_missing(tx, stored.no, len(missing_chunks(tx, stored)))
     tx.blobs_touched = True

@@ -45,7 +45,10 @@ def remove(tx: Tx, table_no: int, key: bytes) -> None:
 
 
 def make_due(tx: Tx) -> bool:
-    """Have every row looked at again, because the events or columns that decide it may have changed."""
+    """Have every row looked at again, because the events or columns that decide it may have changed.
+
+    Return whether any row is waiting.
+    """
     return bool(tx.execute("UPDATE meshnode_waiting SET blob_no = NULL").rowcount)
 
 
@@ -70,7 +73,10 @@ def wait_for(tx: Tx, blob_no: int) -> bool:
 
 
 def in_transit(tx: Tx) -> list[tuple[int, bytes]]:
-    """Return the table number and key of the waiting rows whose content is expected soon."""
+    """Return the table number and key of the waiting rows whose content is expected soon.
+
+    A blob has a `problem` if its download is stuck. A changeset does not wait for such rows.
+    """
     return list(
         tx.execute(
             "SELECT DISTINCT table_no, key FROM meshnode_waiting LEFT JOIN meshnode_blobs ON no = blob_no"

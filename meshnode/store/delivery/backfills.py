@@ -22,7 +22,7 @@ class BackfillSelector(msgspec.Struct, frozen=True):
     schema: str
     name: str
     author: bytes = b""
-    covering: bool = False  # send only the covering set of each row, not its full history
+    covering: bool = False  # send only the events that determine the current rows, not their history
     own: bool = False  # include events that the peer authored
 
 
@@ -76,7 +76,10 @@ def any_pending(tx: Queryable, stream: Stream) -> bool:
 
 
 def rewind(tx: Tx, stream: Stream) -> None:
-    """Adjust backfills for a stream that restarts from genesis, which resends all but the peer's own events."""
+    """Adjust backfills for a stream that restarts from genesis, which resends all but the peer's own events.
+
+    A backfill resends the events up to `passed` and `passed_others`, so 0 leaves them to the stream.
+    """
     tx.execute(
         "UPDATE meshnode_backfills SET passed = 0, passed_others = CASE WHEN own THEN passed_others ELSE 0 END"
         " WHERE site_no = ? AND path = ?",

@@ -230,7 +230,10 @@ def _describe_group(reads: Queryable, group: event_counts.GroupCount) -> tuple[s
 
 
 def _count_recent(reads: Queryable, group: event_counts.GroupCount, after: int, oldest_ms: int) -> int:
-    """Count a raw table's events within the replay budget. Scans all of the author's events in that period."""
+    """Count a raw table's events within the replay budget. Scans all of the author's events in that period.
+
+    The replay budget is the age limit, which gives `oldest_ms`. Events in state 2 (unresolved) are never sent.
+    """
     found = reads.execute(
         "SELECT count(*) FROM meshnode_log INDEXED BY meshnode_log_clock"
         " WHERE site_no = ? AND physical >= ? AND table_no = ? AND position > ? AND state <> 2",
@@ -242,7 +245,10 @@ def _count_recent(reads: Queryable, group: event_counts.GroupCount, after: int, 
 def oldest_after(
     reads: Queryable, stream: Stream, at: Outbound, allowed: Callable[[int, int | bytes], bool]
 ) -> int | None:
-    """Return the physical time of the first event due to the peer, or None if a bounded scan finds none."""
+    """Return the physical time of the first event due to the peer, or None if a bounded scan finds none.
+
+    `at` has the acknowledged cursors, and `allowed` applies the policy to a table number and physical time.
+    """
     # An event is not due if it is the peer's own, is unresolved (state 2), or lies behind its author's cursor.
     rows = reads.execute(
         "SELECT table_no, physical, site_no = ? OR state = 2 OR position <= CASE WHEN site_no = ? THEN ? ELSE ? END"
@@ -293,6 +299,7 @@ def _has_reached(reads: Queryable, site: bytes, schema: str, table: str, hlc: Hl
         " WHERE s.site = ? AND t.schema = ? AND t.name = ?",
         (site, schema, table),
     ).fetchone()
+    # This node has stored nothing of that author or table.
     if numbers is None:
         return False
     site_no, table_no = numbers

@@ -90,7 +90,10 @@ def has_stream(tx: Tx, stream: Stream) -> bool:
 
 
 def is_complete(tx: Tx, stream: Stream) -> bool:
-    """Return whether the current epoch was received from its first frame."""
+    """Return whether the current epoch was received from its first frame.
+
+    Otherwise the stream does not show that this node has the peer's earlier events.
+    """
     row = tx.execute("SELECT first FROM meshnode_inbound WHERE site_no = ? AND path = ?", stream.key).fetchone()
     return row is not None and row[0] == 1
 
@@ -105,7 +108,10 @@ def requests(tx: Tx, stream: Stream) -> tuple[bytes, ...]:
 
 
 def incomplete_requests(tx: Tx, stream: Stream) -> list[tuple[Request | None, bool]]:
-    """Return each unanswered request (None if unreadable) and whether only third-party events may be missing."""
+    """Return each unanswered request (None if unreadable) and whether only third-party events may be missing.
+
+    The flag marks a request made after this node was restored, which may have lost events that the peer relayed.
+    """
     rows = tx.execute("SELECT body, restored FROM meshnode_requests WHERE site_no = ?", (stream.no,))
     return [(read_request(body), bool(restored)) for body, restored in rows.fetchall()]
 

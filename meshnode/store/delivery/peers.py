@@ -71,6 +71,7 @@ def scope_of(tx: Tx, site: bytes) -> Scope:
 
 def save_address(tx: Tx, site: bytes, address: str, now_ms: int) -> None:
     """Save an address at which the site was reached, keeping only the latest ADDRESSES_PER_SITE (profile §11)."""
+    # The manifest keeps a copy, so that the device can find its peers after losing the database.
     tx.manifest_touched = True
     tx.execute("INSERT OR REPLACE INTO meshnode_addresses VALUES (?, ?, ?)", (site, address, now_ms))
     tx.execute(

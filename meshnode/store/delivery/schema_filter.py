@@ -48,6 +48,7 @@ class SchemaFilter:
         """
         if signer not in self._signers:
             return False
+        # A signer's list of pauses is stored under a pseudo table, but concerns all of its events (profile §27.8).
         if schema is None or table is None or (schema, table) == PAUSES_TABLE:
             return True
         return self._in_scope(schema, table) and replicates(self._tx, self._policy, schema, table, raw=bool(raw))

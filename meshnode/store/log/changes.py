@@ -78,7 +78,7 @@ def row(seq: int, table_no: int, change: RowEffect, position: int | None = None)
 def is_effect_of(values: dict[str, Any], event: Event) -> bool:
     """Return whether `values` are exactly the columns that the event's bytes hold, in the same order.
 
-    Never true for an event that refers to a blob (`referring`).
+    Never true for an event that refers to a blob (`referring`), because its bytes hold such cells in another form.
     """
     columns = event.columns or {}
     # Compared by identity, because 1, 1.0 and True are equal.
@@ -125,6 +125,7 @@ def inline(tx: Tx, positions: Iterable[int]) -> None:
     sql = f"SELECT c.seq, c.change, log.event, log.id_prefix FROM {_WITH_SOURCE} WHERE c.position = ?"  # noqa: S608
     for position in positions:
         for seq, data, stored, prefix in tx.execute(sql, (position,)).fetchall():
+            # An entry whose event is damaged keeps its position, so `read_after` still reports it as unreadable.
             if change := _completed(data, stored, prefix):
                 tx.execute(update, (_encode(change), seq))
 

@@ -39,17 +39,20 @@ def record(tx: Tx, entry: TableEntry, fingerprints: Mapping[int, bytes]) -> None
     if not any(map(is_own_eviction, history_gaps.of_table(tx, entry))):  # no earlier write is missing
         tx.execute("DELETE FROM meshnode_meta WHERE name GLOB ?", (_BATCH.format(entry.no, "*"),))
         meta.write(tx, _IS_COMPLETE.format(entry.no), 1)
+    # A list that lacks earlier erasures proves nothing, so it is not extended.
     if meta.read(tx, _IS_COMPLETE.format(entry.no)):
         meta.write(tx, _BATCH.format(entry.no, min(fingerprints)), b"".join(fingerprints.values()))
 
 
 def may_lack(tx: Tx, table_no: int, key: bytes) -> bool:
     """Return whether a row may have an erased write that has not been fetched again."""
+    # Without a complete list, any row may be affected.
     if not meta.read(tx, _IS_COMPLETE.format(table_no)):
         return True
     row = _hash(key)
     sql = "SELECT CAST(value AS BLOB) FROM meshnode_meta WHERE name GLOB ? AND instr(value, ?)"
     batches = b"".join(each for (each,) in tx.execute(sql, (_BATCH.format(table_no, "*"), row)))
+    # A fingerprint starts with its row's hash, so each match is one of this row's erased writes.
     erased = {batches[each.start() : each.end() + _HASH_BYTES] for each in re.finditer(re.escape(row), batches)}
     return not erased <= {fingerprint(event) for _, event in event_log.of_row(tx, table_no, key, annotations=True)}
 

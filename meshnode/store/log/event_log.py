@@ -344,6 +344,7 @@ def unreadable(position: int) -> NoReturn:
 def remove(tx: Tx, positions: Collection[int]) -> None:
     """Delete events. The caller must record their positions in `removed_ranges`."""
     tx.log_touched = True
+    # The change feed and the row index both need the events' bytes, so they are updated first.
     changes.inline(tx, positions)
     row_hashes.remove(tx, positions)
     tx.executemany("DELETE FROM meshnode_log WHERE position = ?", [(each,) for each in positions])
@@ -352,6 +353,7 @@ def remove(tx: Tx, positions: Collection[int]) -> None:
 def restore_columns(tx: Tx, position: int, site_no: int, table_no: int, event: Event) -> None:
     """Repair a log row's metadata columns from its event."""
     tx.log_touched = True
+    # The cached checksums of this part of the log were computed from the damaged columns.
     tx.execute("DELETE FROM meshnode_log_sums WHERE chunk = ?", (position >> event_counts.CHUNK_BITS,))
     tx.execute(
         "UPDATE meshnode_log SET site_no = ?, physical = ?, logical = ?, id_prefix = ?, table_no = ?"

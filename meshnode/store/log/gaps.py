@@ -79,7 +79,10 @@ def note_sent_covering(tx: Tx, table_no: int) -> None:
 
 
 def has_sent_covering(tx: Tx, table_no: int) -> bool:
-    """Return whether a backfill of the table ever left out superseded events."""
+    """Return whether a backfill of the table ever left out superseded events.
+
+    If so, the table is resent after a purge, because the peer may lack the events that are current again.
+    """
     return meta.read(tx, f"{_COVERED}{table_no}") is not None
 
 

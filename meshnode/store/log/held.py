@@ -154,7 +154,10 @@ def remember_token(tx: Tx, table_no: int, plain_key: bytes, token: int) -> None:
 
 
 def take_tokens(tx: Tx, table_no: int, plain_key: bytes) -> list[int]:
-    """Remove and return the tokens of the forgotten rows with this plain id."""
+    """Remove and return the tokens of the forgotten rows with this plain id.
+
+    `remember_token` stores each as a 32-byte hash of the id, followed by the 8-byte token.
+    """
     found = tx.execute(
         "DELETE FROM meshnode_forgotten WHERE table_no = ? AND length(key) = 40 AND substr(key, 1, 32) = ?"
         " RETURNING key",

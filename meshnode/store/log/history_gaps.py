@@ -55,6 +55,7 @@ def record(tx: Tx, entry: TableEntry | None, gap: Gap) -> None:
         gap = gap._replace(
             until_ms=max(gap.until_ms, earlier.until_ms), exact_from_ms=max(gap.exact_from_ms, earlier.exact_from_ms)
         )
+    # Clocks are unsigned, and NEVER is the largest integer that SQLite stores.
     times = min(gap.until_ms, NEVER), min(gap.exact_from_ms, NEVER)
     tx.execute(
         "INSERT OR REPLACE INTO meshnode_history_gaps VALUES (?, ?, ?, ?, ?, ?)",

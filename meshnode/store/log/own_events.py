@@ -29,6 +29,7 @@ class ReturnedPositions:
         self._bounds: list[int] = [each for (each,) in _POSITION.iter_unpack(packed)] if is_valid else []
 
     def __contains__(self, position: int) -> bool:
+        # Bounds alternate between the start and the end of a range.
         return bisect_right(self._bounds, position) % 2 == 1
 
     def append(self, first: int, end: int) -> None:
@@ -39,6 +40,7 @@ class ReturnedPositions:
             self._bounds += first, end
 
     def save(self) -> None:
+        """Store the latest ranges. Dropping older ones bounds the size of the stored value."""
         meta.write(self._tx, _RETURNED, b"".join(map(_POSITION.pack, self._bounds[-2 * _KEPT_RANGES :])))
 
 

@@ -80,7 +80,10 @@ def unverified_signers(tx: Tx) -> set[bytes]:
 
 
 def kept_count(tx: Tx, signer: bytes, *, counting: bool) -> int:
-    """Count a signer's verified records. Effective ones are included only if `counting` is set."""
+    """Count a signer's verified records for its quota. Effective ones are included only if `counting` is set.
+
+    An authority's effective records are exempt from the quota.
+    """
     row = tx.execute(
         "SELECT count(*) FROM meshnode_records WHERE signer = ? AND verified = 1 AND (counts = 0 OR ?)",
         (signer, counting),

@@ -15,7 +15,10 @@ _NAME: Final = "indirect_before_"  # prefix in `meshnode_meta`; the site number 
 
 
 def record(tx: Tx, first: int, *, stream_of: int | None) -> None:
-    """Record that the events from position `first` on came from the peer `stream_of`, or from a bundle if None."""
+    """Record that the events from position `first` on came from the peer `stream_of`, or from a bundle if None.
+
+    The peer's own events came directly, so they are left out. Each other author gets the position after its last.
+    """
     tx.execute(
         "INSERT OR REPLACE INTO meshnode_meta (name, value) SELECT ? || site_no, max(position) + 1"
         " FROM meshnode_log NOT INDEXED WHERE position >= ? AND site_no IS NOT ? GROUP BY site_no",

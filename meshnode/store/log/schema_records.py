@@ -91,7 +91,10 @@ def is_stored(tx: Queryable, record_id: bytes) -> bool:
 
 
 def last_issued(tx: Queryable, signer: bytes, *, of_pauses: bool) -> Hlc:
-    """Return the `issued` of a signer's list of pauses, or else the highest among its other records."""
+    """Return the `issued` of a signer's list of pauses, or else the highest among its other records.
+
+    Pauses are dated separately, or one write under a wrong clock would date every later record in the future.
+    """
     query = "SELECT max(issued) FROM meshnode_schema_records WHERE signer = ? AND (schema IS ? AND name IS ?) = ?"
     (packed,) = tx.execute(query, (signer, *PAUSES_TABLE, of_pauses)).fetchone()
     return ZERO if packed is None else Hlc(*_CLOCK.unpack(packed))
@@ -108,7 +111,10 @@ def is_superseded(tx: Queryable, record: SchemaRecord) -> bool:
 
 
 def usage_with(tx: Queryable, record: SchemaRecord) -> Usage:
-    """Return the storage that the record's signer would use with this record, and without the one that it replaces."""
+    """Return the storage that the record's signer would use with this record, and without the one that it replaces.
+
+    A version change has NULL for its table, so it neither replaces a record nor is replaced.
+    """
     count, size = tx.execute(
         "SELECT count(*), total(length(record)) FROM meshnode_schema_records"
         " WHERE signer = ? AND (schema = ? AND name = ? AND cut = ?) IS NOT 1",

@@ -177,7 +177,7 @@ def of_site(tx: Tx, site_no: int) -> list[Group]:
 
 
 def abandon_rejected(tx: Tx, site_no: int, *, above: Hlc) -> None:
-    """Stop waiting for a site's rejected events above an HLC."""
+    """Stop waiting for a site's rejected events above an HLC, because the site has lost them and cannot resend them."""
     waiting = [group for group in of_site(tx, site_no) if group.has_rejections]
     for group in waiting:
         group.clear_rejected(lambda hlc: hlc > above)
@@ -197,12 +197,12 @@ def retract(tx: Tx, site_no: int, is_void: Callable[[Hlc], bool]) -> None:
 
 
 def forget_site(tx: Tx, site_no: int) -> None:
-    """Delete all of a site's watermarks (fail closed)."""
+    """Delete all of a site's watermarks. That is safe, because a missing watermark claims no event."""
     tx.execute("DELETE FROM meshnode_watermarks WHERE site_no = ?", (site_no,))
 
 
 def forget_group(tx: Tx, site_no: int, table_no: int) -> None:
-    """Delete a group's watermark (fail closed)."""
+    """Delete a group's watermark. That is safe, because a missing watermark claims no event."""
     tx.execute("DELETE FROM meshnode_watermarks WHERE site_no = ? AND table_no = ?", (site_no, table_no))
 
 

@@ -160,6 +160,7 @@ class _Tracked:
     def close(self) -> None:
         """Close the connection and unregister its file."""
         super().close()  # type: ignore[misc]
+        # A connection that failed to open, for example with a wrong key, was never registered.
         if hasattr(self, "unregister"):
             self.unregister()
 

@@ -202,6 +202,7 @@ class Database:
             raise unreadable_error(path, error, key) from error
 
     def _guard_files(self) -> FileGuard:
+        """Lock the database's files, and record their identity so that a later replacement is noticed."""
         self._connection.execute("PRAGMA schema_version").fetchall()  # the first read creates the WAL
         return FileGuard(self.path, self._lock_files)
 
@@ -374,7 +375,7 @@ class Database:
             # Unlocking lets SQLite checkpoint and delete the WAL, which it must not do to another writer's files.
             self._guard.close()
         self._connection.close()
-        self._guard.close()
+        self._guard.close()  # the guard's descriptors can be closed only after the connection
 
 
 def _release_cursors(error: BaseException) -> None:

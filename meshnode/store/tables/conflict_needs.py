@@ -31,6 +31,7 @@ from meshnode.store.tables.row_family import RowFamily
 from meshnode.store.tables.value_lookup import lookup_values
 from meshnode.store.tables.whole_rows import undeleted
 
+# `watched` is 1 until a later write or the user ends a conflict. `active` means that its row is hidden or invalid.
 _OF_ENGINE: Final = """
     SELECT table_no, key, status = 'open', column_name, ours, theirs, our_value NOT NULL AND their_value NOT NULL,
         derived, cells

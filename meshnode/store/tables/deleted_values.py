@@ -93,6 +93,7 @@ class DeletedValues:
     def _may_be_outdated(self, gaps: Sequence[Gap], events: Sequence[tuple[int, Event]], delete: Rank) -> bool:
         """Return whether a member may have dropped a write that came between the row's logged writes and its delete."""
         deleter = delete[SITE_OF_RANK]
+        # This device's own delete took the values that it had itself, so no relay can have dropped them.
         if deleter == meta.read_bytes(self._tx, meta.SITE):
             return False
         if clock_bytes(hlc_of_rank(delete), deleter) <= _complete_to(self._tx, self._entry, deleter):

@@ -53,7 +53,7 @@ def add(tx: Tx, rows: Iterable[RowId], changeset: bytes = ALONE) -> None:
 
 
 def add_first(tx: Tx, row: RowId, changeset: bytes) -> None:
-    """Queue a row ahead of all others."""
+    """Queue a row ahead of all others, for one that must leave the file before any other enters it."""
     tx.files_touched = True
     tx.execute(
         "INSERT OR IGNORE INTO meshnode_pending (seq, table_no, key, changeset)"
@@ -113,6 +113,7 @@ def of_file(tx: Tx, file_no: int) -> Iterable[RowId]:
 
 def rows_of(tx: Tx, changeset: bytes) -> list[RowId]:
     """Return a changeset's queued rows."""
+    # The second condition lets SQLite use the partial index on `changeset`.
     sql = "SELECT table_no, key FROM meshnode_pending WHERE changeset = ? AND changeset <> x''"
     return list(tx.execute(sql, (changeset,)))
 

@@ -93,7 +93,11 @@ class Table:
         return None if found is None else found.row
 
     def get_all(self, key: Mapping[str, KeyValue]) -> list[Row]:
-        """Return the live rows that share a key, starting with the one that `get` returns. An invalid key has none."""
+        """Return the live rows that share a key, starting with the one that `get` returns. An invalid key has none.
+
+        Rows that two devices gave the same id differ only in their *token*, a hidden last key column. A *plain* key
+        lacks the token, and so can match several rows.
+        """
         table = self.destination
         if not is_plain_key(table, key):
             return [row] if table.resolves(key) and (row := self.get(key)) else []
@@ -256,6 +260,7 @@ def row_counts(tx: Tx, destination: ReplicatedTable, most: int = ROWS_COUNTED) -
     withheld = tx.execute(
         "SELECT state FROM meshnode_rows WHERE table_no = ? AND reason IS NOT NULL LIMIT ?", (destination.no, most)
     )
+    # A deleted row can have a reason too, if a trigger keeps it in the table. It is not counted as withheld.
     return int(shown), sum(unpack_state(state).exists for (state,) in withheld)
 
 

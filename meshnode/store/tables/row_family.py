@@ -183,7 +183,7 @@ class RowFamily:
     @cached_property
     def _references(self) -> dict[int, list[tuple[ForeignKey, int]]]:
         """Each table's foreign keys, with the numbers of the tables that they refer to."""
-        # Only adopted tables have a `file`, with the file's name and the table's name in it. A reference to a table
+        # Only adopted tables have a `file`, with the file's number and the table's name in it. A reference to a table
         # that is not replicated is left out.
         files = {no: each.file for no, each in self._definitions.items() if each.file}
         named = {(file.file, file.name): no for no, file in files.items()}

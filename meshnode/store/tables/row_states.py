@@ -160,7 +160,10 @@ def any_withheld(tx: Tx, table_no: int) -> bool:
 
 
 def withheld_because(tx: Tx, table_no: int, cause: Cause, limit: int) -> list[bytes]:
-    """Return up to `limit` keys of rows that are withheld for this cause."""
+    """Return up to `limit` keys of rows that are withheld for this cause.
+
+    A stored reason starts with the cause's code, or with the sentence that earlier releases stored instead.
+    """
     found = tx.execute(
         "SELECT key FROM meshnode_rows INDEXED BY meshnode_rows_withheld WHERE table_no = ? AND reason IS NOT NULL"
         " AND 1 IN (instr(reason, ?), instr(reason, ?)) LIMIT ?",

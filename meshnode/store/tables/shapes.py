@@ -93,13 +93,19 @@ def write_progress(tx: Tx, table_no: int, progress: RebuildProgress | None) -> N
 
 
 def recompute_later(tx: Tx, table_no: int, top: int) -> None:
-    """Schedule recomputing the row states of a table whose events were purged while it was unusable (profile §9)."""
+    """Schedule recomputing the row states of a table whose events were purged while it was unusable (profile §9).
+
+    `top` is the end of the log, from which the rebuild reads backwards.
+    """
     progress = read(tx, table_no)[1] or RebuildProgress([], b"", top)
     write_progress(tx, table_no, progress._replace(after=b"", top=top, whole=True))
 
 
 def replay_later(tx: Tx, table_no: int, top: int) -> None:
-    """Schedule replaying the log after a horizon is dropped, since older events count again (SSP/1 §13.5)."""
+    """Schedule replaying the log after a horizon is dropped, since older events count again (SSP/1 §13.5).
+
+    `top` is the end of the log, from which the rebuild reads backwards.
+    """
     progress = read(tx, table_no)[1] or RebuildProgress([], None, top)
     write_progress(tx, table_no, progress._replace(top=top, replay=True))
 
