@@ -108,8 +108,8 @@ class Sender:
         self._rescan_at: int | None = None  # when to scan the log after the peer itself added to it
         self._retry_rejected = False  # the next staging also offers rejected events again
         self._watermarks_wanted = False
-        self._watermarks_asked = False  # the running job was asked for one
-        self._watermarks_blocked = False  # they cannot be reported until another ack arrives
+        self._watermarks_asked = False  # the running job was asked to return them
+        self._watermarks_blocked = False  # they cannot be reported until the next ack or cycle
         self._watermarks_at = 0
         # Feature `offer`.
         self._offer_delay: OfferDelay | None = None
@@ -247,7 +247,7 @@ class Sender:
         """Send again from `expected` if that is staged; otherwise begin a new epoch (profile §8)."""
         if nak.epoch != self._epoch or self._opening is not None or self._stopped:
             return  # the nak is about an epoch that has been or will be replaced
-        if nak.expected <= self._settled_no:
+        if nak.expected <= self._settled_no:  # the peer has lost acknowledged frames, or with 0 the whole epoch
             self._schedule_epoch("genesis", now_ms)
         elif nak.expected <= self._known_no:
             if self._resend_from is None or nak.expected < self._resend_from:

@@ -222,6 +222,7 @@ class SyncSession:
 
         The frame has no records, because the peer may not be a member.
         """
+        # Only one `introduce` is allowed, so `start` must not send another.
         self._greeting = replace(self._greeting, introduce=())
         return [control_message(Introduce(records=()))]
 

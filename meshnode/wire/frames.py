@@ -86,7 +86,7 @@ class Hello(Frame, frozen=True, tag="hello"):
     site: bytes
     name: str
     software: str
-    incarnation: bytes
+    incarnation: bytes  # the random id of the sender's copy of its database
     boot: bytes  # random for each run of the sender's network
     wall: int  # the sender's time, in Unix milliseconds
     hlc: Hlc
@@ -344,7 +344,7 @@ class Offer(Frame, frozen=True, tag="offer"):
 
 
 class Records(Frame, frozen=True, tag="records"):
-    """Vouches, roles and retirements."""
+    """Signed membership records and, with feature `schema`, schema records."""
 
     epoch: bytes
     no: int

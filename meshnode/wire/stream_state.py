@@ -147,7 +147,7 @@ class ReceivedFrame(msgspec.Struct, frozen=True):
         match self.content:
             case BatchFrame(events=data) | Live(events=data) | Records(records=data):
                 return load_of(len(data), sum(map(len, data)))
-        return 1
+        return 1  # an offer or an `answered` frame carries no events
 
 
 class CommitResult(msgspec.Struct, frozen=True):
