@@ -89,7 +89,7 @@ if sys.platform == "linux":
                 fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_UNLCK)
 
         with ExitStack() as stack:
-            if seconds:
+            if seconds:  # with 0, the lease only tests whether the file is open
                 timer = threading.Timer(seconds, end)
                 timer.start()
                 stack.callback(timer.join)

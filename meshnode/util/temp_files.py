@@ -1,7 +1,7 @@
 """Temporary files beside their destination, cleaned up after a crash or a full disk.
 
 A temporary file is locked while in use. Creating one removes any unlocked leftovers in the same folder. Leftovers
-remain on file systems without locks, such as some network shares.
+remain on Windows, and on file systems without locks, such as some network shares.
 """
 
 from __future__ import annotations
