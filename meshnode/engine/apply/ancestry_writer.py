@@ -224,6 +224,7 @@ class AncestryWriter:
         if earlier.claims:
             _include_earlier(claims, earlier)
         self._unmerged[row_id] = _EarlierChanges({**earlier.claims, **claims}, columns is None)
+        # A *deliberate* claim tells peers that the author knowingly chose this delete, cycle or lost value.
         deliberate = view.deliberate
         if lost and not row.state.tombstone:  # a value that lost to an unwritten null has no winner to wait for
             deliberate = {*deliberate, *(lost.keys() - row.state.columns.keys())}

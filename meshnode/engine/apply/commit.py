@@ -180,7 +180,7 @@ class IngestBatch:
         """Hold, ignore or discard an event that is not applied, and account for it in its author's watermark.
 
         A rejected event blocks the watermark until it is sent again. The other verdicts are final, but a dropped event
-        counts only if its reason is among `ADVANCING_DROPS`.
+        counts only if the reason lies in its table or key (`ADVANCING_DROPS`), rather than in its author.
         """
         verdict = result.verdict
         if verdict is Verdict.HELD:
@@ -274,12 +274,13 @@ class IngestBatch:
         """Store everything that the batch has collected in memory."""
         self._context.clock = self._clock
         if self._log:
+            # Publish the idle spans that these writes end, by which members recognize events lost in a restore.
             if self._is_newly_signed:
                 own_pauses.note_signed(self._context, self._tx, sorted([each[-1].hlc for each in self._log]))
             event_log.append(self._tx, self._log)
         if self._held:
             held.add_held(self._tx, {group: (n, self._held_bytes[group]) for group, n in self._held.items()})
-        if self._receipts:  # ids of the dropped events of forgotten rows
+        if self._receipts:
             held.save_receipts(self._tx, self._receipts)
         if self._peer is not None:
             # If the peer sent back this device's own events, conflict detection must not treat them as new writes.

@@ -11,6 +11,8 @@ wrong clock dates the writes of both copies in the new period.
 Only this device can tell, when a peer returns B: it signed C while B was not in its log. It then signs B's value again
 as a lost value, which changes no cell and which every device lists as a conflict. Until then, the pause that it
 has published between A and C keeps the peers from compacting B (`engine/core/own_pauses.py`).
+
+A *pause* is a span of clocks in which this copy has no event of its own. A *head* is a write that no other includes.
 """
 
 from __future__ import annotations
@@ -43,8 +45,9 @@ from meshnode.store.tables.value_lookup import lookup_values
 class _Fork:
     """One row's history, in which this site's writes are divided between the two copies.
 
-    `returned` are the other copy's writes, and `new` those of them that have just arrived. If
-    later writes of this copy may have been compacted, each of the latter comes with the pause in which it lies.
+    `returned` are the other copy's writes, and `new` those of them that have just arrived. If later writes of this copy
+    may have been compacted, each of the latter comes with the pause in which it lies. `resumed_at` is the clock of the
+    first write since a restore, or None. `_here` has this copy's writes, and `_there` the other's.
     """
 
     def __init__(
@@ -102,6 +105,7 @@ class _Fork:
 
     def _first_to_hide(self, write: Write, other_copy: RowHeads, column: str) -> Write | None:
         """Return the first write that includes this one unseen, or None if the value is not lost."""
+        # A write without claims has no ancestry. A value that a head still carries is either shown or listed.
         if write.claims is None or any(_stands_for(each, write, column) for each in self._row.heads(column)):
             return None
         by_peers = [each for each in self._row.history(column) if each.site != write.site]
@@ -133,6 +137,7 @@ def _stands_for(other: Write, write: Write, column: str) -> bool:
 
 
 def _is_increment(write: Write, column: str) -> bool:
+    """Return whether a write is a user's edit of a number under a merge rule, rather than the result of a merge."""
     claim = write.claim(column)
     is_edit = claim is not None and claim.parents is not None and not claim.is_write_back
     return is_edit and isinstance(write.cells[column], int | float)
@@ -141,6 +146,7 @@ def _is_increment(write: Write, column: str) -> bool:
 def _includes_as_own(later: Write, write: Write, column: str) -> bool:
     """Return whether `later` includes a write for no other reason than that both have the same author."""
     claim = later.claim(column)
+    # A write includes all its author's earlier ones above the clock `own_after`.
     return claim is not None and later.rank > write.rank and reading_of(write.rank) > claim.own_after
 
 
@@ -220,6 +226,7 @@ def _sign_or_report(context: Context, tx: Tx, entry: TableEntry, change: LocalCh
 
     Other writes pause while this site's events return. These do not, because compaction could remove the values.
     """
+    # A lost value travels under a longer column name, which must still fit the limit on names.
     names_fit = all(fits_reference(lost_name(name)) for name in change.lost or ())
     if is_writer(context) and names_fit and writes_ancestry(context, tx):
         write_captured(context, tx, [(context.env.wall_ms(), change)])

@@ -24,7 +24,7 @@ class View(msgspec.Struct, frozen=True):
     merges: frozenset[bytes] = frozenset()  # in a write-back, the IDs of the conflicts whose edits it has applied
     edits: Collection[str] | None = ()  # the columns in which a user changed the value shown; None for all
     uncertain: Collection[str] = ()  # the sums that an insert or a migration has set, and that may hold an increment
-    deliberate: Collection[str | None] = ()  # the columns whose claims are `is_deliberate`; None for a delete's
+    deliberate: Collection[str | None] = ()  # the columns in which it knowingly closes a cycle; None: a chosen delete
 
 
 API_VIEW: Final = View(sees_conflicts=True, edits=None)

@@ -100,7 +100,7 @@ def _check_applied(batch: IngestBatch, events: Sequence[Event], results: Sequenc
             why = _DROP_MESSAGES.get(result.reason or "", result.text())
             raise MembershipError(f"this device may not write to {plain_name(event.table)!r}: {why}")
     for entry, row in batch.rows.withheld:
-        # A row that was withheld before is not this write's fault.
+        # A row that already had a reason to be withheld is not this write's fault.
         if row.reason_before is None:
             shown = key_text(cbor.decode_untrusted(row.key_bytes))
             raise UsageError(f"table {entry.text!r} does not allow row {shown}: {withholding.describe(row.reason)}")

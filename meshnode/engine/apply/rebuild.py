@@ -196,6 +196,7 @@ class Rebuild:
 def abandon(context: Context, tx: Tx) -> None:
     """Discard all rebuilds in progress, because events that they have read are being removed."""
     context.pending.jobs.clear()
+    # These are the temporary tables of the three ways in which `Rebuild` selects rows.
     for name in ("whole", "chosen", "named"):
         RebuildBuffer(name).drop(tx)
 
@@ -203,6 +204,7 @@ def abandon(context: Context, tx: Tx) -> None:
 def drop_horizon(context: Context, tx: Tx, entry: TableEntry) -> None:
     """Set the table's horizon to zero, and schedule the retained events below it to be applied again."""
     number = context.tables.number(tx, entry)
+    # The evicted events may never return, so later purges must still keep the cells below this horizon.
     gaps.note_former_horizon(tx, number, entry.horizon)
     context.tables.set_horizon(tx, entry, ZERO)
     pending_evictions.finish(tx, number)

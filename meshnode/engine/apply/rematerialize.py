@@ -349,10 +349,10 @@ def _default_sql(text: str) -> str:
 
 def _stores_as(column: Column, value: Cell, shown: Any) -> bool:
     """Return whether storing `value` could yield `shown`. Affinity changes the type, but rarely the text."""
-    if isinstance(value, LargeValue):
+    if isinstance(value, LargeValue):  # the event has only a hash of the content
         return value.stands_for(shown)
     if isinstance(value, bool):
         value = int(value)
-    if column.affinity is Affinity.BLOB:
+    if column.affinity is Affinity.BLOB:  # such a column converts nothing, so 1 and 1.0 differ
         return type(value) is type(shown) and bool(value == shown)
     return bool(value == shown) or (value is not None and shown is not None and str(value) == str(shown))

@@ -92,6 +92,7 @@ class EventValidator:
         reason = self._membership.judge(event.site, event.hlc)
         if reason is not None:  # the signer was not allowed to write at that time
             return ValidationResult(Verdict.DROPPED, reason)
+        # This device's own events are exempt, because its clock may have stepped back since it signed them.
         if not signer.own and beyond_skew(event.hlc.physical, self.now_ms):
             return REJECTED_SKEW
         if event.hlc.physical < target.oldest_ms:  # this device's scope or replay budget excludes it
@@ -125,7 +126,7 @@ class EventValidator:
         signer.appended[hlc] = (*same_clock, event.event_id)
         if same_clock:
             return True
-        if signer.empty_range[0] <= hlc < signer.empty_range[1]:
+        if signer.empty_range[0] <= hlc < signer.empty_range[1]:  # known from the lookup below, for an earlier event
             return False
         # A whole backlog may be older than one event that was sent ahead of it. Remember that the log has nothing
         # from here to its next event, to avoid one lookup per event.

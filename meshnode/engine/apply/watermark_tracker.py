@@ -140,7 +140,7 @@ class WatermarkTracker:
                 changed.append(group)
         if changed:
             watermarks.save(self._tx, changed)
-        # Deletes that came straight from their author came with the deleted rows' last values.
+        # Deletes that came straight from their author came with the rows' last values, so no peer need be asked.
         for entry, site, hlc in self._streamed.values():
             deleted_values.note_sent_by_deleter(self._tx, entry, site, hlc)
         for group in untracked:

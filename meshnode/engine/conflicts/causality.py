@@ -59,6 +59,7 @@ class Concurrency:
             return None
         if hlc_of_rank(theirs) > hlc_of_rank(ours):
             return self.relation_to_later(entry, ours, self.position(ours), theirs)
+        # If their event was here before, we may have seen it when writing ours, unless it had yet to be merged.
         if self._may_repeat(theirs) and not self._has_waited(theirs, ours):
             return None
         return Relation.CONCURRENT

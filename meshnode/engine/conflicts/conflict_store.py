@@ -190,7 +190,7 @@ def possible(tx: Queryable, their_no: int, first: int, last: int) -> list[Confli
 
 
 def get(tx: Queryable, conflict_id: bytes) -> Conflict | None:
-    """Return the conflict with this ID, or None."""
+    """Return the conflict with this ID, or None if it is unknown or unlisted."""
     return next(iter(_select(tx, "id = ? AND status <> 'agreed'", conflict_id)), None)
 
 
@@ -364,6 +364,7 @@ def _side(rank: Rank, packed: bytes | None, packed_cells: bytes | None) -> Side:
 
 
 def _packed_cells(cells: Mapping[str, Rank]) -> bytes | None:
+    """Encode the event of each cell that conflicts with a delete, or return None if there is no such cell."""
     return cbor.encode(dict(cells)) if cells else None
 
 

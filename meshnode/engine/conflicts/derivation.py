@@ -121,6 +121,7 @@ class Derivation:
     def _continue_sole_run(self, ranks: Sequence[Rank]) -> bool:
         """Record and return whether the table is still one run with these events. An empty list ends the run."""
         tx, table_no = self._tx, self._table.no
+        # The run is stored as the rank of its first event, or as b"" if the table is not one run.
         stored = run_start = row_heads.sole_run(tx, table_no)
         # A run can cover the whole table only if it began while the table was empty.
         if not stored and ranks and not row_states.keys_after(tx, table_no, b"", 1):

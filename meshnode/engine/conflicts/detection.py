@@ -32,6 +32,8 @@ from meshnode.store.sqlite.id_maps import TableEntry
 
 
 class WatchedRows(Cache):
+    """Saves a ledger query for most rows. A stale entry or a hash collision only causes a needless check."""
+
     def __init__(self) -> None:
         self._rows: set[tuple[int, int]] | None = None
 

@@ -133,7 +133,7 @@ def _own_range(context: Context, tx: Tx, at_ms: int, lost_ms: int | None) -> Own
     events, where a new period would alter their ancestry. It gets an explicit range for its millisecond instead.
     """
     period = periods(context, tx).latest.get(context.site)
-    if period is None:
+    if period is None:  # this site has announced no period yet
         return None
     first_hlc = context.next_hlc(at_ms)
     just_before = (
@@ -176,7 +176,11 @@ def derives_conflict_with(context: Context, tx: Tx, rank: Rank) -> bool:
 def _begin_period(
     context: Context, tx: Tx, after: Hlc, waits_for: tuple[bytes, ...], ends: tuple[bytes, Hlc] | None = None
 ) -> None:
-    """Announce a period for the events above `after`. They have ancestry only if `waits_for` is empty."""
+    """Announce a period for the events above `after`. They have ancestry only if `waits_for` is empty.
+
+    `waits_for` lists the members on an old release. `ends` names a downgraded member's period, by site and issue time.
+    The announcement travels as a version change of the pseudo file NODE_FILE.
+    """
     sign_and_store(
         context, tx, VersionChange(NODE_FILE, None, after, migrated=False, waits_for=waits_for, ends=ends), ""
     )

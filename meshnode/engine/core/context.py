@@ -283,7 +283,10 @@ class Context:
         return max([event_log.newest_of_all(tx, up_to=limit), *(hlc for hlc in issued if hlc <= limit)])
 
     def next_hlc(self, now_ms: int) -> Hlc:
-        """Return the HLC that the next local event would get."""
+        """Return the HLC that the next local event would get.
+
+        It avoids readings that may have been used before a restore (`stride`), and cancelled ones (*voids*).
+        """
         return self.membership.skip_voids(self.site, self.counters.stride.tick(self.clock, now_ms))
 
     def tick(self, now_ms: int) -> Hlc:

@@ -73,6 +73,7 @@ def request_site(context: Context, tx: Tx, peer_no: int, site: bytes) -> None:
 def request_lost_events(context: Context, tx: Tx, stream: Stream) -> None:
     """Report that a peer has shown this store to be set back, and request this site's own events from it."""
     request_site(context, tx, stream.no, context.site)
+    # The record of sent frames may be lost too, so conflict detection must assume that any peer has any event.
     bundles.mark_exported(tx, context.next_position - 1)
     text = "this device is missing some of its own writes; requested them from the peer"
     context.record_notice(tx, "rolled-back", stream.peer, text)
@@ -213,6 +214,7 @@ def _table_requests(tx: Tx, schema: str, table: str) -> Iterator[tuple[bytes, in
 def resend_table(context: Context, tx: Tx, schema: str, table: str) -> bool:
     """Resend a table's covering set on every stream that may have skipped it. Return whether there was one."""
     last = context.next_position - 1
+    # Earlier bundles may have skipped the table too, so each peer's next one starts over.
     any_resent = bundles.reset_all(tx, context.env.wall_ms())
     for stream in outbound_stream.streams(tx):
         if stream.path == BUNDLE_PATH:
@@ -240,7 +242,10 @@ def exchange_covering(context: Context, tx: Tx, peer: bytes, schema: str, table:
 
 
 def resend_skipped_records(context: Context, tx: Tx, peer: bytes, now_ms: int) -> None:
-    """Queue the records that earlier connections may have skipped because the peer lacked feature `void`."""
+    """Queue the records that earlier connections may have skipped because the peer lacked feature `void`.
+
+    These are the *voids*, which cancel wrongly dated changes, and the records that they cancel.
+    """
     skipped = records.positions(tx, context.membership.unsendable(now_ms, knows_voids=False))
     stream = Stream(peer, context.sites.number(tx, peer), PATH)
     resend_queue.add(tx, stream, resend_queue.RECORD, skipped, waiting=False)

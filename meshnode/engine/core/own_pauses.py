@@ -31,12 +31,12 @@ def note_signed(context: Context, tx: Tx, clocks: Sequence[Hlc]) -> None:
     """Publish the pauses that end with newly signed events. Call it with their rising clocks before logging them."""
     previous = context.newest.get(tx, context.sites.number(tx, context.site)) or ZERO
     if context.cache(_PausesEnd).hlc <= previous < clocks[0] and not _is_long(Pause(previous, clocks[-1])):
-        return
+        return  # the usual case: no restart, published pause or long idle time since the previous event
     period = periods(context, tx).latest.get(context.site)
-    if period is None:
+    if period is None:  # a site publishes pauses only once it has announced an ancestry period
         context.cache(_PausesEnd).hlc = ZERO
         return
-    previous = max(previous, own_events.removed_up_to(tx))
+    previous = max(previous, own_events.removed_up_to(tx))  # its latest event may have left the log
     if previous == ZERO:  # the site's first events, which follow its announcement
         previous = period.issued
     # If a wrong clock has been corrected, the restart must not stay in the future.
@@ -62,6 +62,7 @@ def _publish(context: Context, tx: Tx, clocks: Sequence[Hlc], added: Sequence[Pa
     candidates.sort(key=lambda each: each.length_ms / max(now.physical - each.after.physical, 1))
     kept = tuple(sorted(candidates[-PAUSES_PER_SITE:]))
     if kept != published:
+        # Pauses travel as the history cut of a pseudo table, which older releases simply store and relay.
         sign_and_store(context, tx, HistoryCut(*PAUSES_TABLE, pauses=kept), "")
     context.cache(_PausesEnd).hlc = max([context.opened_at, *(each.before for each in kept)])
 

@@ -46,7 +46,8 @@ def store_within_quota(context: Context, tx: Tx, record: SchemaRecord) -> bool:
 
 def _next_issued(context: Context, tx: Tx, body: SchemaBody) -> Hlc:
     """Return a reading above this site's earlier records. The HLC does not tick: captured writes may be older."""
-    # Pauses are ordered separately, or one write under a wrong clock would date every later record in the future.
+    # Ordinary writes can publish the list of pauses (`own_pauses.py`). It is ordered separately, or one write under a
+    # wrong clock would date every later record in the future.
     of_pauses = isinstance(body, HistoryCut) and (body.schema, body.table) == PAUSES_TABLE
     last = schema_records.last_issued(tx, context.site, of_pauses=of_pauses)
     return max(Hlc(last.physical, last.logical + 1), Hlc(context.env.wall_ms(), 0), context.clock)

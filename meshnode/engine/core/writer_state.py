@@ -28,7 +28,7 @@ class Counters:
     """The HLC and the sequence numbers, which are saved with the transaction that advances them."""
 
     def load_sequences(self, tx: Tx) -> None:
-        """Read the sequence numbers and the clock's stride."""
+        """Read the sequence numbers and the stride by which a restored device avoids reusing an HLC."""
         self.next_position = meta.read_counter(tx, meta.NEXT_POSITION)
         self.next_change = meta.read_counter(tx, meta.NEXT_CHANGE)
         self.stride = meta.read_stride(tx)
@@ -37,6 +37,7 @@ class Counters:
     def load_clock(self, tx: Tx) -> None:
         """Resume from the later of the stored clock and the log, since the former may lag (SSP/1 §13.5)."""
         self._saved_clock = meta.read_clock(tx)
+        # Events before this log position predate a clock repair, and could put the clock ahead again.
         rewound_at = meta.read_counter(tx, meta.REWOUND_AT)
         self.clock = event_log.newest_of_all(tx, above=self._saved_clock, from_position=rewound_at)
 

@@ -217,6 +217,7 @@ def _is_needed(
     _, table_no, site_no, log_state = outline[0]
     event = event_log.read_row(tx, place.position)
     assert event is not None
+    # An event is *forged* if its row's key names another device as the only writer.
     if context.membership.judge(event.site, event.hlc) is not None or is_forged(event):
         return False  # it does not apply, so it supersedes nothing
     key = (table_no, event.key_bytes)

@@ -41,7 +41,7 @@ class BatchContent(msgspec.Struct):
     _tried: bool = False
 
     def deflated(self) -> bytes | None:
-        """Return the result of `deflated_events`, computing it once."""
+        """Return the compressed events, or None if they are to be sent uncompressed. Computed once."""
         if not self._tried:
             self._deflated = deflated_events(self.events.data)
             self._tried = True
@@ -76,6 +76,7 @@ class BatchCache(Cache):
             return content
         events = offers.events_after(tx, position, peer_no, allowed, last, most, author_no=author_no)
         content = BatchContent(events, last)
+        # A batch *expires* once it holds an event that is older than the policy lets this node send.
         if events.positions and not allowed.expires and not tx.log_touched:
             self._keep(key, content)
         return content

@@ -158,10 +158,14 @@ class CatchUp:
 
     @property
     def _lower_cursor(self) -> int:
+        """The log position up to which the stream has passed both this site's events and relayed ones."""
         return min(self._outbound.cursors)
 
     def _is_worthwhile(self, state_sent_to: int) -> bool:
-        """Return whether the backlog is long, and may hold enough history to justify reading every row's state."""
+        """Return whether the backlog is long, and may hold enough history to justify reading every row's state.
+
+        `state_sent_to` is the log position as of which a running catch-up has already sent the rows, or 0.
+        """
         tx, context = self._tx, self._context
         backlog_bound = context.next_position - 1 - max(self._lower_cursor, state_sent_to)
         if backlog_bound <= CATCH_UP_BACKLOG:  # saves the exact count

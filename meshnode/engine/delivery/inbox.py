@@ -218,7 +218,9 @@ def _commit_batches(
     )
     if context.next_position > first_position:  # the peer has these events, so they need not be offered to it
         context.cache(PeerCaches)[job.stream.key].positions.add(first_position, context.next_position - 1)
+        # Relayed events are later offered to their own author, in case it has lost them in a restore.
         relay_positions.record(job.tx, first_position, stream_of=job.stream.no)
+        # If this device's own lost events have returned, keep the values that it has since overwritten unseen.
         keep_hidden_values(context, job.tx, first_position)
     verdicts = iter(results)
     vector_clock: dict[bytes, int] = {}

@@ -278,6 +278,7 @@ def _settle(
         if row.items.kind == outbound_stream.LIVE:
             continue  # these events are sent again in log order
         catch_up.settle(tx, stream, row, ack)
+        # Rejected items wait for the next retry cycle. Events that the peer wants from an offer are due at once.
         resend_queue.add(tx, stream, resend_queue.kind_of(row.items), _log_positions(row, ack.rejected), waiting=True)
         resend_queue.add(tx, stream, resend_queue.EVENT, _log_positions(row, ack.wanted), waiting=False)
         if row.items.kind == outbound_stream.EVENTS_RESENT:

@@ -55,7 +55,7 @@ def apply_relay_watermarks_untrusted(
     until the peer has answered a request for this site's events.
     """
     completeness = read_completeness(tx, stream)
-    if completeness.has_whole_epoch:
+    if completeness.has_whole_epoch:  # watermarks follow the peer's backlog, so all of that has now arrived
         catch_up_receiver.end_if_abandoned(tx, stream)
     groups = []
     advanced = False

@@ -95,6 +95,7 @@ def _schema_filter(context: Context, tx: Tx, offered: PeerFilter) -> SchemaFilte
 
 
 def _no_events() -> BatchContent:
+    """Return the content of a frame that only marks the end of a catch-up's stage."""
     return uncached_batch(offers.FrameContent.after(0))
 
 
@@ -382,6 +383,7 @@ class FrameStager:
         self.offer_cursor = planner.cursor
 
     def _begin_offering(self, cursor: int) -> OfferPlanner:
+        """Create the offer planner. It delays no offer within history that a catch-up leaves out."""
         self._planner = OfferPlanner(
             self._context,
             self._tx,

@@ -169,6 +169,7 @@ def _issue(
     that role to a vouch, and `alone` refuses a retirement that would remove other members too.
     """
     key = signer if signer is not None else own_key(context)
+    # The recovery key could sign, but peers refuse a retired device's connections.
     if signer is not None and context.membership.retired(context.site) is not None:
         raise MembershipError(f"cannot publish a membership change: {RETIRED_HERE}")
     body = body_at(next_issued(context, key.site, subject))

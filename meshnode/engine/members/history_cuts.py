@@ -36,7 +36,7 @@ def announce_cut(
     Call it before any of them is removed or skipped. Events before `erased_ms` may be left out even if rows need them.
     """
     assert entry.no is not None
-    history_gaps.remove_closed(tx, entry)
+    history_gaps.remove_closed(tx, entry)  # they would seem open again once more events are removed
     cut = published = schema_records.cut_by(tx, context.site, entry.schema, entry.name)
     summed_to = meta.read(tx, _SUMMED_TO.format(entry.no)) or 0  # the log position that the previous cut's sums reach
     # A cut's sums must cover removed events too, so they continue from the previous cut.

@@ -151,6 +151,7 @@ class _Purge:
             )
         more = self._rebuild.step(tx)
         if self._reverted_ms:
+            # `refetch` decides from the earliest time whether this device may lack the replaced values.
             gaps.note_purged(tx, destination.no, min(self._reverted_ms))
             if entry.horizon != ZERO:  # the values to revert to may have been evicted, so fetch them from peers
                 gaps.note_rehydration_due(tx, destination.no)

@@ -31,6 +31,7 @@ def apply_membership_change(context: Context, tx: Tx, before: Membership, after:
     request_accepted_sites(context, tx, _newly_accepted(before, after))
     for site in after.by_site:
         if _has_more_voids(after, before, site):
+            # A watermark at a cancelled future date would cover events that have yet to be written.
             watermarks.retract(tx, context.sites.number(tx, site), partial(after.is_void, site))
     reissue_voided(context, tx, before)
     revoked = _newly_accepted(after, before)  # swapped: accepted before, but not now

@@ -157,7 +157,7 @@ def remove_table(context: Context, tx: Tx, entry: TableEntry, *, linked: Collect
             f"table {entry.text!r} belongs to an adopted file: run `meshnode release FILE`, and then "
             "`meshnode adopt FILE --local TABLE` to sync only the other tables"
         )
-    if entry.table_class is not TableClass.PRIVATE:
+    if entry.table_class is not TableClass.PRIVATE:  # a record would reveal a private table's name
         publish(context, tx, replace(_last_definition(context, tx, entry, entry.no), removed=True))
     removed_tables.mark(tx, entry.no, entry.table_class)
     context.tables.unregister(tx, entry)

@@ -51,6 +51,7 @@ def _retype(context: Context, tx: Tx, table: ReplicatedTable, spec: TableSpec) -
     """Recreate the table with the spec's types. The retyped columns are then filled from the log again."""
     key = {column.name: spec.key[column.name] for column in table.key}
     columns = {name: spec.columns.get(name, column.declared) for name, column in table.columns.items()}
+    # Dropping the table also drops its indexes and triggers, so they are created again.
     query = "SELECT sql FROM main.sqlite_master WHERE tbl_name = ? COLLATE NOCASE AND type <> 'table' AND sql NOT NULL"
     dependents = [sql for (sql,) in tx.execute(query, (table.text,)).fetchall()]
     names = ", ".join(map(quote, (*key, *columns)))
@@ -65,7 +66,7 @@ def _retype(context: Context, tx: Tx, table: ReplicatedTable, spec: TableSpec) -
         for statement in (*statements, *dependents):
             tx.execute(statement)
     except context.env.sqlite.Error as error:
-        if not is_row_level(error):
+        if not is_row_level(error):  # a fault of the database, such as a full disk, and not of the statement
             raise
         raise RegistrationError(f"SQLite cannot change the column types of table {table.text!r}: {error}") from error
     context.schema.definitions.clear()
