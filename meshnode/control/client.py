@@ -150,6 +150,7 @@ class ControlClient(ControlOperations):
         repair: bool = False,
         tell: Callable[[VerifyProgress], None] | None = None,
     ) -> VerifyReport:
+        # A callback cannot cross HTTP, so the server streams the progress for `tell`, and then the report.
         async with aclosing(self._stream(VERIFY, peer, table=table, repair=repair)) as lines:
             async for line in lines:
                 if line.report is not None:

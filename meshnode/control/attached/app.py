@@ -243,6 +243,7 @@ class Attached(TableAccess):
             rows: list[RowWrite] = []
             for each in writes:
                 rows += self._to_row_writes(tx, each, rows)
+            # Only the row types, which the node lacks, tell whether a partly deleted row counts as absent.
             check_patches(tx, SCHEMA, writes)
             return rows, queries.last_change(tx)
 
@@ -343,6 +344,7 @@ class Attached(TableAccess):
         return await self.storage.read(lambda tx: named_key(queries.Table(tx, SCHEMA, name).destination, stored))
 
     def _qualified(self, table: str) -> str:
+        """Return a table's name on the node. The copy keeps it in `main` (SCHEMA), whichever schema is attached."""
         return table_text(self.schema, self._checked_name(table))
 
     @property
@@ -424,6 +426,7 @@ class Attached(TableAccess):
         return table
 
     def _ended(self) -> bool:
+        """Return whether change feeds and live queries must stop."""
         return self._detached
 
 

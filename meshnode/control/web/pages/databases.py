@@ -122,6 +122,7 @@ def _with_prefix(form: Form, prefix: str) -> dict[str, str]:
 
 
 def _outcome(view: AdoptedView) -> str:
+    """Describe the result of adoption. `waiting` says why the file does not sync yet, if it does not."""
     name = shown(PurePath(view.database).name)
     if view.question:
         text = f"{name} is adopted, but needs your answer before it syncs."

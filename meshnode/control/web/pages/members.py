@@ -38,6 +38,7 @@ async def _join(web: Web, request: Request, form: Form) -> Response:
 
 
 async def _join_requests(web: Web, _query: Query) -> Context:
+    """Return the devices that await approval (`asking`), and whether this is the only authority (`lonely`)."""
     status = await web.reads.status()
     return {
         "asking": status.asking[:QUESTIONS],

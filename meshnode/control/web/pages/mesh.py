@@ -67,7 +67,7 @@ def attention_of(status: Status) -> Iterator[Attention]:
     for warning in status.warnings:
         if warning != status.clock_warning:  # already listed as a problem
             yield Attention("info", warning)
-    if status.retired:
+    if status.retired:  # a retired device no longer syncs, so it has no progress to show
         return
     if status.blobs.missing and not status.blobs.problem:
         yield Attention("info", f"{download_text(status)}.")

@@ -176,6 +176,7 @@ async def _list_by_key(web: Web, table: TableView, query: Query) -> Listing:
 def _line(
     table: str, names: Sequence[str], row: RowView, hidden: Mapping[str, str], *, uncertain: bool
 ) -> DisplayedRow:
+    """Format one row. `hidden` says, by key, why an adopted file does not show a row."""
     token = key_token(row.key)
     href = address("/tables/row", table=table, key=token)
     return DisplayedRow(

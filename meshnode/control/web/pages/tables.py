@@ -33,7 +33,7 @@ async def _tables(web: Web, _query: Query) -> Context:
         "mismatches": status.mismatches,
         "mismatches_more": status.mismatches_more,
         "retired": status.retired,
-        "waiting": sorted(status.waiting.items())[:LINES],
+        "waiting": sorted(status.waiting.items())[:LINES],  # the number of held events of each missing table
     }
 
 
