@@ -166,6 +166,7 @@ async def open_for_rows(
 
 
 async def _stale_files(node: ControlClient | ReadOnlyNode) -> dict[str, str]:
+    """Return why each adopted file differs from the stored rows, by path."""
     stale_files = getattr(node, "stale_files", None)  # a running node captures before it reads
     return await stale_files() if stale_files else {}
 
@@ -187,7 +188,10 @@ async def open_for_inspection(options: argparse.Namespace) -> AsyncIterator[Oper
 async def open_for_writing(
     options: argparse.Namespace, command: str, *, taking_back: bool = False
 ) -> AsyncIterator[Operations]:
-    """Yield a writable node. While waiting for the home's lock, watch for the control socket of a starting node."""
+    """Yield a writable node. While waiting for the home's lock, watch for the control socket of a starting node.
+
+    `taking_back` opens a home even if its identity was exported, so that the move can be cancelled.
+    """
     from meshnode.control.client import ControlClient
 
     home = _home_without_config(options)

@@ -78,6 +78,7 @@ def _largest_gap(peer: PeerView, side: str, nothing: str) -> str:
 
 
 def _why(view: LaggingView) -> str:
+    """Explain why this node is behind in a group. `told_by` is the peer that reported the newest event."""
     if view.reason == "held":
         return f"held until the table exists: {pluralize(view.events, 'event')}"
     if view.reason == "missing":

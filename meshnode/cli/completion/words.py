@@ -25,6 +25,7 @@ def completion_words(kind: str, home: str | None) -> list[str]:
         with path.open("rb") as file:
             if file.read(len(_HEADER)) != _HEADER:  # an encrypted database has no SQLite header
                 return []
+        # `immutable` would ignore a WAL, and with it the latest writes.
         uri = sqlite_uri(path, "ro", immutable=not path.with_name(f"{path.name}-wal").exists())
         with closing(sqlite3.connect(uri, uri=True, timeout=0)) as connection:
             return list_names(connection, kind)

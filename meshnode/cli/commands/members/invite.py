@@ -173,6 +173,7 @@ async def _decide(operations: Operations, view: InviteView, who: CandidateView, 
 
 
 async def _no_answer() -> bool | None:
+    """Stand in for the prompt with JSON output. None means that another command must answer."""
     return None
 
 

@@ -27,7 +27,7 @@ def run(options: argparse.Namespace) -> int:
         print_one(view, options.output)
         return 0
     print(f"This device, {printable(view.name)!r} ({view.short}), has left the mesh; its rows can still be read.")
-    if view.untold:
+    if view.untold:  # the members that do not know yet; those in `told` relay the retirement to them
         advice = "Keep `meshnode up` running until one of them connects, or reads the sync folder if you use one."
         if view.told:
             advice = f"They will be notified through {printable(', '.join(view.told))}."

@@ -28,7 +28,7 @@ def run(options: argparse.Namespace) -> int:
     check_timeout(options)
     print_note(f"Looking for {printable(options.device)!r} on this network …")
     home = connect.resolve_home(options)
-    if home.founded:
+    if home.founded:  # it already belongs to a mesh
         return merge_home(options, "pair", lambda node, **choices: node.pair(options.device, **choices))
     joined = connect.run(pair_nearby(home, options.device, ask=_ask, name=options.name, timeout_s=options.timeout))
     print_joined(joined, options.output)

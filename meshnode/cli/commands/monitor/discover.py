@@ -51,7 +51,7 @@ def _seconds(text: str) -> float:
 
 async def _discover(options: argparse.Namespace, seconds: float) -> DiscoverView:
     home = connect.resolve_home(options)
-    if not home.founded:
+    if not home.founded:  # the home has no node yet, so there is no database to open
         from meshnode.features.status.discovery_report import discover_without_node
 
         return await discover_without_node(home.config, seconds)

@@ -58,7 +58,7 @@ def _row(state: SyncStateView) -> dict[str, object]:
         "behind": state.lag_events + state.lag_records,
         "lag ms": state.lag_ms,
         "requests": f"{len(state.asked)} ours, {len(state.unanswered)} theirs",
-        "again": state.reoffers,
+        "again": state.reoffers,  # length of the resend queue
     }
 
 

@@ -146,7 +146,7 @@ def _is_locked(home: Home) -> bool:
 
 def _check_startable(home: Home, service: Service) -> str:
     """Raise if the service could not start. Otherwise return a warning, which may be empty."""
-    home.refuse_joining()
+    home.refuse_joining()  # raises if a join was interrupted, as `up` would
     if not home.founded:
         raise NotFoundError(
             f"no node in {home.path}; run `meshnode init` or `meshnode join INVITE` before installing a service"

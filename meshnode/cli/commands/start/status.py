@@ -59,6 +59,7 @@ def _discovery(status: Status) -> str:
 
 
 def _print_table_problems(status: Status) -> None:
+    """Print the tables that cannot sync, those with held events (`waiting`), and those that differ on peers."""
     for table, why in status.unusable.items():
         print(f"table {cell(table)} cannot sync: {cell(why)}")
     for table, held_count in status.waiting.items():

@@ -91,7 +91,7 @@ def run(options: argparse.Namespace) -> int:
         receipt = connect.run(_set(options, values))
     else:
         text, source = _text(options.file)
-        parse_config_text(text, source)
+        parse_config_text(text, source)  # reject an invalid file before opening the home
         receipt = connect.run(_apply(options, text))
     _print_receipt(receipt, options.output)
     if warning := database_warning(receipt, connect.home_path(options)):

@@ -109,6 +109,7 @@ def run(options: argparse.Namespace) -> int:
     """Adopt the file, and print what syncs."""
     if options.draft_profile:
         return _print_draft(options)
+    # Reject an invalid name or class before opening the node.
     for table in options.table:
         parse_table(table)
     if options.table_class is not None:
