@@ -63,6 +63,7 @@ def seal_all(
 ) -> list[bytes]:
     """Sign each payload and return the encoded messages."""
     opening = _prefix(content_type) + kid
+    # The start of `signature_input`, built once. Without its array head, `opening` is the protected header.
     context = _SIGNATURE1 + opening[1:] + byte_string(external_aad)
     items = list(map(byte_string, payloads))
     return [b"".join((opening, _EMPTY_MAP, item, _SIGNATURE_HEAD, sign(context + item))) for item in items]

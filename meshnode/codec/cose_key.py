@@ -47,6 +47,7 @@ def private_from_cose(data: bytes) -> bytes:
 
 
 def _encode(public_key: bytes, seed: bytes) -> bytes:
+    """Encode a key pair, or only the public key if `seed` is empty."""
     from pycose.keys.curves import Ed25519
     from pycose.keys.okp import OKPKey
 
