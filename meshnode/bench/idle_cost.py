@@ -41,6 +41,7 @@ async def fan_out(folder: Path, peers: int, events: int) -> FanOut:
 
 
 async def _idle_usage(group: PeerGroup, peers: int, seconds: float) -> tuple[float, float]:
+    """Return the node's CPU use in percent of a core, and its memory in MB, with this many idle peers."""
     await group.start_peers(peers)
     await asyncio.sleep(SETTLE_S)
     before = fine_cpu_s(group.node.pid)

@@ -112,7 +112,11 @@ async def _open_embedded(stopped: NodeProcess) -> list[float]:
 async def catch_up(
     both: NodePair, events: int, load_s: float, ceiling_s: float
 ) -> tuple[CatchUpResult, tuple[Window, ...]]:
-    """Take the running node `b` offline, write a backlog on `a`, and measure how fast `b` catches up."""
+    """Take the running node `b` offline, write a backlog on `a`, and measure how fast `b` catches up.
+
+    Return the result and the rate by log size. Writing stops after `load_s` seconds. Raw verification is sampled for
+    `ceiling_s` seconds, both before and after.
+    """
     a, b = both.a, both.b
     await b.linked(1)
     await a.client.wait(timeout_s=TIMEOUT_S)
