@@ -32,6 +32,7 @@ NEEDS_ATTENTION: Final = "needs attention"
 
 def is_delivered(peer: PeerView) -> bool:
     """Return whether this node and a peer have everything that they are known to owe each other."""
+    # `ahead`: it has reported newer events. `awaits_backlog`: it has not said yet that it has sent everything.
     return not (peer.behind or peer.ahead or peer.blobs_behind or peer.awaits_backlog or peer.stuck)
 
 

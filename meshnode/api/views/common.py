@@ -592,5 +592,5 @@ def parse_class(text: str) -> TableClass:
 
 def table_text(schema: str, name: str) -> str:
     """Format a table name, omitting the schema `main`."""
-    name = plain_name(name)
+    name = plain_name(name)  # a table with automatic ids replicates under a suffixed name that users do not see
     return name if schema == "main" else f"{schema}.{name}"

@@ -52,7 +52,7 @@ def labelled(
 
 def histogram(name: str, help_text: str, measured: Histogram) -> MetricView:
     """Build a histogram metric."""
-    upto, total = measured.read()
+    upto, total = measured.read()  # the cumulative count of each bucket, and the sum of all values
     bounds = [*map(_number, measured.bounds), "+Inf"]
     samples = [
         Sample(value=float(count), labels={"le": le}, suffix="_bucket") for le, count in zip(bounds, upto, strict=True)
