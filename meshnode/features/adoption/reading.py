@@ -21,7 +21,7 @@ from itertools import count, islice
 from operator import length_hint
 from typing import Any, Final
 
-from meshnode.features.adoption import backups, questions, released_ids
+from meshnode.features.adoption import backups, questions
 from meshnode.features.adoption.file import app_file, id_blocks, key_notes, repeated_keys
 from meshnode.features.adoption.file.app_file import FileRow
 from meshnode.features.adoption.file.key_notes import Key
@@ -280,7 +280,6 @@ class FileReader:
         captured = last[0] if last and app_file.last_note(db, last[0]) == last else 0  # a copy may reuse the number
         matcher = Matcher(table, session.state, stamp.at_ms if stamp else 0, captured, new_ids, root_id)
         matcher.former_keys = {each.key: each.former for each in key_notes.key_changes(db, table.app, 0)}
-        matcher.reused_ids = released_ids.find_reused(session, db, table)
         notes = {row.key: row._replace(values=None) for row in app_file.noted_rows(db, table.app, 0)}
 
         def rows() -> Iterator[FileRow]:

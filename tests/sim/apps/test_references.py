@@ -110,17 +110,17 @@ def test_an_insert_without_a_base_continues_only_a_row_that_it_resembles(stateme
     assert play(script, schema=DENSE).findings == []
 
 
-def test_a_reused_id_in_a_released_file_leaves_references_with_the_old_row():
+@pytest.mark.parametrize("rewrite", ["id reused", "replaced entirely"])
+def test_a_reused_id_in_a_released_file_is_the_same_as_a_replaced_row(rewrite):
     async def script(mesh):
         a, b = mesh.members
         await mesh.execute(b, "INSERT INTO t1 (id, tag) VALUES (2, 'v1')")
         await act(mesh, a, "sync", "release")
         await mesh.execute(b, "INSERT INTO t0 (tag, r1) VALUES ('v2', 2)", "UPDATE t1 SET a = 'v3', b = 'v4'")
-        for statement in REWRITES["id reused"][0]:
+        for statement in REWRITES[rewrite][0]:
             await mesh.execute(a, statement)
         await act(mesh, a, "release", "sync")
-        assert tags(mesh, "t1") == ["v1", "v5"]
-        assert [link.parent for link in mesh.history.links(mesh.rows(b))] == ["v1"]
+        assert tags(mesh, "t1") == ["v5"]
 
     assert play(script, schema=Schema(TABLES, [])).findings == []
 

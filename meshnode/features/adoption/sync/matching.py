@@ -94,7 +94,6 @@ class Matcher:
         self.moved: set[Any] = set()  # the keys of the rows that get another
         self.lacks_deleted_row = False  # the file has deleted a synced row that the store has yet to receive
         self.former_keys: dict[Key, list[Key]] = {}  # by present key, where the notes may show a key change
-        self.reused_ids: set[int] = set()  # those that new rows seem to have taken while the file was released
         self._table = table
         self._state = state
         self._synced_ms = synced_ms
@@ -167,17 +166,10 @@ class Matcher:
         stored = store_rows.load(tx, self._table, key)
         if base is None or base.unsigned is None or stored is None:
             return
-        own = dict(base.file_row)
-        if self._state.existing is Existing.EDITED:
-            # A foreign key that has kept its number is edited if a new parent has reused that id.
-            in_mesh = workspace.in_mesh(self._table, own)
-            for name in differing(own, in_mesh, self._ambiguous[key].columns):
-                if same_value(own[name], stored.values.get(name)):
-                    own[name] = in_mesh[name]
         edited = [
             name
             for name in self._ambiguous[key].columns
-            if written_ms(stored.newest([name])) <= cutoff_ms and not _has_had(events, name, own.get(name))
+            if written_ms(stored.newest([name])) <= cutoff_ms and not _has_had(events, name, base.file_row.get(name))
         ]
         # A foreign key is never taken as reverted, because a checkout may have cleared or redirected it.
         foreign_keys = {name for each in self._table.app.references for name in each.columns}
@@ -502,9 +494,6 @@ class Matcher:
             candidates = [key for key in keys if self._count_shared_values(workspace, own, key) == column_count]
         elif not candidates and state.existing is Existing.COPY and not (inserted_ms or state.released_ms):
             candidates = [key for key in keys if self._resembles(workspace, own, key)]
-        # SQLite may have given this id to a new row while the file was released, so the id alone proves nothing.
-        elif own[self._table.key_names[0]] in self.reused_ids:
-            candidates = [key for key in candidates if self._resembles(workspace, own, key)]
         # Leave out an unrelated row whose id the application has given to this one by an UPDATE.
         candidates = [key for key in candidates if not self._has_moved_onto(workspace, own, key)]
         same_insert_time = [key for key in candidates if token_keys.born_ms(key[token_column]) == inserted_ms]
