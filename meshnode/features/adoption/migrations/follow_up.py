@@ -116,6 +116,8 @@ def _restore_edit(workspace: Workspace, conflict: Conflict, proved: list[Conflic
         can_repeat = provenance.order(edit.rank) is not Order.OLDER if column else is_harmless and not edit.is_write
         if not (edit.site == workspace.context.site and is_still_shown and edit.kept and can_repeat):
             return []
+        if column is None and _has_other_writes(workspace, conflict, stored, migrated):
+            return []
         changes = [table.change(stored.values, None if column is None else {column: edit.value})]
     if is_harmless or (changes and not conflict.derived):  # the new write would itself end a derived conflict
         conflict_store.resolve(workspace.tx, conflict.id, harmless.REASON)
@@ -127,6 +129,14 @@ def _restore_edit(workspace: Workspace, conflict: Conflict, proved: list[Conflic
     view = FileView(workspace, row, stored, {column: edit.value}, changes)
     view.add_conflict(column, Version(edit.rank, edit.value), Version(migrated.rank, stored.values.get(column)))
     return view.changes()
+
+
+def _has_other_writes(workspace: Workspace, conflict: Conflict, stored: StoreRow, migrated: Side) -> bool:
+    """Return whether a deleted row has since got an insert or an edit, which deleting it again would lose."""
+    table = workspace.tables[conflict.table_no]
+    expendable = {name for name, _, _ in _cells(None, migrated)}.union(workspace.latest_columns(table))
+    is_edited = any(name in stored.state.columns and name not in expendable for name in table.app.columns)
+    return is_edited or whole_rows.was_reinserted(workspace.tx, table.no, conflict.key_bytes, stored.state)
 
 
 def _migrated_side(workspace: Workspace, conflict: Conflict, stored: StoreRow, conversions: Conversions) -> Side | None:
