@@ -213,6 +213,12 @@ class Contest:
         Suppose that it computed `cents` from `price` and dropped `price`. If the file had missed an edit to `price`,
         the value is outdated, and the edit's author will sign the right one once it has migrated.
         """
+        state, before = self._stored.state, self._base.values
+        source = name if name in before else self._binding.renamed.get(name, name)
+        if state.tombstone is not None and before.get(source) is not None and source not in state.columns:
+            # The migration started from a value that a delete has cleared, and the store's row is a new one.
+            self._losers.doubts.append(self._doubt(name, value, state.tombstone))
+            return False
         missed = list(self._missed_edits_to_dropped()) if is_derived(self._binding, self._base, name) else []
         if not missed:
             return True
@@ -254,6 +260,10 @@ class Contest:
         """Return whether the file's unproven value beats the store's. The first rule that applies decides."""
         provenance, binding = self._provenance, self._binding
         order, is_new = provenance.order(rank), name not in self._base.values
+        if order.is_ahead and rank == self._stored.state.tombstone:
+            # A cleared cell has no value to compare later, and the file's would then pass for its first.
+            self.record(name, value, rank)
+            return False
         if order.is_ahead:  # the values cannot be compared until this file has that version too
             self._losers.postponed.append(name)
             return False

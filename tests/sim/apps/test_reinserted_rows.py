@@ -1,0 +1,78 @@
+"""Histories in which a file migrates a row that another device has deleted, and that has been written since."""
+
+import asyncio
+
+import pytest
+
+from sim.apps.scenarios import TEXT_KEYS, act, play
+from sim.apps.schema import Schema, Table
+
+pytestmark = pytest.mark.slow
+
+RENAMING = Schema([Table("text", ("t0", "t0"))] * 2, [("rename", "t0")])
+ROWS = "INSERT INTO t0 (id, a, price) VALUES ('k', 'v1', 20), ('other', 'v2', 40)"
+DELETE = "DELETE FROM t0 WHERE id = 'k'"
+
+
+async def migrate_and_reinsert(mesh, device):
+    await act(mesh, device, "migrate")
+    for statement in (DELETE, "INSERT INTO t0 (id, b) VALUES ('k', 'v3')"):
+        await mesh.execute(device, statement)
+        await asyncio.sleep(1)
+
+
+def shown(mesh, device):
+    return {value for row in mesh.rows(device)["t0"] if row["id"] == "k" for value in row.values()}
+
+
+@pytest.mark.parametrize(
+    ("schema", "release"),
+    [(TEXT_KEYS, []), (RENAMING, []), (TEXT_KEYS, ["release"])],
+    ids=["convert", "rename", "release"],
+)
+def test_a_migration_does_not_put_deleted_values_in_the_new_row(schema, release):
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, ROWS)
+        await act(mesh, a, "sync", *release)
+        await migrate_and_reinsert(mesh, b)
+        await act(mesh, a, *release, "migrate", "sync")
+        assert shown(mesh, a) & {"v1", 20, 21, "v3"} == {"v3"}
+        assert await b.node.conflicts() == []
+
+    assert play(script, "migrations", schema=schema).findings == []
+
+
+def test_an_offline_migration_does_not_delete_the_new_row():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, ROWS)
+        await act(mesh, a, "sync", "cut")
+        await migrate_and_reinsert(mesh, b)
+        await mesh.execute(a, "UPDATE t0 SET b = 'v4' WHERE id = 'other'")  # dates the migration after the insert
+        await asyncio.sleep(3)
+        await act(mesh, a, "migrate", "sync")
+        assert "v3" in shown(mesh, a)
+
+    assert play(script, "migrations", schema=TEXT_KEYS).findings == []
+
+
+def test_an_offline_migration_does_not_discard_a_third_devices_edit_of_a_deleted_row():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await mesh.execute(a, ROWS)
+        await act(mesh, a, "sync", "cut")
+        for device in (b, c):
+            await act(mesh, device, "migrate")
+        mesh.cut(c)
+        await mesh.execute(b, DELETE)
+        await asyncio.sleep(1)
+        await mesh.execute(c, "UPDATE t0 SET b = 'v3' WHERE id = 'k'")
+        await mesh.connect([b, c])
+        await asyncio.sleep(5)
+        await mesh.execute(a, "UPDATE t0 SET b = 'v4' WHERE id = 'other'")  # dates the migration after the edit
+        await asyncio.sleep(3)
+        await act(mesh, a, "migrate", "sync")
+        assert "v3" in [each.ours.value["b"] for each in await c.node.conflicts()]
+
+    assert play(script, "migrations", devices=3, schema=TEXT_KEYS).findings == []
