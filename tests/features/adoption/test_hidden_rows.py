@@ -256,3 +256,13 @@ def test_a_parent_that_is_restored_from_two_edits_which_break_a_check_is_made_va
     c.receive(a)
     c.receive(b)
     assert agreed(everyone, "SELECT * FROM p") == [("k", 7, 9)]
+
+
+def test_an_incomplete_row_does_not_list_a_value_that_missing_content_has_replaced(tmp_path):
+    schema = "CREATE TABLE t (id TEXT PRIMARY KEY, title, body)"
+    a, b = with_profile(tmp_path, schema, None, "INSERT INTO t VALUES ('k', 'draft', 'replaced')")
+    for device, sql in ((b, "UPDATE t SET body = zeroblob(2e6)"), (b, "DELETE FROM t"), (a, "UPDATE t SET title = 1")):
+        device.do(sql)
+        device.settle()
+    sync(a, b)  # which carries no content
+    assert [each.detail.first.value for each in a.conflicts()] == [{"id": "k", "title": 1}]

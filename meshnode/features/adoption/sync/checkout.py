@@ -236,12 +236,18 @@ def _hidden_side(workspace: Workspace, row: RowId, base: BaseRow, stored: StoreR
         known.update(store_rows.carry_over(workspace.tx, table, stored, workspace.known_renames(table)))
         # The base may predate a rename, and have a value that has since been replaced under the new name.
         replaced = {old for new, old in workspace.former_names(table).items() if new in known and old not in names}
+        # It may also predate a large value whose content has not arrived, and which restoring the row would write.
+        values = {name: each for name, each in values.items() if not _is_other_large_value(logged.get(name), each)}
         values = {name: each for name, each in {**values, **known, **stored.values}.items() if name not in replaced}
     if base.hidden is Hidden.UNIQUE and base.rival is not None:  # the write that first gave it the unique value
         rank = unique_choices.claim_rank(workspace, row, stored)
     else:  # its latest write, counting only the unique columns if it clashes with another row
         rank = stored.newest(table.app.claimed if base.rival else stored.values)
     return Version(rank, without_internal(values))
+
+
+def _is_other_large_value(logged: object, value: object) -> bool:
+    return type(logged) is LargeValue and not (isinstance(value, str | bytes) and LargeValue.of(value) == logged)
 
 
 def _cause_side(workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow, missing: list[Reference]) -> Version:
