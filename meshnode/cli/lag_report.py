@@ -70,6 +70,7 @@ def _catch_up_line(view: CatchUpView) -> str:
 
 def _largest_gap(peer: PeerView, side: str, nothing: str) -> str:
     """Describe the largest gap in which the peer is `behind` or `ahead`. `nothing` is shown if its size is unknown."""
+    # `peer.groups` lists only the largest gaps: unknown sizes first, then in descending order.
     group = next((each for each in peer.groups if each.side == side), None)
     if group is None:
         return ""

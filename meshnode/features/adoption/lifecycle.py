@@ -247,9 +247,11 @@ def _check_not_foreign(context: Context, path: Path, file: _FileFacts) -> None:
 
 def _expect_matching(context: Context, tx: Tx, state: FileState, path: Path, added: Sequence[TableEntry]) -> None:
     """Prepare a file's state for new tables, whose rows have yet to be matched with the mesh's."""
-    if state.existing not in (Existing.NEW, Existing.UNIDENTIFIED):  # those two describe the whole file
+    # An earlier answer about existing rows does not cover the new tables, unless it describes the whole file:
+    # NEW (the mesh's rows replace the file's) or UNIDENTIFIED (this may not be the file that synced).
+    if state.existing not in (Existing.NEW, Existing.UNIDENTIFIED):
         state.existing = Existing.ASK
-    state.modified_ms = app_file.modified_ms(path)
+    state.modified_ms = app_file.modified_ms(path)  # dates the existing rows, whose write times are unknown
     state.awaits_peer |= _may_be_behind(context, tx, added)  # sign no rows until the store has caught up
 
 

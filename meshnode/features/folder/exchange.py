@@ -186,10 +186,11 @@ class PeerExchange:
 
 
 def _is_outdated(state: FolderState, due: Outstanding) -> bool:
-    """Return whether the latest bundle must be replaced. An acknowledged one gives way to an empty one."""
+    """Return whether the latest bundle must be replaced."""
     return (
         state.owes_reply
-        or not due.is_written
+        or not due.is_written  # the bundle lacks some unacknowledged events or records
+        # `needs_reply` turns false once the peer has acknowledged everything. An empty bundle then frees the space.
         or (state.summary, state.awaits_reply) != (due.summary, due.needs_reply)
         # The peer has read a later bundle than we remember, as after a restore, and would ignore this one.
         or state.read_by_peer > state.written

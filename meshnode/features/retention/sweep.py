@@ -297,7 +297,8 @@ class Sweep:
         # A later clock repair must also cancel the peers' copies of our removed events.
         clock_bounds.note_removed(tx, [hlc for site, hlc in clocks if site == self._context.site])
         for stream in outbound_stream.streams(tx) if positions else ():
-            # If these events are fetched again, a peer that once offered them may have dropped them too.
+            # Forget which events each peer is known to have. It may drop these too, so they must be offered to it
+            # if this node fetches them again.
             self._context.cache(PeerCaches).forget(stream.key)
         return [chosen[position] for position in positions]
 

@@ -247,13 +247,16 @@ def _earlier_parents(
 ) -> list[tuple[Values, int, int]]:
     """Return a foreign key's cells after each event between a row's insert and a move, oldest first.
 
-    Each comes with the time at which its oldest column was written, or -1 if one never was, and that of the next event.
+    Each item is `(cells, written_ms, replaced_ms)`. `written_ms` is when the least recently written column was set, or
+    -1 if a column never was. `replaced_ms` is the time of the next event.
     """
     events = [each for each in whole_rows.history(workspace.tx, table.no, key) if each.rank < move]
     # Start after the last delete, which has no `columns`.
     start = max((at + 1 for at, each in enumerate(events) if each.columns is None), default=0)
     times = pairwise([*(each.hlc.physical for each in events[start:]), hlc_of_rank(move).physical])
+    # Old events use a column's former name. Translate it, unless another column has that name now.
     renamed = {former: name for name, former in workspace.former_names(table).items() if former not in table.cells}
+    # Replay from the defaults. `reference.cell` is an extra replicated cell that identifies the parent row.
     cells = {name: workspace.implied_defaults(table).get(name) for name in (*reference.columns, reference.cell)}
     written_ms, versions = dict.fromkeys(reference.columns, -1), []
     for event, (at_ms, next_ms) in zip(events[start:], times, strict=True):
