@@ -7,6 +7,7 @@ two devices gave the same id.
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
@@ -30,6 +31,7 @@ from meshnode.store.tables.pending_rows import RowId
 # One changeset can hold days of transactions, so deletes count as one action only if they are also this close.
 _TOGETHER_MS: Final = 1000
 _QUICK_EVENTS: Final = 5000
+_INTEGER: Final = re.compile(r"[+-]?[0-9]{1,18}")  # up to 18 digits always fit in 64 bits
 
 
 class RowFamily:
@@ -83,7 +85,8 @@ class RowFamily:
         key_names = [each.name for each in table.key]
         columns = ", ".join(map(quote, [*key_names, *reference.columns]))
         rows = self._tx.execute(f"SELECT {columns} FROM {table.quoted}")  # noqa: S608
-        matching = (row for row in rows if tuple(row[len(key_names) :]) in wanted)
+        start = len(key_names)
+        matching = (row for row in rows if tuple(row[start:]) in wanted or tuple(_as_integers(row[start:])) in wanted)
         return [(table_no, cbor.encode(dict(zip(key_names, row, strict=False)))) for row in matching]
 
     def deleted_with(self, row: RowId, delete: Rank) -> list[RowId]:
@@ -223,7 +226,4 @@ def _parent_keys(
 def _as_integers(values: Sequence[Any]) -> list[Any]:
     """Convert values as an integer key does, which takes '7' and 7.0 for 7."""
     texts = (str(value).removesuffix(".0") if type(value) in (str, float) else "" for value in values)
-    # Up to 18 digits always fit in 64 bits.
-    return [
-        int(text) if text.isdecimal() and len(text) <= 18 else value for text, value in zip(texts, values, strict=True)
-    ]
+    return [int(text) if _INTEGER.fullmatch(text) else value for text, value in zip(texts, values, strict=True)]
