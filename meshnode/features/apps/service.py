@@ -22,19 +22,21 @@ from meshnode.api.views.apps import (
     TableShape,
     WrittenView,
 )
-from meshnode.api.views.common import ChangeView, RowView, table_text
+from meshnode.api.views.common import ChangeView, RowView, parse_table, table_text
 from meshnode.errors import UsageError
 from meshnode.features.tables import change_cursor
 from meshnode.features.tables.change_feed import CHANGE_PAGE
 from meshnode.features.tables.row_writes import Intent, RequestedWrite, receipt_of, write_rows
 from meshnode.limits import NAME_BYTES
 from meshnode.model.event import is_reserved
+from meshnode.model.tokens import is_internal, plain_name
 from meshnode.runtime import row_queries
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.runtime import Runtime
-from meshnode.store.log import epochs, schema_records
+from meshnode.store.log import changes, epochs, schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableNumbers
 from meshnode.store.tables import catalog, queries
 from meshnode.store.tables.definition import Column, ReplicatedTable
 
@@ -142,9 +144,7 @@ def _next_page(tx: Tx, schema: _Schema, position: _Position) -> tuple[Projection
     # `cursor.rows` is set in the middle of a snapshot. One also begins if the feed no longer has the app's position.
     is_snapshot = position.cursor.rows is not None or not change_cursor.is_retained(tx, position.cursor.seq)
     page_changes, next_cursor = change_cursor.read_next_page(tx, cursor, schema.has, CHANGE_PAGE)
-    # A snapshot's changes carry their rows, but do not say whether a row with cleared columns is incomplete.
-    needs_rows = not is_snapshot or any(each.cleared for each in page_changes)
-    rows = row_queries.rows_of(tx, page_changes) if needs_rows else [None] * len(page_changes)
+    rows = _current_rows(tx, page_changes, is_snapshot=is_snapshot)
     # A column can gain a former name without a change to its SQL table.
     version = catalog.version_now(tx) + schema_records.generation(tx)
     shapes = position.shapes if version == position.version else _shapes(tx, schema)
@@ -165,6 +165,18 @@ def _next_page(tx: Tx, schema: _Schema, position: _Position) -> tuple[Projection
     return page, reached
 
 
+def _current_rows(tx: Tx, found: Sequence[ChangeView], *, is_snapshot: bool) -> Sequence[RowView | None]:
+    """Read the row that each change's key names now, unless the changes carry their rows."""
+    entries = [TableNumbers().named(tx, *parse_table(name)) for name in {each.table for each in found}]
+    token_keyed = {each.text for each in entries if each.name != plain_name(each.name)}
+    # A snapshot's changes do not say whether a row with cleared columns is incomplete.
+    if is_snapshot and not token_keyed and not any(each.cleared for each in found):
+        return [None] * len(found)
+    # Rows with different tokens can share an id, so even a deleted row's id may name a live one.
+    lookups = [msgspec.structs.replace(each, exists=True) if each.table in token_keyed else each for each in found]
+    return row_queries.rows_of(tx, lookups)
+
+
 def _projected(schema: _Schema, change: ChangeView, row: RowView | None) -> ProjectedChange:
     """Pair a change with its current row, and remove the schema from its table name.
 
@@ -175,6 +187,8 @@ def _projected(schema: _Schema, change: ChangeView, row: RowView | None) -> Proj
         row = RowView(
             key=change.key, columns=change.columns, cleared=change.cleared, unmaterialized=change.unmaterialized
         )
+    elif row is not None and not change.exists and change.site is None:  # a live row has this deleted row's id
+        renamed = msgspec.structs.replace(renamed, op=changes.UPSERT, exists=True)
     return ProjectedChange(change=renamed, row=row)
 
 
@@ -182,7 +196,7 @@ def _shapes(tx: Tx, schema: _Schema) -> list[TableShape]:
     """Return the definitions of the schema's usable tables."""
     # For an unusable table, `table` is the reason as a string.
     return [
-        _shape(entry.name, table)
+        _shape(plain_name(entry.name), table)
         for entry, table in queries.registered_tables(tx)
         if entry.schema == schema.name and isinstance(table, ReplicatedTable)
     ]
@@ -191,8 +205,8 @@ def _shapes(tx: Tx, schema: _Schema) -> list[TableShape]:
 def _shape(name: str, table: ReplicatedTable) -> TableShape:
     return TableShape(
         name=name,
-        key=[_column(each) for each in table.key],
-        columns=[_column(each) for each in table.columns.values()],
+        key=[_column(each) for each in table.key if not is_internal(each.name)],
+        columns=[_column(each) for each in table.columns.values() if not is_internal(each.name)],
         strict=table.strict,
         rowid_key=table.rowid_key,
         aliases=table.aliases,
