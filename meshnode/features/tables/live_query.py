@@ -86,15 +86,19 @@ async def query_rows(
 async def run_once(prepare: Callable[[], LiveQuery]) -> tuple[LiveQuery, list[Any]]:
     """Run a query on a thread of its own, and return it, closed, with its rows. Cancelling interrupts it."""
     started: list[LiveQuery] = []
+    cancelled = False
 
     def run() -> tuple[LiveQuery, list[Any]]:
         with closing(prepare()) as query:
             started.append(query)
+            if cancelled:  # during `prepare`, when there was no query to interrupt
+                query.interrupt()
             return query, query.poll() or []
 
     try:
         return await asyncio.to_thread(run)
     except asyncio.CancelledError:
+        cancelled = True
         for query in started:
             query.interrupt()
         raise
@@ -294,6 +298,8 @@ class LiveQuery:
         if self._limits:
             self._reader.limit_values(self._limits.value_bytes or self._limits.bytes)
         denied = self._limits.denied_functions if self._limits else ()
+        if self._ended:  # SQLite ignores an interrupt that comes before the statement starts
+            return [], []
         try:
             cursor = self._reader.select(tx, self._sql, self._params, self._reads, denied)
             if cursor.description is None:

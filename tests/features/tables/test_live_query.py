@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
+import threading
 from collections.abc import AsyncIterator
 from contextlib import closing
 from dataclasses import dataclass
@@ -121,3 +122,28 @@ async def test_closing_interrupts_an_endless_query(node: LocalNode) -> None:
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await task
+
+
+async def test_a_query_that_is_cancelled_while_it_opens_does_not_run(node: LocalNode) -> None:
+    files, calls = await node._query_files(), []
+    opening, cancelled, closed = (threading.Event() for _ in range(3))
+
+    class SlowQuery(live_query.LiveQuery):
+        def __init__(self) -> None:
+            super().__init__(files, "SELECT called()", (), dict)
+            self._reader._connection.create_function("called", 0, lambda: calls.append(1))
+            opening.set()
+            cancelled.wait(PATIENCE_S)
+
+        def close(self) -> None:
+            super().close()
+            closed.set()
+
+    task = asyncio.create_task(live_query.run_once(SlowQuery))
+    assert await asyncio.to_thread(opening.wait, PATIENCE_S)
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+    cancelled.set()
+    assert await asyncio.to_thread(closed.wait, PATIENCE_S)
+    assert calls == []
