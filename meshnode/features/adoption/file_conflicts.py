@@ -270,7 +270,8 @@ def _next_change(tx: Tx) -> int:
     """Return the next sequence number, and now and then delete old resolved conflicts."""
     change = meta.read_counter(tx, meta.NEXT_CONFLICT_CHANGE)
     meta.write(tx, meta.NEXT_CONFLICT_CHANGE, change + 1)
-    if change % _CLOSED_KEPT == 0:
+    (previous,) = tx.execute("SELECT coalesce(max(change), 0) FROM meshnode_file_conflicts").fetchone()
+    if change // _CLOSED_KEPT > previous // _CLOSED_KEPT:  # the engine shares the counter, so numbers are skipped
         sql = "DELETE FROM meshnode_file_conflicts WHERE status = 'resolved' AND NOT active AND change < ?"
         tx.execute(sql, (change - _CLOSED_KEPT,))
     return change
