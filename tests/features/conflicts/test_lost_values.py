@@ -7,6 +7,7 @@ import pytest
 from support.working_copies import adopted, agreed, listed, sync, used_separately, with_profile
 
 from meshnode.engine.core import ancestry_periods
+from meshnode.store.log import event_log, history_gaps
 from meshnode.testing import LocalMesh
 
 SCHEMA = "CREATE TABLE t (id TEXT PRIMARY KEY, v)"
@@ -87,3 +88,38 @@ def test_an_edit_that_loses_to_a_write_from_before_the_upgrade(tmp_path, value):
     b.receive(a)
     assert agreed(members, VALUES) == [("later",)]
     choose(members, a, value)
+
+
+def write_during_release(folder, released, other, *, other_is_later):
+    """Return two devices that have both written a cell while the second one's file is released."""
+    a, b = with_profile(folder, SCHEMA, None, "INSERT INTO t VALUES ('k', 'first')")
+    a.do("UPDATE t SET v = 'second'")
+    sync(a, b)
+    b.release()
+    a.time.now_ms += 2000
+    a.query("UPDATE t SET v = ?", other)
+    a.settle()
+    b.receive(a)
+    b.time.now_ms += -1000 if other_is_later else 1000
+    b.query("UPDATE t SET v = ?", released)
+    return a, b
+
+
+@pytest.mark.parametrize(("released", "other"), [(None, "edited"), ("first", "edited"), ("edited", None)])
+def test_a_null_or_an_earlier_value_against_a_later_edit_during_a_release(tmp_path, released, other):
+    a, b = members = write_during_release(tmp_path, released, other, other_is_later=other == "edited")
+    b.adopt()
+    assert agreed(members, VALUES) == [("edited",)]
+    choose(members, a, released if other == "edited" else other)
+
+
+def test_a_released_files_null_is_kept_if_the_log_lacks_the_value_that_it_cleared(tmp_path):
+    _, b = write_during_release(tmp_path, None, "edited", other_is_later=True)
+
+    def drop_history(_, tx):
+        event_log.remove(tx, [1, 2])
+        history_gaps.record(tx, None, history_gaps.Gap(history_gaps.ARRIVING, b.time.now_ms))
+
+    b.transact(drop_history)
+    b.adopt()
+    assert [(each.detail.first.value, each.detail.second.value) for each in b.conflicts()] == [(None, "edited")]

@@ -56,7 +56,7 @@ class Unsigned(msgspec.Struct, array_like=True):
     nulls: list[str] = []  # cells of a found row that the mesh left null, which the file may not have seen
     new_key: bytes | None = None  # for a delete that was a key change: the row that continues this one
     was_postponed: bool = False  # an earlier part of this change was postponed, so checkouts have run without the row
-    reverted: list[str] = []  # cells of a found row that showed the mesh's value, and now have null or an earlier one
+    reverted: list[str] = []  # cells of a found row in which the file has replaced a value that it had shown
 
 
 class Role(IntEnum):

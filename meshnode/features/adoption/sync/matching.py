@@ -31,6 +31,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
+from itertools import takewhile
 from typing import Any, Final
 
 import msgspec
@@ -143,9 +144,7 @@ class Matcher:
         lacks_history = removed_ranges.any_of(tx, (removed_ranges.COMPACTED, removed_ranges.EVICTED))
         lacks_history = lacks_history or gaps.has_declined_history(tx) or history_gaps.is_arriving(tx)
         for key, events in whole_rows.histories(tx, table.no, list(self._ambiguous)):
-            # With part of the log missing, a cell that changed after the last checkout may have had the file's value.
-            cutoff_ms = self._synced_ms if lacks_history else self._ambiguous[key].at_ms
-            self._mark_edits(workspace, key, events, cutoff_ms)
+            self._mark_edits(workspace, key, events, lacks_history=lacks_history)
         # Remove the indexes of `_by_unique_value`, and the queue entries of the discarded base.
         for at in range(len(self._indexes)):
             tx.execute(f"DROP INDEX IF EXISTS meshnode_match_{table.no}_{at}")
@@ -155,12 +154,14 @@ class Matcher:
             (table.no, table.no),
         )
 
-    def _mark_edits(self, workspace: Workspace, key: bytes, events: Sequence[Event], cutoff_ms: int) -> None:
+    def _mark_edits(self, workspace: Workspace, key: bytes, events: Sequence[Event], *, lacks_history: bool) -> None:
         """Record in a written row's base which of its differing cells are edits, rather than outdated values.
 
-        An edit is a value that is in none of the row's `events`, in a cell that is unchanged since `cutoff_ms`.
+        An edit is a value that is in none of the row's `events`, in a cell that the mesh has not changed since.
         `_ambiguous` has each written row's differing columns.
         """
+        # With part of the log missing, a cell that changed after the last checkout may have had the file's value.
+        cutoff_ms = self._synced_ms if lacks_history else self._ambiguous[key].at_ms
         tx, row = workspace.tx, (self._table.no, key)
         base = base_rows.get(tx, row)
         stored = store_rows.load(tx, self._table, key)
@@ -175,9 +176,10 @@ class Matcher:
         foreign_keys = {name for each in self._table.app.references for name in each.columns}
         reverted = []
         for name in (each for each in self._ambiguous[key].columns if each not in edited):
-            if name not in foreign_keys and self._has_shown(workspace, key, stored.newest([name])):
+            value, writes = base.file_row.get(name), _cell_writes(events, stored, name)
+            if name not in foreign_keys and self._has_replaced(workspace, key, writes, value):
                 reverted.append(name)
-            elif base.file_row.get(name) is None:
+            elif value is None and (lacks_history or self._may_have_had_value(workspace, key, writes)):
                 self._keep_null(workspace, key, stored, name)
         # Only the store's values that the file has shown enter the base. Signing makes conflicts of the others.
         seen = [name for name in edited if self._has_shown(workspace, key, stored.newest([name]))]
@@ -193,15 +195,24 @@ class Matcher:
         )
         base_rows.replace(tx, row, base, replace(base, values=values, kept=kept, unsigned=unsigned))
 
+    def _has_replaced(self, workspace: Workspace, key: bytes, writes: list[Version], value: Any) -> bool:
+        """Return whether the file has shown a write that is later than any of its `value`, so that is not outdated."""
+        later = takewhile(lambda each: not same_value(each.value, value), writes)
+        return any(self._has_shown(workspace, key, each.rank) for each in later)
+
+    def _may_have_had_value(self, workspace: Workspace, key: bytes, writes: list[Version]) -> bool:
+        """Return whether the latest of a cell's writes that may have reached the file is not null."""
+        noticed_ms = max(self._synced_ms, self._ambiguous[key].at_ms)
+        gap = CaptureGap([self._table.app.name], self._synced_ms, noticed_ms, self._state.released_position or None)
+        values = (each.value for each in writes if missed_deletes.predates(workspace, gap, each.rank))
+        return next(values, None) is not None
+
     def _keep_null(self, workspace: Workspace, key: bytes, stored: StoreRow, name: str) -> None:
-        """Record a conflict if the application may have cleared a value. Signing takes the null for an unset cell."""
-        rank, cleared_ms = stored.newest([name]), self._ambiguous[key].at_ms
-        log_end = self._state.released_position or None
-        gap = CaptureGap([self._table.app.name], self._synced_ms, max(self._synced_ms, cleared_ms), log_end)
-        if not missed_deletes.predates(workspace, gap, rank) or name in workspace.latest_columns(self._table):
-            return  # the file never had the value, or the merge rule `latest` allows no conflict
-        ours = Version.local(workspace.context.site, cleared_ms, None)
-        theirs = Version(rank, stored.values.get(name))
+        """Record a conflict for a value that the application may have cleared. Signing takes the null as unset."""
+        if name in workspace.latest_columns(self._table):
+            return  # that merge rule allows no conflict
+        ours = Version.local(workspace.context.site, self._ambiguous[key].at_ms, None)
+        theirs = Version(stored.newest([name]), stored.values.get(name))
         file_conflicts.keep_value(workspace.tx, (self._table.no, key), name, ours, theirs, workspace.now_ms)
 
     def _has_shown(self, workspace: Workspace, key: bytes, rank: Rank) -> bool:
@@ -692,6 +703,14 @@ def _terms(unique: Unique) -> list[str]:
 def _is_unset(table: BoundTable, column: str, value: Any) -> bool:
     """Return whether a value is null or the column's default."""
     return value is None or same_value(value, table.checks.defaults.get(column))
+
+
+def _cell_writes(events: Sequence[Event], stored: StoreRow, column: str) -> list[Version]:
+    """Return a cell's current value, and then its earlier ones from the latest back. A delete counts as a null."""
+    current = Version(stored.newest([column]), stored.values.get(column))
+    writes = (each for each in reversed(events) if each.columns is None or column in each.columns)
+    earlier = (Version(each.rank, (each.columns or {}).get(column)) for each in writes if each.rank < current.rank)
+    return [current, *earlier]
 
 
 def _has_had(events: Sequence[Event], column: str, value: Any) -> bool:

@@ -467,6 +467,10 @@ class _RowSigner:
         if rival_rank is None and not is_edit and unsigned.action is Action.FOUND:
             rival_rank = stored.state.tombstone  # the value may be an old one, which a delete has cleared since
         if rival_rank is not None:
+            # A found row's base lacks the cells that its file has not shown, which must not pass for seen nulls.
+            is_unseen = unsigned.action is Action.FOUND and name not in self._base.values
+            if is_edit and is_unseen and stored.values.get(name) is None:
+                self._contest(stored).record(name, value, rival_rank)
             return self._contest(stored).cell_wins(unsigned, name, value, rival_rank)
         if name in unsigned.nulls and not same_value(value, self._table.checks.defaults.get(name)):
             # The mesh's row was inserted with a null here. That has no event, but still conflicts with the value.
