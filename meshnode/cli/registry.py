@@ -45,7 +45,7 @@ GROUP_TITLES: Final = {
 COMMANDS: Final = (
     CommandSpec("demo", "start", "run a demo with three local nodes", ["demo", "demo --keep homes"]),
     CommandSpec("init", "start", "create a mesh", ["init --name desk", "init --passphrase --encrypt"]),
-    CommandSpec("join", "start", "join a mesh with an invite", ["join - --name lap < invite.txt"]),
+    CommandSpec("join", "start", "join a mesh with an invite", ["join - --yes --name lap < invite.txt"]),
     CommandSpec(
         "up", "start", "run the node in the foreground", ["up --port 4747", "up --log-format json --log-level warning"]
     ),

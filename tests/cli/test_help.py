@@ -10,7 +10,9 @@ from pathlib import Path
 
 import pytest
 from support.command import meshnode
+from support.nodes import loopback
 
+from meshnode import Node
 from meshnode.cli.commands.about.help import parser_of
 from meshnode.cli.help.command_tree import Command, all_commands, build_command_tree
 from meshnode.cli.help.formatter import filled
@@ -67,6 +69,22 @@ def test_every_example_parses(name: str) -> None:
         module, _ = parsed(arguments)
         assert (program, arguments[: len(name.split())]) == ("meshnode", name.split())
         assert callable(module.run)
+
+
+def test_help_placeholders_are_expanded() -> None:
+    texts = [each.about for command in commands().values() for each in (*command.options, *command.arguments)]
+    assert [text for text in texts if "%(" in text] == []
+
+
+async def test_the_join_example_joins_a_mesh(tmp_path: Path) -> None:
+    (example,) = examples_of("join")
+    _, *arguments = shlex.split(example.removesuffix(" < invite.txt"))
+    (tmp_path / "lap").mkdir(mode=0o700)
+    (tmp_path / "lap" / "config.toml").write_text('listen = "127.0.0.1"\nmdns_enabled = false\n')
+    async with Node(tmp_path / "desk", config=loopback()) as desk:
+        joined = await meshnode(*arguments, home=tmp_path / "lap", stdin=(await desk.invite()).invite.encode())
+        assert joined.code == 0, joined.err
+        assert [peer.name for peer in await desk.peers()] == ["lap"]
 
 
 def test_reference_tables_name_existing_commands() -> None:

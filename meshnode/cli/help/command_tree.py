@@ -123,5 +123,5 @@ def _metavar(action: argparse.Action) -> str:
 
 
 def _about(action: argparse.Action) -> str:
-    """Return an argument's help text on one line, without argparse's escaping of `%`."""
-    return " ".join((action.help or "").replace("%%", "%").split())
+    """Return an argument's help text on one line, with placeholders such as `%(default)s` expanded."""
+    return " ".join(((action.help or "") % vars(action)).split())
