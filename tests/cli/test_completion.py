@@ -20,11 +20,13 @@ from pathlib import Path
 
 import pytest
 from support.command import TIMEOUT_S, meshnode
+from support.working_copies import listed, sync, with_profile
 
 from meshnode.cli.completion.kinds import ASKED
 from meshnode.cli.completion.scripts import CommandCompletion, entries, script
 from meshnode.cli.completion.words import completion_words
 from meshnode.cli.help.command_tree import build_command_tree
+from meshnode.store.tables.completion_names import list_names
 
 SHELLS = ("bash", "zsh", "fish")
 INSTALLED_SHELLS = [pytest.param(shell, marks=pytest.mark.needs(shell)) for shell in SHELLS]
@@ -208,6 +210,28 @@ def test_reading_candidates_has_no_side_effects(home: Path) -> None:
         shutil.move(file, home / "elsewhere")
     (home / "config.toml").write_text('database = "elsewhere/meshnode.db"\n')
     assert completion_words("tables", str(home)) == [HOSTILE, "notes"]
+
+
+def test_an_adopted_table_is_offered_by_its_plain_name(tmp_path: Path) -> None:
+    a, _ = with_profile(tmp_path, "CREATE TABLE notes (id INTEGER PRIMARY KEY, title)", None)
+    with closing(sqlite3.connect(a.bench.path)) as connection:
+        assert list_names(connection, "tables") == ["notes"]
+
+
+def test_open_conflicts_of_an_adopted_file_are_offered(tmp_path: Path) -> None:
+    schema = "CREATE TABLE t (id TEXT PRIMARY KEY, name UNIQUE, price)"
+    a, b = with_profile(tmp_path, schema, None, "INSERT INTO t VALUES ('x', 'x', 0)")
+    for device in (a, b):
+        device.do(f"UPDATE t SET price = {device.number}")
+        device.do(f"INSERT INTO t VALUES ({device.number}, 'same', {device.number})")
+    sync(a, b)
+    with closing(sqlite3.connect(a.bench.path)) as connection:
+        conflicts = listed([a])
+        assert len(conflicts) == 2
+        assert set(list_names(connection, "conflicts")) == {each.id.hex()[:8] for each in conflicts}
+        for conflict in conflicts:
+            a.resolve(conflict, first=True)
+        assert list_names(connection, "conflicts") == []
 
 
 async def test_words_option_prints_the_candidates(home: Path) -> None:
