@@ -122,9 +122,10 @@ def open_count(tx: Tx, now_ms: int) -> int:
 
 
 def expired_count(tx: Tx, now_ms: int) -> int:
-    """Count the stored invites that expired unused."""
+    """Count the stored invites that were still open when they expired."""
     row = tx.execute(
-        "SELECT count(*) FROM meshnode_invites WHERE expires_ms < ? AND consumed_by IS NULL", (now_ms,)
+        "SELECT count(*) FROM meshnode_invites WHERE expires_ms < ? AND tries < ? AND consumed_by IS NULL",
+        (now_ms, limits.INVITE_TRIES),
     ).fetchone()
     return int(row[0])
 

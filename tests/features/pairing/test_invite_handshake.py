@@ -562,6 +562,14 @@ async def test_withdrawing_a_closed_invite_reports_why_it_failed(inviter: Device
             withdraw(gone)
 
 
+def test_withdrawn_and_denied_invites_do_not_count_as_expired(inviter: Device, time: TestTime) -> None:
+    withdrawn, denied, unused = (make_invite(inviter) for _ in range(3))
+    inviter.run(lambda tx: invite_validation.withdraw(inviter.context, tx, withdrawn.invite_id))
+    inviter.run(lambda tx: invite_store.request_approval(tx, denied.invite_id, PHONE.public_key, "phone", time.now_ms))
+    SyncInviteStore(inviter).decide(short_text(PHONE.site), approve=False)
+    assert inviter.run(lambda tx: invite_store.expired_count(tx, unused.expires_ms + 1)) == 1
+
+
 def test_an_invite_survives_a_restart(inviter: Device) -> None:
     invite = make_invite(inviter)
     again = inviter.reopened()
