@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import platform
 import sqlite3
+import sys
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass
@@ -44,9 +44,8 @@ async def probe_versions(context: DiagnosticContext) -> VersionFacts:
     """Read the software versions of this process."""
     # An encrypted database uses SQLCipher's copy of SQLite.
     sqlite = sqlite3 if context.file is None else context.file.sqlite
-    major, minor, patch = platform.python_version_tuple()
     return VersionFacts(
-        (int(major), int(minor), int("".join(filter(str.isdigit, patch)) or 0)),
+        sys.version_info[:3],
         sqlite.sqlite_version_info,
         __version__,
         await asyncio.to_thread(lambda: tuple((name, _version(name)) for name in PACKAGES)),

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace as changed
@@ -14,6 +16,8 @@ from meshnode.api.views.doctor import FindingView, worst
 from meshnode.api.views.members import MemberView
 from meshnode.api.views.replication import SyncStateView
 from meshnode.features.doctor import adopted, database, home, keys, mesh, network, ports, rows, software
+from meshnode.features.doctor.context import DiagnosticContext
+from meshnode.home.directory import Home
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, SKEW_MS
 from meshnode.store.log.event_log import RECOVERY_HINT
 
@@ -442,6 +446,14 @@ def test_version_mismatch_with_the_node_warns() -> None:
     assert software.evaluate_program("meshnode/1", "meshnode/1") == []
     (finding,) = software.evaluate_program("meshnode/1", "meshnode/2")
     assert finding.verdict == "warn"
+
+
+async def test_a_release_candidate_number_is_not_a_patch_level(tmp_path: Path) -> None:
+    context = DiagnosticContext(Home(tmp_path), NOW)
+    version = "3.14.0rc2 (main, Aug 14 2025, 12:00:00) [GCC 14.2.0]"
+    with patch.multiple("sys", version=version, version_info=(3, 14, 0, "candidate", 2)):
+        facts = await software.probe_versions(context)
+    assert facts.python == (3, 14, 0)
 
 
 def test_each_interface_is_described() -> None:
