@@ -10,10 +10,16 @@ from pathlib import Path
 import pytest
 from support.command import TIMEOUT_S, meshnode, start
 from support.forks import Running
+from support.nodes import free_port, loopback, pair_of_homes
 
+from meshnode import Node
 from meshnode.cli.commands.start.up import _up
 from meshnode.cli.main import parsed
 from meshnode.errors import BusyError
+from meshnode.limits import SKEW_MS
+from meshnode.model.hlc import Hlc
+from meshnode.runtime.engine import Engine
+from meshnode.store.sqlite import meta
 
 ADD_NOTES = ("table", "add", "notes", "--key", "id:TEXT", "--column", "title:TEXT")
 
@@ -57,6 +63,24 @@ async def test_up_creates_a_mesh_and_serves_commands(tmp_path: Path) -> None:
     assert not (home / "control.sock").exists()
     alone = await meshnode("get", "notes", "id=n1", "--output", "json", home=home)
     assert alone.json == {"id": "n1", "title": "Milk"}
+
+
+async def test_a_clock_warning_is_not_logged_as_the_reason_for_retirement(tmp_path: Path) -> None:
+    def advance_clock(engine: Engine) -> None:
+        with engine.context.transaction() as tx:
+            meta.write_clock(tx, Hlc(meta.read_clock(tx).physical + 100 * SKEW_MS, 0))
+
+    _, home = await pair_of_homes(tmp_path, (free_port(), free_port()))
+    async with Node(home, config=loopback()) as node:
+        await node.leave(timeout_s=0)
+        await node.storage.write(advance_clock)
+    process = await up(home)
+    status = await meshnode("status", "--output", "json", home=home)
+    process.send_signal(signal.SIGTERM)
+    async with asyncio.timeout(TIMEOUT_S):
+        _, log = await process.communicate()
+    assert status.json["clock_warning"]
+    assert "this device was retired" in log.decode()
 
 
 async def test_sighup_during_startup_does_not_stop_the_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -74,6 +74,7 @@ async def _up(options: argparse.Namespace) -> None:
     home = home.reloaded()
 
     from meshnode.control.server import serve_node
+    from meshnode.model.authorization import RETIRED_HERE
     from meshnode.node.node import Node
     from meshnode.util.gc_tuning import tune_gc
 
@@ -90,7 +91,7 @@ async def _up(options: argparse.Namespace) -> None:
             print(f"meshnode {status.short} is up {where}; stop it with Ctrl-C", file=sys.stderr)
         notify("READY=1", os.environ)
         if status.retired:
-            log_event(LOG, logging.WARNING, LogEvent.RETIRED, reason=status.warnings[0])
+            log_event(LOG, logging.WARNING, LogEvent.RETIRED, reason=RETIRED_HERE)
         stopped, closed = asyncio.ensure_future(stop.wait()), asyncio.ensure_future(node.wait_closed())
         done, _ = await asyncio.wait({stopped, closed}, return_when=asyncio.FIRST_COMPLETED)
         notify("STOPPING=1", os.environ)
