@@ -18,7 +18,7 @@ from meshnode.model.member import Member
 from meshnode.model.membership import Membership
 from meshnode.model.scope import WILDCARD
 from meshnode.model.site import short_text, site_text
-from meshnode.runtime.site_lookup import find_site, named_sites
+from meshnode.runtime.site_lookup import NamedSite, find_site, named_sites
 from meshnode.store.delivery import frontier, outbound_stream, peers
 from meshnode.store.delivery.backfills import BackfillSelector
 from meshnode.store.log import notices
@@ -103,7 +103,7 @@ def request_from_members(
         if entry is not None and not context.policy.takes(entry.schema, entry.name, entry.table_class):
             raise UsageError(f"table {entry.text!r} is not replicated here: its class or the scope excludes it")
         name = name if entry is None else entry.name  # an adopted table may replicate under a marked name
-        for member in members:
+        for member in named_sites(tx, members):
             number = context.sites.number(tx, member.site)
             # This asks only for the events that still determine rows, not for the whole history.
             request = request_covering(context, tx, number, schema, name)
@@ -111,7 +111,7 @@ def request_from_members(
     return asked
 
 
-def _request_view(member: Member, request: Request, linked: bool) -> AskedView:
+def _request_view(member: NamedSite, request: Request, linked: bool) -> AskedView:
     return AskedView(
         site=site_text(member.site),
         short=short_text(member.site),

@@ -111,6 +111,18 @@ async def test_a_peer_is_named_by_site_or_name(tmp_path: Path) -> None:
             await a.request_sync(table=TABLE)
 
 
+async def test_a_sync_request_shows_the_current_name_of_a_member(tmp_path: Path) -> None:
+    ports = free_port(), free_port()
+    homes = await pair_of_homes(tmp_path, ports)
+    async with (
+        Node(homes[0], config=loopback(port=ports[0], name="renamed")) as a,
+        Node(homes[1], config=loopback(ports[0], port=ports[1])) as b,
+    ):
+        await linked(b, a)
+        await complete(a, b)
+        assert [each.name for each in (await b.request_sync("renamed")).asked] == ["renamed"]
+
+
 async def test_a_sync_request_fetches_missing_events_immediately(tmp_path: Path) -> None:
     async with two_nodes(tmp_path) as (a, b):
 
