@@ -102,6 +102,7 @@ class Preparation:
         if is_migrating:
             self._await_migration(db)
         self._prepared = None
+        # The file's version or tables may have changed, so they must be published again.
         session.is_announced = False
         if to_create and not is_migrating:
             with app_file.transaction(db, write=True):
@@ -163,6 +164,7 @@ class Preparation:
             self._bind(tables, unwatched, local, setup.renamed_columns(catalog))
         else:  # every row will be matched anyway
             self._bind(tables, [], local, {})
+        # Leave out a table whose ids are too high to have room for blocks above them.
         numbered = [each.app for each in session.numbered if id_blocks.can_number(id_blocks.largest_id(db, each.app))]
         if has_base and setup.is_installed(catalog, tables, numbered) and not self._has_wrong_sequence(db, numbered):
             self._prepared = (catalog, session.options)
@@ -498,6 +500,7 @@ class Preparation:
                 id_blocks.raise_sequence(db, table.app, session.blocks, largest[table.no])
             if stamp is not None:
                 app_file.write_stamp(db, stamp)
+            # Loading the schema for a checkout shows which of the application's triggers cannot run here.
             failed = checkout_schema.load(db, tables)
         self._just_raised_sequences = True
         self.warnings = [

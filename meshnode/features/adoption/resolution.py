@@ -209,6 +209,7 @@ def write_version(
     writes = [(stored.values, changed)]
     for _, duplicate in base_rows.rows_with(workspace.tx, *row, Role.DUPLICATE):  # so that they stay one row
         writes.append((duplicate.values, merged_rows.shared_cells(table.app, duplicate, changed)))
+    # `payloads` splits a write that is too large for one event.
     return [table.change(key, part) for key, each in writes for part in limits.payloads(each, len(row[1])) if part]
 
 
@@ -272,7 +273,7 @@ def restore_parents(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
                 continue
             seen.add((parents.no, key))
             parent = base_rows.get(workspace.tx, (parents.no, key))
-            if not stored.whole:
+            if not stored.whole:  # deleted, though a concurrent edit may have left some cells
                 restored = repairs.restore_row(workspace, parents, key, parent)
                 changes += restored
                 parent = BaseRow(dict(stored.values))

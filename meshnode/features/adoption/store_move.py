@@ -216,6 +216,7 @@ def _unsigned_keys(source: Tx, table: ReplicatedTable) -> set[_Key]:
 
 def _record_file(source: Tx, tx: Tx, path: str, tables: Sequence[ReplicatedTable]) -> None:
     """Record the old file as adopted. Its keys get no birth tokens, because the mesh already uses them as they are."""
+    # A migration tool's tables stay local, or other devices would take its migrations for their own.
     names = [table.text for table in tables if not ledgers.has_tool_name(table.text)]
     journal = meta.read(tx, OLD_JOURNAL) or "wal"
     flags = Profile().with_tables(names, ids=Ids.OWN)

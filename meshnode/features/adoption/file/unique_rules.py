@@ -42,6 +42,7 @@ def _with_stated(table: AppTable, stated: TableProfile, targets: Iterable[Unique
     rules = [each for each in stated.unique if {*each.columns, *each.where} <= {*table.names}]
     if stated.ids is Ids.DENSE and table.rowid_key:
         rules.append(UniqueRule(table.key_names, OnClash.RENUMBER))
+    # `claimed` has the columns that any unique index reads.
     uniques, claimed = list(table.uniques), set(table.claimed)
     # These columns cannot be renumbered, so a clash just hides a row: foreign keys, and non-key columns that others
     # refer to, because such a reference would not say which of the two rows to follow.

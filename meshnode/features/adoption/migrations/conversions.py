@@ -107,6 +107,7 @@ class Conversions:
         """Return the clocks of the writes that an event's ancestry names, and that have not arrived or are gone."""
         included = converted.included(column)
         latest = {site: included.last_of(site) for site in self._workspace.context.membership.by_site}
+        # A reading and its site form the first CLOCK_BYTES of a rank. It is 0 if no write of that site is included.
         clocks = {reading.to_bytes(SITE_OF_RANK.start) + site for site, reading in latest.items() if reading}
         return clocks - {rank[:CLOCK_BYTES] for rank in self._writes}
 
@@ -136,6 +137,7 @@ class Conversions:
 
 def _includes(write: Write, other: Write, column: str) -> bool:
     """Return whether a write's author had seen another write to a column. Without ancestry, the clocks decide."""
+    # `claims` is a write's ancestry: the record of the earlier writes that its author had seen.
     if write.claims is None or other.claims is None:
         return other.rank <= write.rank
     return other.rank in write.included(column)

@@ -38,6 +38,7 @@ def version_differences(tx: Tx, file: AdoptedFile) -> dict[str, Order]:
     site = meta.read_bytes(tx, meta.SITE)
     others: dict[bytes, AppVersion] = {}  # of the members' files that share a table with this one
     for table in mesh.tables.values():
+        # Each member has its own number for the file that contains this table.
         files = {member: each.file for member, _, each in table.in_files()}
         if files.get(site) == file.no:
             others.update({member: version for member in files if (version := table.version_at(member))})

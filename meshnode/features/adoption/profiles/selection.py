@@ -51,6 +51,7 @@ def select(
         recognized = ChosenProfile()
         if shipped and not has_old_member:
             recognized = ChosenProfile(shipped, at_ms=context.env.wall_ms())
+        # A new file gets the members' profile, or none if they sync without one, and only otherwise the recognized one.
         return members.for_new_file(recognized) if is_new else options.chosen
 
     chosen = host.transact(job)

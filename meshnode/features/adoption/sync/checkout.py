@@ -94,6 +94,7 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits
     affected = AffectedRows(workspace)
     repairs = Repairs(workspace, affected.before, affected.verdicts)
     postponed = [row for row in file_conflicts.awaiting_repair(tx) if row[0] in workspace.tables]
+    # A row that is hidden over its id can be renumbered once a neighboring id shows that the ids are a counter.
     rows = list(dict.fromkeys([*batch.rows, *postponed, *id_clashes.hidden_neighbors(workspace, batch.rows)]))
     # A repair writes events, so its rows are decided again until no repair is left.
     while rows:
@@ -117,11 +118,13 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits
         "INSERT INTO meshnode_undo VALUES (?, ?, ?)", [(*row, base and base_rows.pack(base)) for row, base in undo]
     )
     _record_hidden(workspace, affected, repairs.postponed, result)
+    # Concurrent changes of parent can make a row its own ancestor, which gets a conflict too.
     cycles.record(workspace, affected.before, affected.after)
     if gap is not None:
         # A row that now enters the file may be one that the application deleted during the gap.
         shown = (row for row, base in affected.after.items() if base is not None and not base.hidden)
         missed_deletes.record(workspace, gap, (row for row in shown if affected.before[row] is None))
+    # Close each conflict that offers the same choice as another, so that the user is asked only once.
     cursor = workspace.context.cache(_ConflictCursor)
     cursor.change = repeated_conflicts.close_repeated_values(tx, cursor.change)
     return result

@@ -57,6 +57,7 @@ class FileEdits:
         pairs = {row: self._shown[row] for row in self._edited}
         rekeyed_by_app = self._join_key_changes(pairs)
         # A row that takes a unique value from another which stays in the file must be written after it.
+        # A row's `claims` are its encoded unique values.
         all_pairs = {**self._shown, **pairs}
         in_use = {(row[0], claim) for row, (old, new) in all_pairs.items() if old and new for claim in old.claims}
         edits = []

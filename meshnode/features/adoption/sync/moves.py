@@ -129,6 +129,7 @@ class _Mover:
             tx = self._workspace.tx
             stored = store_rows.load(tx, self._workspace.tables[row[0]], row[1])
             base = base_rows.get(tx, row)
+            # A row is `whole` unless it is deleted, or is only what an edit has left of a deleted row.
             if stored is None or not stored.whole or base is None or base.unsigned is not None:
                 self._refuse(row, "it has a change that is not synced yet")
                 stored = None
@@ -148,6 +149,7 @@ class _Mover:
         elif base is not None and any(map(limits.value_problem, base.kept.values())):  # `kept`: only in the file
             self._refuse(row, "it has a value that cannot sync")
         elif present is None or not present.state.exists:
+            # The copy also needs the values that the row has only under its columns' former names.
             carried = store_rows.carry_over(workspace.tx, table, stored, workspace.bindings[table.no].renamed)
             return create_row(workspace, table, present, values, cells_of(table, {**values, **carried}))
         elif differing(present.values, values, table.app.columns):
@@ -178,6 +180,7 @@ def _children(workspace: Workspace, row: RowId, old: Values, new: Values) -> Ite
     for child_table in workspace.tables.values():
         for reference in (each for each in child_table.app.references if each.parent == table.app.name):
             names = table.key_names if reference.target.is_key else reference.parent_columns
+            # Children are indexed by this encoding of the referenced values. It is None if one of them is null.
             claim = reference.target.claim([old.get(name) for name in reference.parent_columns])
             if claim is None or not differing(old, new, names):
                 continue
