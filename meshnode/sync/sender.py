@@ -208,6 +208,7 @@ class Sender:
         self.peer_links = sites
         if may_have_lost_one:
             self._stage_wanted = True
+            # Earlier reports left out the authors whose offers were delayed.
             self._watermarks_wanted = True
 
     def hurry(self) -> None:
@@ -234,6 +235,7 @@ class Sender:
         _check_indexes_untrusted(ack, oldest)
         self._unsettled.popleft()
         self._settled_no, self._settled_digest = ack.no, ack.digest
+        # An ack measures the peer's rate only while there is a backlog.
         self._window.settled(ack.no, now_ms, more=self._has_backlog)
         self._acks.append(
             Settlement(ack.no, ack.digest, tuple(ack.rejected), ack.wanted or (), ack.hlc, dropped=ack.dropped)
@@ -354,6 +356,7 @@ class Sender:
             if self._watermarks_blocked:  # events remain to be staged first, so ask again after the next ack
                 self._watermarks_wanted = True
                 self._watermarks_at = now_ms
+        # `seen_to` is set if the job scanned the log for offers. Events left `waiting` start the delay.
         if self._offer_delay is not None and result.seen_to is not None:
             self._offer_delay.log_scanned(result.seen_to, now_ms, waiting=result.waiting, more=result.more)
         new_frames = self._track_staged(result.frames)
@@ -420,10 +423,12 @@ class Sender:
         That epoch can be used as it is, whereas another restart would have to wait for the rate limit.
         """
         unknown_to_peer = self._peer_position is None or self._peer_position.epoch != self._epoch
+        # Only an epoch that starts at the settled cursor `_replaces` earlier ones.
         unused = self._settled_no == 0 and not self._replaces
         return unknown_to_peer and unused and rewind_wait_ms(self._rewound_ms, now_ms) > 0
 
     def _same_stream(self) -> bool:
+        """Return whether the last frame in the peer's hello is one from which this stream can continue."""
         assert self._epoch is not None
         return same_stream(
             self._peer_position,

@@ -100,6 +100,7 @@ class WatermarkTracker:
             signer.untracked.reject(hlc)
             return
         if group.reached < hlc:  # the watermark may still cover the earlier events
+            # Without a `destination`, the table is missing or unusable here, so its events are held.
             group.advance(held=target.destination is None or self._may_have_untracked_rejection(signer, group))
         group.reject(hlc)
 

@@ -104,6 +104,7 @@ class ConflictDetector:
         assert entry.no is not None
         is_watched = (entry.no, hash(key_bytes)) in self._watched.rows(self._tx)
         watched = conflict_store.watched(self._tx, entry.no, key_bytes) if is_watched else []
+        # A `derived` conflict follows from ancestry, and needs no inference.
         inferred = [each for each in watched if not each.derived]
         # An application that writes SQL to an adopted file sees only a conflict's winner.
         may_be_sql = entry.no in self._context.adopted and not self._from_api
@@ -128,6 +129,7 @@ class ConflictDetector:
             self._store(entry, key_bytes, found)
         for site in row.overflow:
             self._count_dropped(self._context.sites.number(self._tx, site))
+        # A write has replaced the winner of these, which subscribers must be told.
         for conflict in row.still_open:
             conflict_store.mark_changed(self._tx, conflict.id)
         for conflict, reason in row.ended:

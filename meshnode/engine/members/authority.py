@@ -148,6 +148,7 @@ def next_issued(context: Context, signer: bytes, subject: bytes) -> Hlc:
     """Advance the HLC past every effective record about the signer or the subject, and return it (profile §9)."""
     membership = context.membership
     last = max(context.clock, membership.latest_about(signer), membership.latest_about(subject))
+    # Voids are clocks that a clock repair has cancelled. The stride keeps a restored device from reusing clocks.
     issued = membership.skip_voids(signer, context.counters.stride.tick(last, context.env.wall_ms()))
     context.clock = issued  # saved with this transaction
     return issued
@@ -174,6 +175,7 @@ def _issue(
         raise MembershipError(f"cannot publish a membership change: {RETIRED_HERE}")
     body = body_at(next_issued(context, key.site, subject))
     _check_can_issue(context, key.site, body)
+    # The notice means that a peer has confirmed the system time, so it is the HLC that is wrong.
     if body.issued > future_limit(context.env.wall_ms()) and notices.is_active(tx, CLOCK_AHEAD):
         raise MembershipError(f"this change would be dated in the future, and peers would reject it. {HOW_TO_REPAIR}")
     data = seal_record(key, context.mesh_id, body)

@@ -50,6 +50,7 @@ def add_schema_records_untrusted(
         if isinstance(record.body, HistoryCut) and peer is not None:
             record_cut(context, tx, record.signer, record.body)
     if added:
+        # Adopted files watch the counter, and the hook applies the members' definitions to this device's tables.
         context.schema_records_added += added
         context.on_definitions(context, tx)
     return added, dropped

@@ -55,6 +55,7 @@ def declare(context: Context, tx: Tx, schema: str, name: str, rules: Mapping[str
     """
     if not rules:
         return
+    # A new revision must be higher than any that a member has published.
     learn_published(context, tx)
     entry, table = require_table(context, tx, schema, name)
     known = declared_rules.read(tx, table.no, table.aliases)
@@ -146,6 +147,7 @@ def _learn(context: Context, tx: Tx, definition: TableDefinition) -> None:
 
 def _store(context: Context, tx: Tx, table: ReplicatedTable, declarations: Mapping[str, Declaration]) -> None:
     declared_rules.write(tx, table.no, declarations)
+    # The cached definition of the table has the old rules.
     context.schema.definitions.pop(table.no, None)
 
 

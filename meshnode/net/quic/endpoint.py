@@ -168,6 +168,7 @@ class Endpoint:
         """Close every link with `code` and release the port."""
         if self._closed:
             return
+        # Stop first, or closing a live link would activate its standby.
         self.authenticator.stop()
         for connection in list(self._connections):
             connection.close_now(code, reason)

@@ -225,7 +225,7 @@ class Authenticator:
         )
         self._links[connection] = link
         self.counts.handshake("accepted", opened_by_us=connection.opened_by_us)
-        connection.use(link)
+        connection.use(link)  # its streams are delivered to the link from now on
         dial = self._dials.get(connection)
         if dial is not None and dial.on_proven is not None:
             dial.on_proven()

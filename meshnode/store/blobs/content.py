@@ -162,6 +162,7 @@ def drop_chunks(tx: Tx, stored: StoredBlob, numbers: Sequence[int]) -> None:
     # A stray row beyond the last chunk would keep the digests from ever matching the blob's address.
     tx.execute("DELETE FROM meshnode_blob_chunks WHERE blob_no = ? AND no >= ?", (stored.no, stored.blob.chunks))
     set_missing(tx, stored.no, len(missing_chunks(tx, stored)))
+    # Have the node look for blobs to download again.
     tx.blobs_touched = True
 
 
@@ -175,6 +176,7 @@ def set_missing(tx: Tx, number: int, chunks: int) -> None:
 def request(tx: Tx, blob: Blob) -> None:
     """Have a blob downloaded even if its table's attachments are on demand."""
     tx.execute("UPDATE meshnode_blobs SET requested = 1 WHERE hash = ? AND size = ?", blob)
+    # Have the node look for blobs to download again.
     tx.blobs_touched = True
 
 

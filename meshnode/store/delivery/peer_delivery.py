@@ -29,6 +29,7 @@ class PeerDelivery:
         stored = outbound_stream.read_outbound(tx, self._stream)
         self.staged = outbound_stream.read_staged(tx, self._stream, stored) if stored else []
         outbound = stored or Outbound(b"")
+        # This node's own events and relayed ones have separate cursors. `of(own=...)` picks one.
         self.acknowledged = outbound.cursors
         self.sent = outbound.after(self.staged).cursors
 

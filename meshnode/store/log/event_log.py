@@ -343,7 +343,7 @@ def unreadable(position: int) -> NoReturn:
 
 def remove(tx: Tx, positions: Collection[int]) -> None:
     """Delete events. The caller must record their positions in `removed_ranges`."""
-    tx.log_touched = True
+    tx.log_touched = True  # invalidates the caches of the log
     # The change feed and the row index both need the events' bytes, so they are updated first.
     changes.inline(tx, positions)
     row_hashes.remove(tx, positions)
@@ -352,7 +352,7 @@ def remove(tx: Tx, positions: Collection[int]) -> None:
 
 def restore_columns(tx: Tx, position: int, site_no: int, table_no: int, event: Event) -> None:
     """Repair a log row's metadata columns from its event."""
-    tx.log_touched = True
+    tx.log_touched = True  # invalidates the caches of the log
     # The cached checksums of this part of the log were computed from the damaged columns.
     tx.execute("DELETE FROM meshnode_log_sums WHERE chunk = ?", (position >> event_counts.CHUNK_BITS,))
     tx.execute(
@@ -376,7 +376,7 @@ def scan(tx: Tx, table_no: int, state: int, after: int, limit: int) -> Iterator[
 
 def set_states(tx: Tx, state: int, positions: Iterable[int]) -> int:
     """Update the state of held or unresolved events, and return how many changed."""
-    tx.log_touched = True
+    tx.log_touched = True  # invalidates the caches of the log
     changed = "UPDATE meshnode_log SET state = ? WHERE position = ? AND state <> ?"
     return int(tx.executemany(changed, [(state, each, state) for each in positions]).rowcount)
 
