@@ -128,6 +128,7 @@ async def catch_up(
         baseline = Baseline(Signatures(wall_ms()).verify)
         baseline.sample(ceiling_s)
         used, commits = (a.cpu_s(), b.cpu_s()), await b.commits()
+        # The WAL's sequence number counts checkpoints, which cost fsyncs besides those of the commits.
         sequence = wal_sequence(b.home.database_path)
         bytes_before = database_bytes(target)
         await b.client.set_online(True)

@@ -106,6 +106,7 @@ class BlockingTable(Generic[T]):
 
     def changes(self, *, since: int | None = None) -> BlockingIterator[Change[T]]:
         """Iterate over the changes after `since`, or from now on, blocking until each arrives."""
+        # Fix the position now, so that no write is missed while the subscription starts.
         since = self._node.beginning(since)
         return self._node.follow(lambda _: self._table.changes(since=since))
 
@@ -113,6 +114,7 @@ class BlockingTable(Generic[T]):
         self, callback: Callable[[Change[T]], object], *, since: int | None = None, failed: ErrorCallback | None = None
     ) -> Subscription[Change[T]]:
         """Call `callback` for each change, until the subscription is cancelled or the node closes."""
+        # Fix the position now, so that no write is missed while the subscription starts.
         since = self._node.beginning(since)
         return self._node.subscribe(lambda _: self._table.changes(since=since), callback, failed)
 

@@ -62,6 +62,7 @@ class OpenOptions(msgspec.Struct, frozen=True):
 
     def validated(self) -> OpenOptions:
         """Return these options. Raises ConfigError for an unknown setting or an invalid value."""
+        # `with_settings` validates the values. `require_extra` raises if they enable iroh and it is not installed.
         require_extra(with_settings(self.config or Config(), self.settings))
         if self.config is not None and self.settings:
             raise UsageError("pass either `config` or individual settings, not both")

@@ -137,6 +137,7 @@ class SyncProgress:
         for peer in status.peers:
             if peer.state != SYNCING:
                 continue
+            # `behind` counts the events that the peer has yet to acknowledge, and `incoming` those to come from it.
             last = previous.get(peer.site)  # whatever has left a backlog since then counts as transferred
             self._peers[peer.site] = ProgressBar(
                 sent=last.sent + max(last.to_send - peer.behind, 0) if last else 0,

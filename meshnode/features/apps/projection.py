@@ -57,7 +57,7 @@ class Projection:
         self._database = file.writer()
         try:
             self._database.disable_fsync()
-            self._database.overwrite_deleted()
+            self._database.overwrite_deleted()  # so that erased rows leave no trace in the file
             with self._database.transaction() as tx:
                 self.at = _load_attachment(tx, file, schema_name, wall_ms)
         except BaseException:
@@ -129,7 +129,7 @@ class Projection:
         position = msgspec.structs.replace(position, mesh=page.mesh, site=page.site, shapes=list(known.values()))
         if needs_snapshot and not begins_snapshot:
             return position.without_position(), None
-        feed = Feed(tx)
+        feed = Feed(tx)  # the copy's own change feed, which queues entries until `end`
         if not page.rows:
             forgot = _apply_changes(tx, feed, page)
             feed.end()
@@ -156,6 +156,7 @@ class Projection:
             return position.without_position(), pruner
         pruner.end(tx, removal_feed, [each.name for each in position.shapes])
         if position.erasing:
+            # A full-text index may still contain the words of deleted rows.
             for _, table in queries.registered_tables(tx):
                 # A string is the reason why the table is unusable.
                 if not isinstance(table, str):

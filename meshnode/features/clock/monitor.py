@@ -43,6 +43,7 @@ class ClockMonitor:
 
         try:
             if is_ahead(context) and await self._storage.transact(recover, peer):
+                # The HLC was rewound, so this connection's hellos are out of date.
                 await self._reconnect(peer)
         except StoreError:
             self._retry_at = time.monotonic() + RETRY_S  # for example, the disk is full

@@ -41,6 +41,7 @@ def write_choice(workspace: Workspace, entry: Entry, choice: Side | Values, move
     """Return the changes that write the chosen cell to the row `moved`. Raises UsageError."""
     assert entry.column is not None
     cells: dict[str, Any] | None
+    # The engine's conflicts may have to read a value from the log. Those of adopted files store their values whole.
     if isinstance(entry.record, Conflict):
         cells = chosen_cells(workspace.context, workspace.tx, entry.record, choice)
     else:

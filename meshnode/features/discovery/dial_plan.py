@@ -115,6 +115,7 @@ class DialPlan:
         target = self._targets.get(site)
         if target is not None:
             target.worked = tuple(addresses)
+            # Do not wait for an attempt at the old addresses to time out.
             target.supersede_attempt()
             self._reset_backoff(target, self._first_due(site, now), yields=self._yields(site))
 
@@ -141,6 +142,7 @@ class DialPlan:
     def network_changed(self, now: float) -> None:
         """Reset every backoff after a network change or wake from sleep."""
         for target in self._targets.values():
+            # Do not wait for an attempt from before the change to time out.
             target.supersede_attempt()
             target.is_own_address = False  # the address may be another device's in this network
             self._reset_backoff(target, now + self._random() * self._policy.base_s)
@@ -259,6 +261,7 @@ class DialPlan:
             # A peer list shared by all devices includes this node. Another process with our site key closes with a
             # different code.
             target.is_own_address = site == self._own_site and code is CloseCode.DUPLICATE
+        # `finish_attempt` is false for a superseded attempt, whose failure must not delay its successor.
         if target is not None and target.finish_attempt(attempt):
             self._back_off(target, now, code, why, ours)
         self._redial_if_requested(self._site_at(attempt.target), now)

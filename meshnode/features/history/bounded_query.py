@@ -66,6 +66,7 @@ def bounded_pages(runtime: Runtime, search: Search, at_ms: int | None) -> Genera
     # A frozen program has no interpreter to start, so it has no `command`.
     if not _may_grow(sql.lower()) or (command := query_process.command()) is None:
         return matching_pages(RowSource(file, runtime.storage.open_reader, runtime.membership), search, at_ms)
+    # A stopped node's database may be in a read-only folder, where SQLite must open it as immutable.
     open_reader = partial(file.reader, immutable=not runtime.running and file.is_immutable)
     pages = partial(matching_pages, RowSource(file, open_reader, _stored_membership), search, at_ms)
     return query_process.stream(command, Job(sql, [file.sqlite], pages))

@@ -43,6 +43,7 @@ def rebuild_file(home: Home, key: SiteKey, file: AdoptedFile) -> SalvageReport:
     """Rebuild a file that no program has open. Raises BusyError or StoreError, and then changes nothing."""
     path = (home.path / file.path).resolve()
     with closing(database_of(home, key).reader()) as reader, reader.snapshot() as store:
+        # The `marker` table tells this file from a new one that the application has created at its path.
         return database_rebuild.replace_damaged(
             home, key, path, partial(_build_file, store, file, path), marker=app_file.POSITION
         )

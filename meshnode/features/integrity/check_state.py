@@ -124,6 +124,7 @@ def _record_faults(tx: Tx) -> Iterator[str]:
             yield f"membership record {position} does not match its id"
         elif verified and (key := membership.key_of(envelope.kid)) is not None:
             check_signature(envelope, mesh_id, key)
+    # These two are read only because they raise for an undecodable record.
     schema_records.definitions(tx)
     schema_records.version_changes(tx)
     for data in schema_records.raw_records(tx):

@@ -108,6 +108,7 @@ class Rebuilder:
             self._restore_tables(context, tx, copied)
             self._restore_conflicts(context, tx)
             self._restore_adoption(context, tx)
+        # Up to format 7, tables may have SQL writes that the log lacks, and that rewriting them from it would undo.
         with salvage_adopted.keeping_unsigned_rows(context):
             engine = Engine.open(database, self._env, self._key)
             while engine.follow_schema():  # writes lost rows from the log
@@ -265,6 +266,7 @@ class Rebuilder:
                 elif horizon != ZERO:
                     self._report_loss(f"the horizon of table {entry.text!r}: after syncing, run `meshnode evict` again")
                 self._restore_shape(tx, row, context.next_position)
+        # `days` is 0 for a class of tables that does not replicate.
         replicated = {
             entry.text for entry in entries.values() if entry.registered and context.policy.days(entry.table_class)
         }
@@ -298,6 +300,7 @@ class Rebuilder:
                     # Row numbers, log positions and site numbers are all different in the new database.
                     row["no"] = None
                     row["position"] = next(event_log.positions_of(tx, [row["ours"]]), 1)
+                    # `ours` and `theirs` are ranks, which have the author's site id at bytes 16 to 32.
                     row["their_no"] = context.sites.find(tx, row["theirs"][16:32])
                     if not (insert(tx, self._env.sqlite, "meshnode_conflicts", row) and is_intact(tx, row["id"])):
                         raise ValueError("damaged conflict")
@@ -333,6 +336,7 @@ class Rebuilder:
         for _, table in queries.registered_tables(tx):
             if not isinstance(table, str):  # a string says why the table cannot be opened
                 search_index.rebuild(tx, table)
+        # Record the new schema as checked, or the engine would take these triggers and indexes for a schema change.
         catalog.write_seen(tx, catalog.read_now(tx))
         tx.execute("DELETE FROM meshnode_changes")
         losses = "".join(f". Not salvaged: {each}" for each in self._report.losses)

@@ -119,5 +119,6 @@ def _replace_rank(tx: Tx, winner: Winner, event: Event) -> None:
         {name: new if rank == old else rank for name, rank in state.columns.items() if rank != old or name in carried},
     )
     sql = "UPDATE meshnode_rows SET state = ? WHERE table_no = ? AND key = ?"
+    # The table's checksums cover the row states, so swap the old state for the new one there too.
     row_checksums.update(tx, winner.table_no, [state.pack(), replaced.pack()])
     tx.execute(sql, (replaced.pack(), winner.table_no, winner.key_bytes))

@@ -156,6 +156,7 @@ async def pair_as_guest(
         parties = NearbyParties(Party(link.public_key, link.spki), Party(key.public_key, link.own_spki))
         nonce = secrets.token_bytes(NONCE_BYTES)
         welcome, host_name = await run_guest(link, parties, ask, name=name, nonce=nonce, now_ms=wall_ms)
+    # The host syncs on the port in its welcome, not on the pairing port that was dialed.
     return welcome.at(host, Address(at.host, welcome.port).text()), host_name
 
 

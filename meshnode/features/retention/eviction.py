@@ -95,6 +95,7 @@ def compaction(
     """
     with context.transaction() as tx:
         number = context.tables.number(tx, _require_registered(context, tx, schema, name))
+        # An event is `needed` if a future state of its row, or restoring the row, may depend on it.
         return Sweep(
             context,
             number,

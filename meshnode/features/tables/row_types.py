@@ -136,7 +136,7 @@ class RowType(Generic[T]):
         if not isinstance(column, str):
             raise RowError(self.table, "", f"a column name must be a string, got {column!r}")
         field = self.field(column)
-        if field is None:
+        if field is None:  # dict rows have no fields
             return self._convert(column, to_column_value, value)
         if value is None:
             if not field.optional:
@@ -203,6 +203,7 @@ class RowType(Generic[T]):
             except ValueError as error:
                 raise RowError(self.table, field.column, str(error), row.key) from error
         written = field.column in values and field.column not in row.cleared
+        # `default` is a factory, or None if the field has no default.
         if field.optional and (written or field.default is None):
             return None
         if field.default is not None:

@@ -121,6 +121,7 @@ async def _export(options: argparse.Namespace) -> tuple[MovedView, str]:
         if not is_protected(home.site_key_path):  # otherwise the keys' passphrase also encrypts the file
             passphrase = new_passphrase() if descriptor is None else read_descriptor(descriptor, "--passphrase-fd")
         moved = export_device(home, options.file, passphrase)
+    # `left_out` has the adopted files that did not move with the device.
     warn_left_out(moved.left_out)
     return moved, (
         f"Exported {printable(moved.name)!r} (site {moved.short}) to {moved.file}. This home no longer writes or "
@@ -134,6 +135,7 @@ async def _import(options: argparse.Namespace) -> tuple[MovedView, str]:
 
     async with connect.new_home(options, "identity import") as home:
         moved = import_device(home, options.file)
+    # `left_out` has the adopted files that did not move with the device.
     warn_left_out(moved.left_out)
     return moved, (
         f"Imported {printable(moved.name)!r} (site {moved.short}) into {moved.home}.\n{adopted_lines(moved.adopted)}"

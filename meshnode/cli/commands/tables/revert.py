@@ -52,6 +52,7 @@ def run(options: argparse.Namespace) -> int:
         show("Reading the history…")
         scope, preview = connect.run(_preview(options, scope))
     text = _preview_text(preview, scope)
+    # Commands in the output normally get `--app NAME` added, which must not alter the stored values in a preview.
     if options.dry_run or not preview.changed:
         with without_app_hints():
             print_result(preview, options.output, text)

@@ -31,6 +31,7 @@ async def _joining(web: Web, _query: Query) -> Context:
 async def _join(web: Web, request: Request, form: Form) -> Response:
     """Move this device into another mesh (profile §10.5)."""
     view = await web.operations.join(form.get("invite", "").strip(), leave_members="leave" in form)
+    # The cached status and members are those of the old mesh.
     web.reads.invalidate()
     text = f"This device is now a member of mesh {view.mesh_tag}, admitted by {shown(view.inviter_name, 40)}."
     backup = f" Its previous state is backed up in {shown(view.backup, 500)}." if view.backup else ""
