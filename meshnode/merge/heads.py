@@ -193,8 +193,9 @@ class RowHeads:
         """
         upserts = [each for each in reversed(self.writes) if each.kind is Kind.UPSERT]
         claims = (each.claim(column) for each in self.heads(column))
-        if not upserts or not any(claim and claim.is_deliberate for claim in claims):
+        if not upserts or not any(claim and claim.is_deliberate for claim in claims):  # `is_deliberate` is that mark
             return
+        # Treat each upsert as a write of null. Users choose a side by its author, so prefer another author's.
         nulls = [Write(each.rank, Kind.UPSERT, {column: None}, each.claims) for each in upserts]
         for loser in self._losers(column, nulls[0]):
             yield Clash(column, {column: loser}, next((each for each in nulls if each.site != loser.site), nulls[0]))

@@ -119,10 +119,10 @@ def parse_report_untrusted(data: bytes) -> SignedReport:
         raise MalformedError(f"a progress report must be at most {REPORT_BYTES} bytes, got {len(data)}")
     envelope = cose.split_untrusted(data, CONTENT_TYPE)
     try:
-        cbor.check_items_untrusted(envelope.payload, CONTROL_FRAME_ITEMS)
+        cbor.check_items_untrusted(envelope.payload, CONTROL_FRAME_ITEMS)  # bounds the item count before decoding
         payload = cbor.decode_untrusted(envelope.payload)
         sequence, content = msgspec.convert(payload, tuple[_Count, Report], builtin_types=(bytes,))
-        parse_scope_untrusted(content.scope)
+        parse_scope_untrusted(content.scope)  # only to validate it
     except (CodecError, ProtocolError, msgspec.ValidationError) as error:
         raise MalformedError(f"invalid progress report: {error}") from None
     if any(min(*group.newest, *group.watermark) < 0 for group in content.groups):

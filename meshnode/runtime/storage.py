@@ -129,7 +129,7 @@ class Storage:
             with self._reader.snapshot() as tx:
                 return query(tx), tx.execute("PRAGMA schema_version").fetchone()[0]
 
-        self.meter.reads += 1
+        self.meter.reads += 1  # the number of reads in progress
         try:
             result, version = await asyncio.wrap_future(_submitted(lambda: self._readers.submit(run)))
         finally:
@@ -217,6 +217,7 @@ class Storage:
         last_change = context.last_change
         result = job(engine)
         self._measure(engine, source, self.meter.now() - started)
+        # After a small commit, run waiting subscribers' queries here, which saves them a trip to the reader thread.
         self.ahead.serve(context.db, context.last_change - last_change)
         notices = context.outcomes.drain_notices()
         self.meter.record_notices(notices)
@@ -245,7 +246,7 @@ class Storage:
         if not answer.cancelled():
             answer.set_result(result)
         assert self._writer is not None
-        self._follow_schema(self.engine, self._writer)
+        self._follow_schema(self.engine, self._writer)  # the job may have left rows to update
         self._notices.log(notices)
 
     def _measure(self, engine: Engine, lane: bytes | None, seconds: float) -> None:

@@ -36,7 +36,7 @@ class Receiver:
     """The in-memory state of one inbound stream, including frames that are not committed yet."""
 
     def __init__(self, inbound: InboundStream | None, link: int = 0) -> None:
-        self._link = link  # this connection's sequence number
+        self._link = link  # this connection's sequence number, by which the store refuses an older one's epoch
         self._epoch = inbound.epoch if inbound else None
         self._next = inbound.next if inbound else 0
         self._last_digest = inbound.digest if inbound else None

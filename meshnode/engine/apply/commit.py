@@ -100,6 +100,7 @@ class IngestBatch:
         captured: bool = False,  # the events come from an adopted file, which needs no changeset to show them
         states_only: bool = False,  # the tables already have these values
     ) -> None:
+        # The one author, if any, whose watermarks this batch may advance: the sender.
         author = (context.site if peer is None else peer) if author_stream else None
         self._context = context
         self._tx = tx
@@ -128,7 +129,7 @@ class IngestBatch:
             else:
                 results += self._validate_group([each.event for each in run if isinstance(each, VerifiedEvent)])
         self._write()
-        self._context.outcomes.uncommitted_verdicts.update(results)
+        self._context.outcomes.uncommitted_verdicts.update(results)  # for the metrics, once the transaction commits
         return results
 
     def _reverify(self, checked: Sequence[VerificationResult]) -> Sequence[VerificationResult]:
@@ -212,7 +213,7 @@ class IngestBatch:
         """
         table_no = self._context.tables.number(self._tx, target.entry)
         if table_no in self._tx.adopted or state == event_log.HELD:  # a missing table may be about to be adopted
-            self._tx.files_touched = True
+            self._tx.files_touched = True  # an adopted file may have something new to show
         self._log += [
             (self._context.counters.allocate_position(), signer.no, table_no, state, event) for event in events
         ]
@@ -243,7 +244,7 @@ class IngestBatch:
         self._track_kept(event, signer, target)
         self._append([event], signer, target, event_log.HELD)
         self._advance_clock([event.hlc], signer)
-        self._watermarks.track(signer, target)
+        self._watermarks.track(signer, target)  # also counts the table towards its author's limit of unknown ones
         signer.held_bytes += len(event.data)
         group = (signer.no, self._context.tables.number(self._tx, target.entry))
         self._held[group] += 1
@@ -287,7 +288,7 @@ class IngestBatch:
             self._validator.record_own_returned()
         self.rows.write(self._validator.now_ms, self._log)
         self._watermarks.write()
-        self._validator.finish()
+        self._validator.finish()  # caches each author's newest clock for later batches
 
 
 def _author_and_table(checked: VerificationResult) -> tuple[bytes, str, str] | None:

@@ -123,6 +123,7 @@ class Materializer:
         changing: list[tuple[MergedRow, RowState]] = []  # visible rows that change, with their previous state
         for key_bytes, ranked in events.items():
             before, reason = states.get(key_bytes, (None, None))
+            # Merging changes the state in place, and `before` is still needed below.
             merge = self._merge_events(destination, before and before.copy(), ranked)
             if before and detector and detector.may_conflict(destination.no, key_bytes, before, ranked):
                 detector.add(entry, key_bytes, before, _conflict_candidates(destination, ranked))
@@ -163,7 +164,7 @@ class Materializer:
                     writes.append(MergedRow(key_bytes, tuple([key[name] for name in names]), RowMerge(state), reason))
             self._write_rows(destination, writes, stored)
             for write in writes:
-                if write.reason is None and write.merge.state.exists:
+                if write.reason is None and write.merge.state.exists:  # the table has accepted the row this time
                     self._note_change(changes.SHOW, entry, destination, write, write.merge.state.upsert or b"", {})
             changes.append(self._tx, self._changes)  # flush each page, since full rows can be large
             self._changes = []
@@ -177,6 +178,7 @@ class Materializer:
         """
         context = self._context
         if not self._states_only:
+            # This sets each row's `reason`. `barred` has the rows and tables whose triggers caused a rollback.
             TableWriter(self._tx, context.env.sqlite, destination, context.sites, context.pending.barred).write(writes)
         written = {write.key_bytes for write in writes}
         rows = [(destination.no, write.key_bytes, write.merge.state.pack(), write.reason) for write in writes]
@@ -381,5 +383,5 @@ def retry_skipped_rows(context: Context, tx: Tx) -> bool:
             materializer.retry(entry, destination, keys)
             materializer.write(context.env.wall_ms())
             return True
-    context.pending.untried_rows = False
+    context.pending.untried_rows = False  # none is left, so the writer stops calling this
     return False

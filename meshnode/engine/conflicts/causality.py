@@ -76,10 +76,10 @@ class Concurrency:
         their_no = self._context.sites.find(self._tx, site)
         # The peer's acks prove nothing about a table that it does not receive.
         ranges = [] if their_no is None or not self._receives_table(entry, site) else self._ack_ranges(their_no)
-        acked_at = acked_by(ranges, position)
+        acked_at = acked_by(ranges, position)  # the peer had our event by this time, on its own clock
         if acked_at is not None and hlc > acked_at:
             return Relation.SEQUENTIAL
-        if ours[SITE_OF_RANK] != self._context.site:
+        if ours[SITE_OF_RANK] != self._context.site:  # signed before `identity renew`
             return Relation.UNKNOWN
         # A reissued event is dated before acks that really preceded it (profile §16).
         reissued = any(hlc.physical <= void.issued.physical for void in self._context.membership.voids.get(site, ()))
@@ -188,6 +188,7 @@ class Concurrency:
         except CorruptStateError:  # assume that everything was sent; the sender reports the damage
             return self._context.next_position, frozenset()
         cursor = staged[-1].cursor_after if staged else (outbound.cursor if outbound else 0)
+        # These frames carry events that were sent ahead of the cursor, or sent again.
         unordered_kinds = (*outbound_stream.OVERTAKING, outbound_stream.EVENTS_RESENT)
         return cursor, frozenset(
             at for each in staged if each.items.kind in unordered_kinds for at in each.items.positions

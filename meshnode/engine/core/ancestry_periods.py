@@ -142,10 +142,10 @@ def _own_range(context: Context, tx: Tx, at_ms: int, lost_ms: int | None) -> Own
     if lost_ms is not None and first_hlc.physical < lost_ms:
         # `waits_for` lists the members on an old release.
         return None if period.waits_for else OwnRange(reading(just_before), is_period=False)
-    if lost_ms is not None:
+    if lost_ms is not None:  # this is the first write dated after the lost events
         meta.remove(tx, meta.LOST_UNTIL)
         meta.write_hlc(tx, meta.RESUMED_AT, first_hlc)
-    if period.after >= first_hlc or lost_ms is not None:
+    if period.after >= first_hlc or lost_ms is not None:  # the clock was set back, or events were lost
         _begin_period(context, tx, just_before, period.waits_for)
     start = periods(context, tx).start(clock_bytes(first_hlc, context.site))
     return None if start is None else OwnRange(start)

@@ -131,7 +131,7 @@ def request_tables_again(context: Context, tx: Tx, tables: Sequence[tuple[str, s
         for peer_no in peers:
             request = _table_request(context, schema, table, covering=covering)
             history_requests.add_request(tx, request.id, peer_no, encode_frame(request))
-            context.pending.table_requests += 1
+            context.pending.table_requests += 1  # wakes the task that sends requests on open connections
     return len(peers)
 
 
@@ -225,6 +225,7 @@ def resend_table(context: Context, tx: Tx, schema: str, table: str) -> bool:
             sent = Cursors(last, last)  # assume the worst; some events may be sent twice
         if any(sent):  # a stream that is still at genesis will send the table anyway
             wanted = BackfillSelector(schema, table, covering=True)
+            # The backfill resends only what the stream has `passed`, in our events and in other authors'.
             backfills.add(tx, stream, wanted, passed=sent.own, passed_others=sent.others, last=last)
             ack_history.start_epoch(tx, stream, last, forget=True)  # earlier acks did not cover these events
             any_resent = True
@@ -236,7 +237,7 @@ def exchange_covering(context: Context, tx: Tx, peer: bytes, schema: str, table:
     stream = Stream(peer, context.sites.number(tx, peer), PATH)
     last = context.next_position - 1
     request_covering(context, tx, stream.no, schema, table)
-    wanted = BackfillSelector(schema, table, covering=True, own=True)
+    wanted = BackfillSelector(schema, table, covering=True, own=True)  # `own` includes the peer's own events
     backfills.add(tx, stream, wanted, passed=PeerDelivery(tx, peer).sent.own, passed_others=last, last=last)
     ack_history.start_epoch(tx, stream, last, forget=True)  # earlier acks may span events that it lacks
 

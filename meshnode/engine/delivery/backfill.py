@@ -50,7 +50,7 @@ def step(context: Context, tx: Tx, stream: Stream) -> bool:
     if tables:  # an unknown table has no events
         queue_next = _queue_covering_sets if oldest.wanted.covering else _queue_history
         place = queue_next(context, tx, stream, oldest, tables)
-    if place is None:
+    if place is None:  # the backfill has reached its end
         backfills.finish(tx, oldest.no)
     else:
         backfills.move(tx, oldest.no, place)
@@ -191,7 +191,7 @@ def _queue_covering_sets(context: Context, tx: Tx, stream: Stream, backfill: Bac
     own_no = context.sites.number(tx, context.site)
     found = [place.position for place in places if _is_needed(context, tx, stream, backfill, cursor, place, own_no)]
     resend_queue.add(tx, stream, resend_queue.EVENT, found, waiting=False)
-    if len(places) == BATCH_EVENTS:
+    if len(places) == BATCH_EVENTS:  # a full page, so more may follow
         cursor.stored = _pack(cursor.place)
         return cursor.stored
     if coverage.release(backfill):  # no other backfill uses the index
@@ -226,7 +226,7 @@ def _is_needed(
     if not cursor.needed[key].needs(event.columns) and not _may_be_head(context, tx, key, event.rank, log_state):
         if table_no not in cursor.thinned:  # the peer must learn that the table's history has a gap
             cursor.thinned.add(table_no)
-            gaps.note_sent_covering(tx, table_no)
+            gaps.note_sent_covering(tx, table_no)  # a purge may later make the omitted events matter again
             announce_cut(context, tx, context.tables.numbered(tx, table_no))
         return False
     return _needs_resend(backfill, stream, own_no, place.position, site_no)

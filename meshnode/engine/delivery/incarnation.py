@@ -36,7 +36,7 @@ def resume(context: Context, incarnation: bytes) -> int:
     """Start a new incarnation and request this site's events from every peer. Return the number of peers."""
     with context.transaction() as tx:
         _store_incarnation(context, tx, incarnation)
-        meta.write(tx, RESUMED, 1)
+        meta.write(tx, RESUMED, 1)  # peers that connect for the first time later are asked too
         meta.write(tx, meta.LOST_UNTIL, context.env.wall_ms())  # the other copy may have written until now
         relay_positions.record(tx, 1, stream_of=None)  # a peer may have been restored too, and lack its own events
         peers = {
@@ -66,11 +66,12 @@ def switch_site(context: Context, key: SiteKey, inviter: bytes, records: Sequenc
         tx.execute("DELETE FROM meshnode_invites")
         meta.write(tx, meta.SITE, key.site)
         _store_incarnation(context, tx, incarnation)
-        meta.remove(tx, RESUMED)
+        meta.remove(tx, RESUMED)  # a new site has no earlier events to request
         notices.end(tx, OWN_RETIREMENT, old_site)
 
 
 def _store_incarnation(context: Context, tx: Tx, incarnation: bytes) -> None:
+    """Store the new incarnation, and clear the flag that stops a duplicate identity from publishing."""
     meta.write(tx, meta.INCARNATION, incarnation)
     meta.remove(tx, DUPLICATE_IDENTITY)
     context.incarnation = incarnation

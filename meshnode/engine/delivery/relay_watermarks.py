@@ -56,7 +56,7 @@ def apply_relay_watermarks_untrusted(
     """
     completeness = read_completeness(tx, stream)
     if completeness.has_whole_epoch:  # watermarks follow the peer's backlog, so all of that has now arrived
-        catch_up_receiver.end_if_abandoned(tx, stream)
+        catch_up_receiver.end_if_abandoned(tx, stream)  # a catch-up begun in another epoch is no longer needed
     groups = []
     advanced = False
     peer_returned_our_events = stream.peer in context.cache(_OwnHistorySources).peers
@@ -76,6 +76,7 @@ def apply_relay_watermarks_untrusted(
         # A void clock is a future date that its author has cancelled.
         if hlc > group.reached and not context.membership.is_void(claim.site, hlc):
             before = group.applied
+            # The watermark (`applied`) follows `reached` only while none of the group's events is held or rejected.
             group.reach(hlc)
             group.advance(held=watermarks.is_stalled(tx, group))
             groups.append(group)

@@ -177,6 +177,7 @@ class _RecordBatch:
         # The set of effective records can change without affecting any member or cancelled write.
         changed = (self._before.by_site, self._before.voids) != (self._membership.by_site, self._membership.voids)
         if self._membership != self._before:
+            # `counted` has the ids of the effective records.
             rows.mark_counting(self._tx, self._before.counted, self._membership.counted)
             self._context.set_membership(self._membership)
         if changed:
@@ -259,7 +260,7 @@ class _RecordBatch:
                 del self._new[record_id]
                 rejected_effective = rejected_effective or is_effective
             quota_used[signer] += 1
-        if rejected_effective:
+        if rejected_effective:  # the membership was evaluated with a record that will not be stored
             self._evaluate()
 
     def _is_authority(self, signer: bytes) -> bool:

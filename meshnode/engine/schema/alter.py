@@ -75,6 +75,7 @@ def declare_renames(context: Context, tx: Tx, spec: TableSpec) -> None:
         entry = context.tables.entry(tx, spec.schema, spec.name)
     for old, new in spec.renamed.items():
         table = context.destination(tx, entry)
+        # If `new` is a former name of `old`, the rename would bring that name back, which is not allowed.
         if table is not None and old in table.columns and new not in table.columns[old].former_names:
             rename_column(context, tx, entry, old, new)
     if entry.no not in context.adopted:  # an adopted file follows its application's migrations instead
@@ -141,7 +142,7 @@ def _alter(context: Context, tx: Tx, table: ReplicatedTable, clause: str) -> Non
         if not is_row_level(error):  # a fault of the database, such as a full disk, and not of the statement
             raise
         raise RegistrationError(f"SQLite cannot alter table {table.text!r}: {error}") from error
-    context.schema.definitions.pop(table.no, None)
+    context.schema.definitions.pop(table.no, None)  # the cached definition is out of date
 
 
 def remove_table(context: Context, tx: Tx, entry: TableEntry, *, linked: Collection[bytes]) -> PolicyChange:
@@ -159,9 +160,9 @@ def remove_table(context: Context, tx: Tx, entry: TableEntry, *, linked: Collect
         )
     if entry.table_class is not TableClass.PRIVATE:  # a record would reveal a private table's name
         publish(context, tx, replace(_last_definition(context, tx, entry, entry.no), removed=True))
-    removed_tables.mark(tx, entry.no, entry.table_class)
+    removed_tables.mark(tx, entry.no, entry.table_class)  # registering it again restores this class
     context.tables.unregister(tx, entry)
-    context.schema.definitions.pop(entry.no, None)
+    context.schema.definitions.pop(entry.no, None)  # the cached SQL definition
     for kind in ("table-unusable", "schema-drift", "withheld"):
         notices.end(tx, kind, table=entry.text)
     return set_class(context, tx, entry, TableClass.PRIVATE, linked=linked)

@@ -77,14 +77,18 @@ def register(context: Context, tx: Tx, spec: TableSpec, *, linked: Collection[by
     ready = context.destination(tx, entry)
     assert ready is not None
     if not was_registered:
+        # A table that was removed earlier may have changed in the meantime.
         schema_changes.reregister_table(context, tx, entry, ready)
-    schema_changes.record_new_table(tx, ready)
+    schema_changes.record_new_table(tx, ready)  # so that its creation is not taken for a schema change
     apply_pending(context, tx, entry, ready)
     return ready
 
 
 def refresh(context: Context, tx: Tx) -> None:
-    """Recheck every replicated table, at startup and after a schema change (profile §5)."""
+    """Recheck every replicated table, at startup and after a schema change (profile §5).
+
+    This also stores the column renames and merge rules that other members have published.
+    """
     column_renames.learn_published(context, tx)
     schema_changes.detect_schema_changes(context, tx)
     merge_rules.learn_published(context, tx)
@@ -97,6 +101,7 @@ def refresh(context: Context, tx: Tx) -> None:
 def apply_pending(context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable) -> None:
     """Apply a table's held events, if their keys resolve, and retry its withheld rows (profile §5, §6)."""
     _apply_held(context, tx, entry, destination)
+    # Recheck the rows that wait for a large value, since the columns that need it may have changed.
     context.pending.waiting_rows |= waiting_rows.make_due(tx)
     withheld = row_states.withheld(tx, destination.no)
     if withheld:

@@ -1,6 +1,7 @@
 """Store an inbound stream: its high-water mark, recent acks and this node's unanswered requests (profile §8).
 
 An *epoch* is one run of frame numbers, and the *high-water mark* is the next number expected in it.
+`stream.unreadable` raises CorruptStateError.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ def read_inbound(tx: Queryable, stream: Stream, *, acks_from: int = 0) -> Inboun
     ).fetchone()
     if row is None:
         return None
-    epoch, next_no, link = row
+    epoch, next_no, link = row  # `link` is the number of the connection that opened the epoch
     if type(epoch) is not bytes or len(epoch) != EPOCH_BYTES or type(next_no) is not int or next_no < 1:
         stream.unreadable("the inbound high-water mark")
     rows = tx.execute(

@@ -2,6 +2,8 @@
 
 A row is *forgotten* once the user has erased it from this device. Its events are dropped, and only their ids are kept,
 as *receipts*. A *group* is one author's events in one table.
+
+Setting `tx.manifest_touched` updates the *manifest*, a file from which a lost database is rebuilt.
 """
 
 from __future__ import annotations

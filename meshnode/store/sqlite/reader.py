@@ -78,7 +78,7 @@ class Reader:
             try:
                 yield tx
             finally:
-                if tx.active:
+                if tx.active:  # some errors end the transaction by themselves
                     tx.execute("ROLLBACK")
         except self._sqlite.Error as error:
             raise map_sqlite_error(self._path, f"the database {self._path} cannot be read", error) from error
@@ -98,12 +98,12 @@ class Reader:
             for (line,) in self._connection.execute(f"PRAGMA quick_check({int(most)})"):
                 found.append(str(line))
         except self._sqlite.Error as error:
-            if late():
+            if late():  # the progress handler has interrupted the check
                 return found, False
             if "locked" in str(error):
                 raise StoreError(f"the database {self._path} is locked by another program: {error}") from error
             mapped = map_sqlite_error(self._path, f"the database {self._path} cannot be read", error)
-            if isinstance(mapped, NoRoomError | NotAllowedError):
+            if isinstance(mapped, NoRoomError | NotAllowedError):  # a full disk or a missing permission is not damage
                 raise mapped from error
             found.append(str(error))  # some damage aborts the check instead of being reported as a row
         finally:

@@ -3,6 +3,8 @@
 An *adopted file* is an application's own database. Triggers in it append a *note* for each write. *Capture* compares
 the noted rows with their *base*, what the file last held, and signs the differences. *Checkout* writes the store's rows
 into the file. A *released* file is no longer adopted.
+
+Setting `tx.manifest_touched` updates the *manifest*, a file from which a lost database is rebuilt.
 """
 
 from __future__ import annotations
@@ -153,6 +155,7 @@ class _ReleasedFlags(msgspec.Struct):
 def decode_options(data: bytes) -> FileOptions:
     """Read stored options. Raises msgspec.DecodeError or TypeError."""
     options = msgspec.msgpack.decode(data, type=FileOptions)
+    # Earlier releases stored the flags as separate fields of the same record.
     released = msgspec.msgpack.decode(data, type=_ReleasedFlags).as_profile()
     return msgspec.structs.replace(options, flags=overlay(released, options.flags))
 
@@ -296,6 +299,7 @@ def has_old_unsigned(tx: Queryable, table_no: int) -> bool:
         "SELECT 1 FROM meshnode_captured WHERE table_no = ?"
         " UNION ALL SELECT 1 FROM meshnode_adopted WHERE table_no = ? AND looked NOT NULL LIMIT 1"
     )
+    # `looked` is how far a table's scan has come, and is null once it has finished.
     return tx.execute(sql, (table_no, table_no)).fetchone() is not None
 
 

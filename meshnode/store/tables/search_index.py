@@ -59,6 +59,7 @@ def _trigger_name(table: ReplicatedTable, event: str) -> str:
 
 
 def _has_triggers(tx: Tx, table: ReplicatedTable) -> bool:
+    # `table_exists` finds any schema object, including a trigger.
     return all(table_exists(tx, _trigger_name(table, event)) for event in _EVENTS)
 
 
