@@ -187,7 +187,7 @@ def hides_remainder(tx: Tx, row: RowId) -> bool:
 
 
 def active_beside_derived(tx: Tx) -> list[FileConflict]:
-    """Return the active conflicts of the rows for which the engine has derived a conflict too."""
+    """Return the active conflicts of the rows in which the engine has also found a conflict from ancestry."""
     return _select(
         tx,
         "active AND EXISTS (SELECT 1 FROM meshnode_conflicts AS other WHERE derived = 1"

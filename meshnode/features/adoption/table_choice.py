@@ -64,6 +64,7 @@ def choose(
     # Fail if a table that the user has named cannot sync, or if none can.
     if refused := [f"table {name!r}: {why}" for name, why in local.items() if name in named or not tables]:
         raise RegistrationError(f"nothing was adopted; {'; '.join(refused)}")
+    # Also fail if a stand-in collation sorts an index differently, or if a virtual table needs a newer SQLite.
     index_order.check(db, options.profile.collations)
     newer_sqlite.check_virtual_tables(db, path, (table.name for table in tables))
     warnings = _check_parents(db, options, tables, local, left_out)
@@ -111,6 +112,7 @@ def _check_parents(
 
 def stated_reason(options: FileOptions, name: str) -> str:
     """Return why a table that could sync stays local."""
+    # `flags` has what was stated on this device, such as `--local`.
     return schema.NOT_CHOSEN if options.flags.is_local(name) else BY_PROFILE
 
 

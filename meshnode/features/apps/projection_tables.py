@@ -50,6 +50,7 @@ def sync_tables(tx: Tx, known: Mapping[str, TableShape], shapes: Iterable[TableS
                 tx.execute(f"ALTER TABLE main.{quote(shape.name)} ADD COLUMN {_declared(column)}")
         else:
             _recreate(tx, shape)
+            # Dropping the table also dropped the triggers of its full-text index, if it has one.
             search_index.rebuild(tx, queries.Table(tx, SCHEMA, shape.name).destination)
     return needs_snapshot
 
@@ -81,6 +82,7 @@ def _recreate(tx: Tx, shape: TableShape) -> None:
         options.append("WITHOUT ROWID")  # a rowid key would accept only integers
     tx.execute(f"CREATE TABLE main.{quote(shape.name)} ({', '.join(parts)}) {', '.join(options)}")
     numbers = TableNumbers()
+    # The keys come from the node, so SQLite never assigns one here.
     numbers.mark_registered(tx, numbers.entry(tx, SCHEMA, shape.name), own_numbers=True)
 
 

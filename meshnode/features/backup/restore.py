@@ -69,7 +69,7 @@ def restore(
         # An export has one passphrase for the file and its keys. In a backup, the keys keep their own.
         key_passphrase = secret if archive.kind == EXPORT else home.passphrase
         staged = Home(scratch, passphrase=key_passphrase, encrypt=home.encrypt)
-        key, setting = unpack(staged, archive, path, progress)
+        key, setting = unpack(staged, archive, path, progress)  # `setting` is the backup's `database` setting
         store = database_of(staged, key)  # before its setting changes
         events = _check(staged, store, progress)
         chosen = str(database_path(database) or "")
@@ -148,7 +148,10 @@ def _check(staged: Home, file: DatabaseFile, progress: Progress) -> int:
 
 
 def _resume(staged: Home, file: DatabaseFile, key: SiteKey, created_ms: int) -> None:
-    """Prepare the store to continue as the device."""
+    """Prepare the store to continue as the device.
+
+    The store and the home get the same new random *incarnation* id. A node publishes only while the two match.
+    """
     incarnation = secrets.token_bytes(INCARNATION_BYTES)
     with closing(file.writer()) as database:
         resume_from_backup(database, environment(file), key, incarnation, created_ms)

@@ -169,7 +169,7 @@ class BlobExchange:
             return Holding.NONE
         context = self._storage.engine.context
         lacking_sites = {context.site, *(site for peer, lack in lacks for site in (peer, *lack.sites))}
-        members = (each.site for each in context.membership.members() if each.cutoff is None)
+        members = (each.site for each in context.membership.members() if each.cutoff is None)  # not retired
         peer_says_all_lack = any(lack.everyone for peer, lack in lacks if peer != asker)
         is_nowhere = peer_says_all_lack or lacking_sites.issuperset(members)
         return Holding.PEERS_LACK | Holding.ALL_LACK if is_nowhere else Holding.PEERS_LACK
@@ -189,10 +189,11 @@ class BlobExchange:
 
 
 def _record_lost(blobs: list[Blob], context: Context, tx: Tx) -> None:
+    """Mark blobs as lost, and record a notice unless they all were already."""
     if content.set_problem(tx, blobs, Problem.LOST):
         text = "no member has the content of a value in an open conflict, so only the other value can be chosen"
         context.record_notice(tx, CONFLICT_VALUE_LOST, None, text)
-        tx.blobs_touched = True
+        tx.blobs_touched = True  # wakes the blob tasks after the commit
 
 
 async def _run_with_recovery(link: Link, requester: Requester, work: Callable[[], Awaitable[bool]]) -> bool:

@@ -79,7 +79,7 @@ class BlobServer:
             return b"" if stored is None else parts.read_part(tx, stored, part)
 
         data = await self._storage.read(read)
-        if data is None:
+        if data is None:  # the stored part is missing or damaged
             await self._storage.transact(lambda context, tx: discard_damaged(context, tx, blob), self._link.site)
         return data or b""
 

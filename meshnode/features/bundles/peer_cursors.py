@@ -119,6 +119,7 @@ def apply_report(context: Context, tx: Tx, stream: Stream, reported: Inbound | N
             request_lost_events(context, tx, stream)
     elif (reported.next - 1, reported.digest) == (written.last_no, written.digest):
         bundles.mark_received(tx, stream, written)
+        # Stop repeating the clocks that this bundle carried to let the peer detect its own restore.
         rollback_probes.acknowledge(tx, stream.peer, written.cursor)
 
 

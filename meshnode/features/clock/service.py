@@ -37,13 +37,13 @@ class ClockService:
     async def repair_clock(self, *, recovery: str | None = None, passphrase: str | None = None) -> ClockRepair:
         from meshnode.features.clock.recovery import recover  # read-only commands must not load the engine
 
-        key = await self._recovery_signer(recovery, passphrase)
+        key = await self._recovery_signer(recovery, passphrase)  # None unless the recovery key was given
         events, records = await self._runtime.write_membership(
             lambda engine: engine.context.transact(lambda tx: recover(engine.context, tx, key))
         )
         while await self._runtime.storage.write(lambda engine: engine.follow_schema()):
-            pass  # the originals beat new writes until they are purged
-        await self._runtime.peers.clock_changed()
+            pass  # each step purges some of the future-dated originals, which would beat new writes
+        await self._runtime.peers.clock_changed()  # replaces the connections opened under the wrong clock
         return ClockRepair(events=events, records=records)
 
 

@@ -184,6 +184,7 @@ class Plan:
         for at, change in enumerate(changes):
             row = self._row_of(change)
             if (settled := settled_ids.get(row, set())) or row in unwanted:
+                # A delete declares the edits of undecided conflicts unseen, so that those stay open.
                 unseen = dict.fromkeys(self._undecided_edits(row, settled), DELETED)
                 if change.columns is None and change.view is not None:
                     unseen = {**change.view.stale, **unseen}
@@ -258,6 +259,7 @@ class Plan:
             raise UsageError(f"conflict {record.id.hex()} is already closed")
         if workspace is None and needs_file(context, self._tx, entry, own_value=isinstance(choice, dict)):
             raise UsageError(file_problem or "the row has just changed: try again")
+        # If the row's key has changed since the conflict, write the choice under the new key.
         if workspace is not None and (moved := moved_cells.find_row(workspace, self._scope.causes, entry)):
             self._moved[entry.row] = moved
             return moved_cells.write_choice(workspace, entry, choice, moved)
@@ -307,6 +309,7 @@ class Plan:
         # A row that outlived a delete needs no restoring, but that delete may still have removed its children.
         kept = (entry for entry, choice in self._picks if entry.kind is Kind.DELETE and choice is entry.write)
         deletes += [(entry.row, entry.delete.rank) for entry in kept if entry.row not in self._moved]
+        # An author may have deleted the row repeatedly, and the children with any of those deletes.
         deletes = [(row, each) for row, rank in deletes for each in family.repeated_deletes(row, rank)]
         children = dict.fromkeys(child for each in deletes for child in family.deleted_with(*each))
         waiting = [row for row in children if row not in self.changes and self._is_gone(workspace, row)]

@@ -117,7 +117,7 @@ class WriteBacks:
             while plans := await self._runtime.storage.read(lambda tx: list(_plan_page(tx))):
                 await asyncio.to_thread(_merge_all, plans)
                 await self._write(plans)
-                self._runtime.peers.log_grew()
+                self._runtime.peers.log_grew()  # offers the results to connected peers
 
     async def _write(self, plans: Sequence[_Plan]) -> None:
         """Carry out plans in one transaction. If a result is refused, retry them in smaller parts."""

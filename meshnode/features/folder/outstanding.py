@@ -33,7 +33,9 @@ def read_outstanding(tx: Tx, peer: bytes, own_name: str, now_ms: int) -> Outstan
     site_no, scope = SiteNumbers().find(tx, peer), peers.scope_of(tx, peer)
     # A peer that has no site number yet gets -1, which matches nothing.
     stream = Stream(peer, site_no or -1, BUNDLE_PATH)
+    # Our requests that the peer has yet to answer, and its requests that we have yet to answer.
     requests, answers = sorted(inbound.requests(tx, stream)), sorted(resend_queue.answers(tx, stream))
+    # The blobs that the peer has not confirmed, and then those that this device lacks.
     blobs = [each.stored.blob for each in unconfirmed(tx, site_no, PeerFilter(scope, FEATURES), now_ms)]
     wants = sorted(pack_addresses([each.blob]) for each in wanted_blobs(tx))
     scopes = [list(each.patterns) for each in (scope, policies.read(tx).scope)]

@@ -39,6 +39,7 @@ def row_history(history: TableHistory, key: Key, before: str | None, limit: int)
     # An adopted table can reuse an id, so one key may stand for several rows.
     rows = [[event for _, event in history.events(key_bytes)] for key_bytes, _ in history.states_of(key)]
     ranked = [each for number, events in enumerate(rows, 1) for each in _entries(history, events, names, number)]
+    # A doubt is a warning that earlier events may be missing, or "" if there is none.
     doubts = {history.completeness.doubt_about(event, event.hlc.physical) for events in rows for event in events}
     entries = [entry for _, entry in sorted(ranked, key=lambda each: each[0], reverse=True)]
     if before is not None:

@@ -37,7 +37,7 @@ def _rewrite(home: Home, passphrase: str | None, *, keyring: bool) -> KeysView:
     With `keyring`, the passphrase is also saved in the OS keyring, under an entry that each key file names.
     """
     secret = None if passphrase is None else normalize_passphrase(passphrase)
-    finish_renewal(home)
+    finish_renewal(home)  # an interrupted `identity renew` may have yet to install its site key
     site_key, old_entry = home.site_key(), keyring_entry_name(home.site_key_path)
     other_paths = [path for path in (home.recovery_key_path, home.renewed_key_path) if path.exists()]
     other_keys = [(path, _read_secondary_key(home, path, passphrase)) for path in other_paths]
@@ -47,6 +47,7 @@ def _rewrite(home: Home, passphrase: str | None, *, keyring: bool) -> KeysView:
     # The site key goes last, so an interrupted change can be repeated with the old passphrase.
     for path, file_key in (*other_keys, (home.site_key_path, site_key)):
         write_key(path, file_key.seed, secret, entry)
+    # Update the cached passphrase, which this process uses for further key files.
     if secret is None:
         home.passphrase.forget()
     else:

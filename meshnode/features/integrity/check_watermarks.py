@@ -112,6 +112,7 @@ class WatermarkChecker:
     def _watermark_position(self, group: Group) -> int | None:
         """Return the log position of the applied event at the watermark, or None."""
         physical, logical = map(to_sql, group.applied)
+        # Log state 0 is `event_log.APPLIED`.
         row = self._tx.execute(
             "SELECT min(position) FROM meshnode_log WHERE site_no = ? AND physical = ? AND logical = ?"
             " AND table_no = ? AND state = 0",

@@ -72,7 +72,7 @@ class RepairJob:
         context, damage = self._context, self._damage
         for position in damage.mislabelled:  # intact events whose indexed columns are wrong
             _restore_log_columns(context, tx, position)
-        if damage.damaged or damage.gaps:
+        if damage.damaged or damage.gaps:  # invalid events, or ranges of missing log positions
             abandon(context, tx)  # rebuilds in progress may have read the events that are removed here
             event_log.remove(tx, damage.damaged)
             removed_ranges.record(tx, damage.damaged, removed_ranges.LOST)
@@ -95,7 +95,7 @@ class RepairJob:
         meta.write_clock(tx, context.clock)
         for blob in damage.blobs:
             discard_damaged(context, tx, blob)
-        if damage.streams:
+        if damage.streams:  # the delivery state of some peers is damaged
             reset_streams(context, tx)
         if damage:
             context.record_notice(tx, MENDED, None, f"`check --repair` repaired {damage.text()}")

@@ -25,7 +25,7 @@ from meshnode.store.tables.queries import key_of
 def check_restorable(context: Context, tx: Tx) -> None:
     """Raise UsageError if a row was edited after a concurrent delete, and its other values have left the log."""
     for entry, table in _tables(context, tx):
-        _restorations(tx, entry, table)
+        _restorations(tx, entry, table)  # called only for its error
 
 
 def restore_incomplete(context: Context, tx: Tx) -> None:
@@ -78,6 +78,7 @@ def _undelete(table: ReplicatedTable, state: RowState, events: Sequence[Event]) 
     """Add the cells from before the delete to a row, at their own ranks. Return None if the log has none."""
     assert state.tombstone is not None
     earlier = [each for each in events if each.rank < state.tombstone]
+    # Without the tombstone, so that older writes apply.
     restored = RowMerge(RowState(None, state.upsert, state.columns.copy()))
     wanted = whole_rows.undeleted(earlier, table).keys()
     for event in earlier:

@@ -61,10 +61,11 @@ def switch_mesh(context: Context, tx: Tx, mesh: JoinedMesh, rematched: Collectio
     """
     brings_rows = has_rows(tx)
     adopted.start_over(context, tx, rematched)
-    left_behind.remove_foreign_rows(context, tx)
+    left_behind.remove_foreign_rows(context, tx)  # rows that only another device may sign
     _keep_conflict_values(context, tx)
     deleted_rows.restore_incomplete(context, tx)
     progress.begin("reading", tx.execute("SELECT count(*) FROM meshnode_log").fetchone()[0])
+    # Signatures are bound to a mesh. Set aside the writes that still decide a row, and the schema, to sign them again.
     total = winners.collect(context, tx, progress.advance)
     schema = resign.own_schema(context, tx)
     _forget_mesh(context, tx)
@@ -84,7 +85,7 @@ def switch_mesh(context: Context, tx: Tx, mesh: JoinedMesh, rematched: Collectio
 
 def _keep_conflict_values(context: Context, tx: Tx) -> None:
     """Copy large values and deleted rows from the log into their conflicts, so that those can still be resolved."""
-    conflicts = [each for each in conflict_store.read_all(tx) if each.watched]
+    conflicts = [each for each in conflict_store.read_all(tx) if each.watched]  # not yet closed
     deleted = deleted_rows.cells_before_delete(context, tx, conflicts)
     for conflict in conflicts:
         for column, side in (("our_value", conflict.ours), ("their_value", conflict.theirs)):

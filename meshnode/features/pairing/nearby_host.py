@@ -137,7 +137,7 @@ class PairingMode:
             log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work="nearby pairing")
             result = HostResult("", compared=True, reason="internal error: see the node's log")
         if result.joined:
-            await self._network.joined()
+            await self._network.joined()  # accepts the new member, and sends its records to the other peers
         if result.compared:  # one comparison per opening, or an attacker could retry until the digits match
             await self._close_endpoint("joined" if result.joined else "closed", result.reason)
 

@@ -53,7 +53,7 @@ def by_group(tx: Tx) -> dict[tuple[int, int], GroupSum]:
 
 def update_cache(tx: Tx) -> bool:
     """Cache a bounded number of full chunks. Return whether the cache is now complete."""
-    open_chunk = meta.read_counter(tx, meta.NEXT_POSITION) >> CHUNK_BITS
+    open_chunk = meta.read_counter(tx, meta.NEXT_POSITION) >> CHUNK_BITS  # the one that is still being filled
     stale = [(chunk, total) for chunk, total in _stale_chunks(tx).items() if chunk < open_chunk]
     for chunk, total in stale[:CHUNKS_PER_STEP]:
         rows = [(chunk, total, *row) for row in tx.execute(_SUM_CHUNK, (chunk, chunk))]

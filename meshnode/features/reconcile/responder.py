@@ -50,14 +50,16 @@ class ComparisonResponder:
         nonce = secrets.token_bytes(NONCE_BYTES)
         self.driver.send_comparison(Compare(self.id, nonce, advertised.hlc, advertised.thinned, advertised.tables))
         first = await self._receive_request(1)
+        # The first request chooses the tables to compare. `of` has their indexes in our list.
         if first.what != comparison.TABLES or any(each >= len(advertised.tables) for each in first.of):
             raise ProtocolError("the first comparison request must select from the listed tables")
         pairs = list(match_tables(their_tables, advertised.tables).values())
         agreement = agree(
             (self._opening.nonce, nonce),
+            # Our clock replaces the peer's if that is too far in the future.
             (within_skew(self._opening.hlc, advertised.hlc), advertised.hlc),
             [pairs[each] for each in first.of],
-            thinned=self._opening.thinned or advertised.thinned,
+            thinned=self._opening.thinned or advertised.thinned,  # either side may lack superseded events
         )
         with self._timed():
             side = await self.scan_task.run(agreement, self.driver)

@@ -90,7 +90,7 @@ def accepted_tables(tx: Tx, offered: Scope, theirs: Sequence[TableDescriptor]) -
 def _describe(tx: Tx, entry: TableEntry) -> TableDescriptor:
     """Describe a table. One that is missing or unusable here has no key or columns, but its events are compared."""
     replicated_table = open_replicated_table(tx, entry) if entry.registered else ""
-    if isinstance(replicated_table, str):
+    if isinstance(replicated_table, str):  # the reason why it cannot be opened
         return TableDescriptor(entry.schema, entry.name, *entry.horizon)
     columns = tuple(ColumnDescriptor(each.name, _shape(each)) for each in replicated_table.columns.values())
     return TableDescriptor(entry.schema, entry.name, *entry.horizon, key_shape(replicated_table), columns)

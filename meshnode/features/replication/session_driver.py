@@ -199,7 +199,7 @@ class SessionDriver:
         self._execute(self.session.wake(self._now_ms()))
 
     def policy_changed(self, *, widened: bool) -> None:
-        """Re-evaluate which events may be offered."""
+        """Re-evaluate which events may be offered. Staged frames are rebuilt, unless the policy only `widened`."""
         self._execute(self.session.policy_changed(self._now_ms(), widened=widened))
 
     async def stopped(self) -> None:
@@ -224,7 +224,7 @@ class SessionDriver:
     def _on_event_bytes(self, data: bytes) -> None:
         self._execute(self.session.events_untrusted(data, self._now_ms()))
         self._apply_backpressure()
-        self._verify_ahead.begin(self.session.queued)
+        self._verify_ahead.begin(self.session.queued)  # checks signatures while the frames wait for their commit
 
     def _apply_backpressure(self) -> None:
         """Pause the peer while too many received bytes are uncommitted (profile §8.11)."""
@@ -372,6 +372,7 @@ class SessionDriver:
             reply = stream_failed(error)
         self._execute(reply(self.session, self._now_ms()))
         self._hooks.on_state_change(self)
+        # Count the backlog at intervals during a transfer, and once when it ends.
         if self._backlog_reports.should_count(self.session.in_flight, self._now_ms()):
             await self._report_backlog()
 
@@ -390,7 +391,7 @@ class SessionDriver:
         except CorruptStateError:
             return  # the outbound stream reports it
         events = pending.events_behind if self.session.is_sending else 0
-        if self._backlog_reports.should_report(events):
+        if self._backlog_reports.should_report(events):  # not if it is unchanged, or the transfer fits in one frame
             self._execute(self.session.send_backlog(events))
 
     async def _introduce(self, records: tuple[bytes, ...]) -> None:
@@ -509,8 +510,9 @@ def updated_peer_state(driver: SessionDriver, before: PeerState) -> PeerState:
         address=driver.link.remote_address,
         transport=driver.link.route.value,
         opened_by_us=driver.link.opened_by_us,
-        note="",
+        note="",  # clears the reason for an earlier failure
         watermarks=dict(driver.session.peer_watermarks),
+        # The newest event named in its hello counts only until its watermarks arrive.
         newest=None if driver.session.peer_sent_watermarks else before.newest,
         awaits_backlog=driver.session.awaits_backlog,
         offered=driver.offered if has_hello else None,

@@ -115,6 +115,7 @@ class DeletedRows:
             each.event.rank: each for each in checked if isinstance(each, VerifiedEvent) and _was_requested(row, each)
         }
         log_end = context.next_position
+        # An answer with an invalid, repeated or unrequested event does not count as stored.
         is_stored = self._append_to_log(context, peer, table, list(events.values())) and len(events) == len(checked)
         is_final = is_stored and not answer.more
         self._record_progress(context, table, row, answer, is_final=is_final, log_grew=context.next_position != log_end)
@@ -156,6 +157,7 @@ class DeletedRows:
                 position = context.counters.allocate_position()
                 site_no = context.sites.number(tx, each.event.site)
                 event_log.append(tx, [(position, site_no, table.no, event_log.APPLIED, each.event)])
+                # Bypassing the ingest pipeline also skips its cache of each author's newest clock.
                 context.newest.observe(site_no, max(each.event.hlc, context.newest.get(tx, site_no) or each.event.hlc))
         # Record that these events bypassed their authors' streams, whose state cannot reveal their loss in a restore.
         relay_positions.record(tx, first, stream_of=None)

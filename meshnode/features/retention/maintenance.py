@@ -79,7 +79,7 @@ async def follow_requests(storage: Storage, send_requests: Callable[[], Awaitabl
     sent = 0
 
     def is_due() -> bool:
-        return storage.engine.context.pending.table_requests != sent
+        return storage.engine.context.pending.table_requests != sent  # it counts the requests stored so far
 
     while True:
         await storage.changed.until(is_due)
@@ -109,7 +109,7 @@ async def follow_purges(storage: Storage, send_events: Callable[[], None]) -> No
         try:
             # False means that a purge is running after all, so this is tried again when it ends.
             if await storage.write(lambda engine: refetch.rehydrate_partial_tables(engine.context)):
-                send_events()
+                send_events()  # a purge may have queued events to resend
                 handled_snapshot = snapshot
         except MeshError as error:
             log_deferred("requesting history after a purge", error)

@@ -94,7 +94,7 @@ class _Page:
         site = self._site(entry.site_no)
         table = self._table(entry.table_no)
         verify = self._query.verify
-        prefix, data = search.event_at(self._tx, entry.position)
+        prefix, data = search.event_at(self._tx, entry.position)  # `prefix` is the stored start of the event's id
         row = UncheckedLogRow(site, entry.hlc, prefix, table, data)
         event, fault = check_log_row(row, self._mesh_id, self._key_of if verify else _no_key)
         if verify and event is not None and not fault and self._key_of(event.site) is None:

@@ -36,6 +36,7 @@ class AdoptedRows:
         if not names or row.incomplete:  # no file shows an incomplete row
             return row
         written = {name: value for name, value in row.columns.items() if name not in names}
+        # Start with what any file would show, such as defaults. This device's own file takes precedence.
         shown = self._unwritten.shown(written) | self._in_own_file(row)
         return replace(row, columns=row.columns | {name: presentable(shown.get(name)) for name in names})
 

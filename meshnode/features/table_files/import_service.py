@@ -45,7 +45,8 @@ class ImportService:
     async def import_table(
         self, table: str, file: str | Path, options: ImportOptions = DEFAULT_IMPORT, *, spool_key: bytes | None = None
     ) -> AsyncIterator[TableImport]:
-        self._transactions.check_outside()
+        self._transactions.check_outside()  # raises if the calling task is inside `transaction()`
+        # With None, `import_file` commits one batch at a time.
         write: WriteFile | None = self._write_atomically if options.atomic else None
         if options.dry_run:
             write = partial(write_batches, self._try_rows)
@@ -94,7 +95,7 @@ class ImportService:
             if not report.refused:  # the row conflicts with another one in the file
                 report.refuse(BadRow(batch[0][0], f"in this or one of the next {len(batch) - 1} rows: {error}"))
         finally:
-            abandoned.set()
+            abandoned.set()  # cancelling cannot stop the writer thread, so `write_all` checks this
             await asyncio.gather(writing, return_exceptions=True)
 
     async def _transact(self, work: Callable[[Context, Tx], None]) -> None:

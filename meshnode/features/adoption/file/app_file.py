@@ -78,8 +78,8 @@ def open_file(path: Path, busy_s: float = BUSY_S) -> Iterator[sqlite3.Connection
         with closing(sqlite3.connect(sqlite_uri(path, "rw"), uri=True, timeout=busy_s, isolation_level=None)) as db:
             db.text_factory = read_text
             db.execute("PRAGMA foreign_keys = OFF")
-            flush_fully(db)
-            defer_checkpoints(db)
+            flush_fully(db)  # on macOS, a plain fsync leaves data in the drive's cache
+            defer_checkpoints(db)  # checkpoints by two connections can trigger SQLite's WAL-reset bug
             yield db
     except sqlite3.Error as error:
         if getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
@@ -93,7 +93,7 @@ def open_file(path: Path, busy_s: float = BUSY_S) -> Iterator[sqlite3.Connection
 def transaction(db: sqlite3.Connection, *, write: bool = False) -> Iterator[None]:
     """Hold a snapshot, or with `write` the application's write lock. A write is on disk when the block ends."""
     if write:
-        allow_schema_edits(sqlite3, db)
+        allow_schema_edits(sqlite3, db)  # adding or removing AUTOINCREMENT edits `sqlite_master`
         db.execute("PRAGMA synchronous = EXTRA")  # FULL is not durable with a rollback journal
         db.execute("PRAGMA secure_delete = ON")
     db.execute("BEGIN IMMEDIATE" if write else "BEGIN")

@@ -171,7 +171,7 @@ def drop_triggers(db: sqlite3.Connection) -> None:
 def uninstall(db: sqlite3.Connection) -> None:
     """Undo `install`. Needs the write lock."""
     drop_triggers(db)
-    roots.record(db, {})
+    roots.record(db, {})  # drops the view that records the root folders of the file's paths
     _set_key_indexes(db, read_catalog(db), ())
     for name in _OWN_TABLES:
         db.execute(f"DROP TABLE IF EXISTS main.{name}")
@@ -281,6 +281,7 @@ def _key_indexes(catalog: Catalog) -> dict[str, str]:
 
 def _wanted_indexes(tables: Sequence[AppTable]) -> dict[str, str]:
     """Return an index for each key that has none. It is not UNIQUE, so that it fails no write of the application."""
+    # `key_index` is the indexed terms and the condition of a partial index.
     loose = {f"meshnode_key_{table.number}": table for table in tables if table.has_loose_key}
     return {
         name: f"CREATE INDEX {name} ON {quote(table.name)} ({table.key_index[0]}) WHERE {table.key_index[1]}"

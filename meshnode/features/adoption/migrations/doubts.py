@@ -70,6 +70,7 @@ def _settle_row(workspace: Workspace, row: RowId, doubts: list[Doubt], events: S
             conflicts.append(doubt)
     if stored is None:
         return changes
+    # The view adds what the file had seen to the changes, so that other devices find the same conflicts.
     view = FileView(workspace, row, stored, {each.column: each.before for each in conflicts if each.column}, changes)
     for doubt in conflicts:
         view.add_conflict(doubt.column, doubt.ours, doubt.theirs, doubt.changed)

@@ -100,6 +100,7 @@ class Contest:
         if not edited:
             return True
         tombstone = stored.state.tombstone
+        # The row has also been deleted in the store, no earlier than in the file.
         is_repeated = tombstone is not None and written_ms(tombstone) >= self._at_ms
         if is_repeated and stored.whole and self._is_derivable(tombstone):
             return False  # the store has a later delete and a new row, so signing in time would have changed nothing
@@ -214,6 +215,7 @@ class Contest:
         the value is outdated, and the edit's author will sign the right one once it has migrated.
         """
         state, before = self._stored.state, self._base.values
+        # The column's name before the migration.
         source = name if name in before else self._binding.renamed.get(name, name)
         if state.tombstone is not None and before.get(source) is not None and source not in state.columns:
             # The migration started from a value that a delete has cleared, and the store's row is a new one.
@@ -245,6 +247,7 @@ class Contest:
 
     def _has_new_key(self) -> bool:
         """Return whether the store's delete was a key change, so that bringing the row back would duplicate it."""
+        # `trace` returns the new key, as bytes, only in that case.
         return isinstance(key_changes.trace(self._workspace, self._table, self._row[1]), bytes)
 
     def _has_deleted_children(self) -> bool:
@@ -257,7 +260,10 @@ class Contest:
         return any(state is not None and not state.exists for state in states)
 
     def _unproven_wins(self, unsigned: Unsigned, name: str, value: Any, rank: Rank) -> bool:
-        """Return whether the file's unproven value beats the store's. The first rule that applies decides."""
+        """Return whether the file's unproven value beats the store's. The first rule that applies decides.
+
+        `order` compares the application version that wrote the store's value with this file's version.
+        """
         provenance, binding = self._provenance, self._binding
         order, is_new = provenance.order(rank), name not in self._base.values
         if order.is_ahead and rank == self._stored.state.tombstone:

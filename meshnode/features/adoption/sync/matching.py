@@ -203,6 +203,7 @@ class Matcher:
     def _may_have_had_value(self, workspace: Workspace, key: bytes, writes: list[Version]) -> bool:
         """Return whether the latest of a cell's writes that may have reached the file is not null."""
         noticed_ms = max(self._synced_ms, self._ambiguous[key].at_ms)
+        # Another device's write needed a checkout to reach the file. This device's own writes count up to `noticed_ms`.
         gap = CaptureGap([self._table.app.name], self._synced_ms, noticed_ms, self._state.released_position or None)
         values = (each.value for each in writes if missed_deletes.predates(workspace, gap, each.rank))
         return next(values, None) is not None
@@ -395,7 +396,7 @@ class Matcher:
             if self._state.existing is not Existing.COPY or not seen:
                 self.lacks_deleted_row |= self._may_have_synced(note)
                 return
-            key[table.token] = seen[0]
+            key[table.token] = seen[0]  # live rows come first, and then the oldest
         row = (table.no, table.encode_key(key))
         if self._is_signed(workspace, row, note):
             return
@@ -516,6 +517,7 @@ class Matcher:
         If so, and that row is live, it gets a conflict, because the application may have deleted it.
         """
         table = self._table
+        # `may_be_new` says that the note shows an insert which may have found the id free.
         if self._state.existing is not Existing.COPY or not reused_ids.may_be_new(workspace, table, key, note):
             return False
         return not self._resembles(workspace, own, key) and reused_ids.keep_if_unlike(workspace, table, key, own, note)
@@ -551,6 +553,7 @@ class Matcher:
         is_merge = self._state.existing is Existing.MERGE
         inserted_ms = note and note.inserted_ms
         key, token = mesh_key(workspace, table, values), table.key_names[-1]
+        # The token of each parent that the row's key refers to.
         parents = {
             each: workspace.token_of(each, parent)
             for each in table.app.key_references
@@ -669,6 +672,7 @@ class Matcher:
                 # A profile's rule may have no columns, and then applies to all rows.
                 indexed = f"{quote(table.text)} ({', '.join(_terms(unique)) or quote(table.key_names[0])})"
                 tx.execute(f"CREATE INDEX IF NOT EXISTS meshnode_match_{table.no}_{at} ON {indexed}")
+        # A profile's rule may cover only some rows.
         for unique in (each for each in self._indexes if each.covers(own)):
             where = " AND ".join(f"{term} = ?" for term in _terms(unique)) or "1"
             sql = f"SELECT {', '.join(map(quote, table.key_names))} FROM {quote(table.text)} WHERE {where}"  # noqa: S608
