@@ -30,6 +30,7 @@ async def attachment_transfer(folder: Path, size: int, stream_s: float) -> Attac
         bulk = await own_goodput(stream_s)
         transfer = asyncio.ensure_future(_timed_download(both, attachment))
         try:
+            # Time small writes for as long as the transfer runs.
             writes = await live(both, 1, until=transfer, pause_s=WRITE_PAUSE_S)
             seconds = await transfer
         finally:
@@ -55,7 +56,7 @@ async def _attach(both: NodePair, path: Path, size: int) -> Attachment:
     await asyncio.to_thread(_write_random, path, size)
     steps = [step async for step in both.a.client.import_attachment(path)]
     await asyncio.to_thread(path.unlink)
-    attachment = steps[-1].attachment
+    attachment = steps[-1].attachment  # the earlier steps only report progress
     assert attachment is not None
     await both.a.client.put(TABLE, {"id": attachment.hash}, {"body": str(attachment)})
     return attachment

@@ -51,7 +51,7 @@ async def _admit(node: LocalNode, folder: Path, address: str) -> Home:
     """Create a home in `folder` for a new member of the mesh of `node`, which listens at `address`."""
     home = Home(folder, Config())
     home.prepare()
-    home.begin(JOINING)
+    home.begin(JOINING)  # marks the home unfinished until it is initialized below
     key = home.write_site_key(secrets.token_bytes(SEED_BYTES))
     records = await PairingJobs(node.storage).grant_access(key.public_key, folder.name)
     if isinstance(records, CloseCode):  # admission was refused

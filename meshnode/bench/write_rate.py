@@ -25,7 +25,9 @@ async def author(folder: Path, seconds: float) -> Author:
             await node.import_rows(TABLE, [row(number) for number in range(done, done + TRANSACTION_ROWS)])
             batch_s = time.perf_counter() - begun
             done, taken = done + TRANSACTION_ROWS, taken + batch_s
+            # Time bare signing between the batches, because a machine's speed drifts.
             baseline.sample(SHARE * batch_s)
+        # The WAL's sequence number counts checkpoints, which cause fsyncs too.
         fsync_count = fsyncs(commits.count - commits_before, wal_before, wal_sequence(home.database_path))
         rate = done / taken
         singles, begun = 0, time.perf_counter()

@@ -25,6 +25,7 @@ _WHY: Final = {
 def peer_lines(peers: Iterable[PeerView]) -> Iterator[str]:
     """Yield the source of each relayed report, and the largest gaps of the peers that are not up to date."""
     for peer in peers:
+        # `told_ms` is when the peer last reported its watermarks. `via` names the member that relayed its report.
         age = "" if peer.linked or peer.told_ms is None else f" (as of {ago(peer.told_ms)})"
         if peer.via and peer.reported_ms is not None:
             reported = UP_TO_DATE if is_delivered(peer) else "not in sync"
@@ -44,7 +45,7 @@ def own_lines(status: Status) -> Iterator[str]:
     for view in status.lagging[:_OWN_LINES]:
         gap = "nothing applied" if view.gap_ms is None else f"{span(view.gap_ms)} behind"
         yield f"this node: {_group(view)}: {gap}, {_why(view)}"
-    more = len(status.lagging[_OWN_LINES:]) + status.lagging_more
+    more = len(status.lagging[_OWN_LINES:]) + status.lagging_more  # the status itself lists a limited number
     if more:
         yield f"this node: {_groups(more)} more, `--output json` lists them"
 

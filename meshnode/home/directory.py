@@ -231,7 +231,7 @@ class Home:
         if IMPORT in (making, unfinished):
             self.site_key_path.unlink(missing_ok=True)
             self.recovery_key_path.unlink(missing_ok=True)
-        self.manifest_path.unlink(missing_ok=True)
+        self.manifest_path.unlink(missing_ok=True)  # it would describe an earlier attempt's database
         self.sweep()
         write_private(self.unfinished_path, making)
 

@@ -94,7 +94,10 @@ class Passphrase:
 
 
 def passphrase_required_error(path: Path, problem: str, flag: str, otherwise: str = "") -> LockedError:
-    """Build the error for a protected file when prompting is not possible."""
+    """Build the error for a protected file when prompting is not possible.
+
+    `problem` says why the keyring did not help, and `otherwise` names an alternative to `flag`. Both may be empty.
+    """
     return LockedError(
         f"{path} needs a passphrase{problem}; run this in a terminal, or pass `{flag} N` to read it from an open file "
         f"descriptor{otherwise}"

@@ -71,10 +71,10 @@ class Services:
     def __init__(
         self, runtime: Runtime, node: Operations, paused: Callable[[], AbstractAsyncContextManager[None]] = nullcontext
     ) -> None:
-        self._paused = paused
+        self._paused = paused  # pauses the node while adoption changes or moves the store
         self._runtime = runtime
         self._node = node
-        runtime.finish_merges = lambda: self.write_backs.finish()
+        runtime.finish_merges = lambda: self.write_backs.finish()  # the lambda defers building the service
         self._loading = asyncio.Lock()  # keeps calls in order
         self._adoption_built = asyncio.Event()
         self.mesh = Mesh(runtime)
@@ -109,7 +109,7 @@ class Services:
         """Build the everyday services now, so that their imports do not stall a running node later."""
         for operation in OPERATIONS:
             if operation.service not in OCCASIONAL:
-                self.handler(operation)
+                self.handler(operation)  # looking up the method builds its service
 
     async def load(self, service: str) -> None:
         """Import an occasional service on a thread, so that building it does not stall the event loop."""
@@ -129,7 +129,7 @@ class Services:
         await self.adoption.follow()
 
     def _is_built(self, service: str) -> bool:
-        return service in vars(self)
+        return service in vars(self)  # `cached_property` stores its result there
 
     @cached_property
     def config(self) -> ConfigSource:
@@ -167,7 +167,7 @@ class Services:
     def adoption(self) -> AdoptionService:
         from meshnode.features.adoption.service import AdoptionService
 
-        self._adoption_built.set()
+        self._adoption_built.set()  # lets `follow_files` start
         return AdoptionService(self._runtime, self.replication.has_caught_up, self._paused)
 
     @cached_property

@@ -63,6 +63,7 @@ def install(service: Service, manager: Manager, run: ToolRunner, *, now: bool) -
     did = [f"{'Wrote' if written else 'Nothing to change in'} {path}."]
     did += _run_steps(manager.start(service, now=now), run, f"wrote {path}, but the service did not start")
     starts = "The node is running and will start at each login." if now else "The node will start at the next login."
+    # `untested` is a caveat for a service manager on which meshnode has not been tested.
     notes = (starts, manager.advice(service), *((f"Note: {manager.untested}.",) if manager.untested else ()))
     return Done(manager.name, manager.label(service), str(path), tuple(did), notes)
 

@@ -99,7 +99,7 @@ class IrohConnection:
     async def open_control(self, raw: iroh.Connection) -> iroh.RecvStream:
         """Take over an encrypted connection. Return the control stream, which starts with the peer's greeting."""
         self._raw, self.answered = raw, True
-        self._check_path()
+        self._check_path()  # sets the initial route and address
         self._spawn(self._await_peer_close(raw))
         self._readers.append(self._spawn(self._read_events_untrusted(raw)))
         stream = self._control_stream = await (raw.open_bi() if self.opened_by_us else raw.accept_bi())

@@ -132,6 +132,7 @@ class AnnouncementCache:
         entry = self._verify(announcement)
         if not entry.is_accepted:
             affected_sites |= self._reject(entry)
+            # Hearing this node's own announcement is normal, and is not reported.
             ignored = [] if entry.status is AnnouncementStatus.OWN else [IgnoredAnnouncement(site, entry.reason)]
             return [*ignored, *self._changes(affected_sites)]
         self._rejected.pop(instance, None)

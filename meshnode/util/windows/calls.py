@@ -26,7 +26,7 @@ if sys.platform == "win32":
         opener = _library("kernel32")[function]
         opener.restype = wintypes.HANDLE
         handle = opener(*arguments)
-        if handle in (None, wintypes.HANDLE(-1).value):
+        if handle in (None, wintypes.HANDLE(-1).value):  # NULL or INVALID_HANDLE_VALUE, depending on the function
             raise ctypes.WinError(ctypes.get_last_error())
         return wintypes.HANDLE(handle)
 

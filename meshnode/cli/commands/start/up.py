@@ -82,14 +82,14 @@ async def _up(options: argparse.Namespace) -> None:
     _stop_on_signals(stop)
     config = _config(home.config, options)
     async with Node(home, config=config, lock=lock_or_client) as node, serve_node(node, home, config, stop):
-        tune_gc()
+        tune_gc()  # after startup, so that collections skip the objects loaded so far
         reloading = asyncio.create_task(_reload_on_hangup(node, hangup))
         status = await node.status()
         log_event(LOG, logging.INFO, LogEvent.NODE_UP, site=status.site, port=status.port)
         if options.log_format == "text":
             where = f"on UDP port {status.port}" if status.enabled else "without a network, because `enabled` is false"
             print(f"meshnode {status.short} is up {where}; stop it with Ctrl-C", file=sys.stderr)
-        notify("READY=1", os.environ)
+        notify("READY=1", os.environ)  # for systemd, if it started the node
         if status.retired:
             log_event(LOG, logging.WARNING, LogEvent.RETIRED, reason=RETIRED_HERE)
         stopped, closed = asyncio.ensure_future(stop.wait()), asyncio.ensure_future(node.wait_closed())

@@ -92,6 +92,7 @@ async def _import(options: argparse.Namespace, shown: str) -> TableImport:
                         advance(last.rows, last.total or None, last.rows if last.total else last.checked)
             except FileFormatError as error:
                 print_progress(f"meshnode: {shown}{str(error).removeprefix(str(path))}")
+                # The batches before the error stay written, unless the import is atomic.
                 return TableImport(
                     table=options.table, rows=last.rows if last and not settings.atomic else 0, refused=1
                 )
@@ -134,6 +135,7 @@ def _seekable_input(options: argparse.Namespace) -> Iterator[tuple[Path, BinaryI
             stack.callback(copy.discard)
             spool = stack.enter_context(_opened(copy.path))
             if not (options.atomic or options.dry_run):  # otherwise the node opens it by name
+                # Unlink it while it is open, so that even a killed process leaves no file.
                 with suppress(PermissionError):  # Windows cannot remove an open file
                     copy.path.unlink()
             key = write_spool(source, copy.file)

@@ -89,7 +89,7 @@ async def _selected_pages(
             print_warnings(page.warnings if page else [])
             return
     except NotFoundError:  # a running node of an older release has only `rows`
-        if page or not is_plain:
+        if page or not is_plain:  # `rows` would repeat what was printed, or ignore the options
             raise
     async for rows in _pages(operations, table.table, options.limit):
         yield rows

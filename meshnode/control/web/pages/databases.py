@@ -135,6 +135,7 @@ def _outcome(view: AdoptedView) -> str:
 
 
 def _respond(web: Web, request: Request, text: str) -> Response:
+    """Report an action's result, and have open pages show the new state without waiting for their next refresh."""
     web.reads.invalidate()
     web.hub.wake(RefreshTrigger.TICK)
     return action_response(web, request, text, kind="info", back=PATH)
