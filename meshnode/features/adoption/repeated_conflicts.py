@@ -60,6 +60,8 @@ def all_repeated(tx: Tx) -> frozenset[bytes]:
 def _find_repeated(tx: Tx) -> set[bytes]:
     """Return the IDs for `all_repeated`: copies in duplicate rows, and clashes that both ledgers have."""
     repeated = set[bytes]()
+    # In the rows that have a conflict in both ledgers, the repeat is a hidden duplicate's conflict, or else the
+    # engine's if the file's has all its values, or else the file's.
     for each in file_conflicts.active_beside_derived(tx):
         if each.detail.kind == file_conflicts.DUPLICATE and each.detail.rival is not None:
             for shown in conflict_store.derived(tx, each.row[0], each.detail.rival):
@@ -84,10 +86,12 @@ def copies_in_deleted_rows(tx: Tx, conflict: Conflict) -> Iterator[Conflict]:
     """
     key = queries.key_of(conflict.key_bytes)
     token_column = next(filter(is_internal, key), None)
+    # Only an undecided conflict that a delete has won, in a table with tokens, can have such copies.
     if token_column is None or conflict.column is not None or not conflict.watched or _is_edit_later(conflict):
         return
     values, authors = _values(tx, conflict), (conflict.ours.site, conflict.theirs.site)
     for token, _ in token_keys.rows_with_key(tx, conflict.table_no, without_internal(key)):
+        # Tokens sort by the time of the insert, so a greater key is a younger row.
         if values and (other := encode_key({**key, token_column: token})) > conflict.key_bytes:
             for each in _open_derived(tx, (conflict.table_no, other), None):
                 if (each.ours.site, each.theirs.site) == authors and same_value(_values(tx, each), values):

@@ -83,6 +83,7 @@ def lasting_problems(tx: Tx, home: Path) -> dict[str, str]:
         problem = view.problem if view.state == PAUSED else ""
         try:
             with access.open_adopted(path, file) as db:
+                # The result is unused: reading it shows whether the file is a usable database.
                 app_file.schema_version(db)
         except BusyError:
             pass  # a lock ends by itself
@@ -121,6 +122,7 @@ def schema_problem(tx: Tx, db: sqlite3.Connection, file: AdoptedFile) -> str:
         binding = bindings.get(table.name)
         if not setup.is_watched(catalog, table):
             return f"table {table.name!r} has lost its capture triggers: run the node"
+        # A binding is the store's record of a table. Its `scan` is set while all rows have yet to be read.
         if binding is None or binding.scan or (binding.key, binding.columns) != ([*table.key_names], [*table.columns]):
             return f"table {table.name!r} is new or has changed, and is not scanned yet: run the node"
     known = {*file.options.tables, *file.state.local}

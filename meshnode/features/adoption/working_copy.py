@@ -162,6 +162,7 @@ class WorkingCopy:
             with self.session.access.open(self.session.options.profile.access) as db:
                 step = self._step(db, store_unchanged=store_unchanged)
         except FileChangedError:
+            # The file or its tables changed during the round, so start another.
             return Step(more=True)
         except InUseError:
             step = Step.waiting(Wait.CLOSE)
@@ -193,6 +194,7 @@ class WorkingCopy:
                 return Step()
             if problem := self._preparation.matching_problem(db):
                 return Step.waiting(problem)
+            # `identify` fails while the deletes of an earlier run-time table with the same name may still arrive.
             if not (only_writes or self._runtime_tables.identify(db)):
                 return Step.waiting(Wait.PEER)
             changed = self._capture(db, newest)
@@ -208,6 +210,7 @@ class WorkingCopy:
             session.wait_until_quiet(db, RECENT_MS / 1000)
             return Step(more=True)
         if session.schema_generation != session.state.schema_generation:  # a member has published a schema change
+            # If both files' migrations rewrote a column, keep the overwritten results as conflicts.
             session.run(late_versions.keep_first_results)
             self._may_have_unsigned |= session.update(follow_up.retry_waiting)
         if not only_writes and self._sign():  # ordinary writes are signed in the checkout's transaction instead
@@ -391,6 +394,7 @@ class WorkingCopy:
             follow_up.restore_edits(workspace, state)
             if only_writes and not (force or pending_rows.exist(workspace.tx, session.file_no)):
                 return signed, Plan(), {}  # the last round left no repair or changeset waiting either
+            # Restarts the round if a member has created or dropped a table since it began.
             self._runtime_tables.verify(workspace, state)
             waits = TableWaits(workspace, session.options, session.present | self._runtime_tables.gone)
             plan = checkout.plan(workspace, self._rejected, waits, state.gap)
@@ -427,12 +431,14 @@ class WorkingCopy:
         if plan.edits:
             # Triggers and references may write local tables, in which the application's writes leave no notes.
             index_order.check(db, session.options.profile.collations, skip={table.name for table in tables})
+            # Turn off capture on this connection, so that the edits are not noted as the application's.
             checkout_schema.load(db, tables)
         edits = [edit.in_file() for edit in plan.edits]
         # A row that is being hidden may return, so save its columns that do not sync.
         hidden = (edit for edit in edits if edit.table.local and not (edit.after or edit.deleted))
         if local := {edit.row: writer.read_local(db, edit, edit.table.local) for edit in hidden}:
             session.run(partial(keep_local_values, local))
+        # Rows of local tables follow their synced parents. In the `unlinked` tables, a parent's fate is unknown.
         with local_children.following_parents(db, edits, tables, session.options.profile) as unlinked:
             rejected = writer.write_edits(db, edits)
         if rejected:
@@ -440,6 +446,7 @@ class WorkingCopy:
                 raise StoreError(f"the database {self._path} refuses a change: {min(rejected.values())}")
             self._rejected.update(rejected)
             return False
+        # Record a notice if the edits have paths under a root folder that this device has not set.
         self._roots.report_missing(plan.edits)
         if unlinked:
             session.run(partial(_report_unlinked, sorted(unlinked)))
@@ -451,6 +458,7 @@ class WorkingCopy:
             if largest[table.no] == id_blocks.LAST_ID:
                 setup.remove_autoincrement(db, table.app)  # or every insert would fail
         db.execute("DELETE FROM meshnode_notes")
+        # If a key repeats in the file, only its first row syncs. Once that is removed, the next must be captured.
         plan.more |= repeated_keys.note_successors(db, plan.edits, session.now_ms)
         app_file.write_stamp(db, Stamp(session.mesh_id, session.state.planned, session.now_ms))
         return True
@@ -471,6 +479,7 @@ class WorkingCopy:
             erasure_store.record_erasure(workspace.tx, erasure_store.REWRITE)
 
         with app_file.open_file(self._path) as other:  # `db` has no triggers, and VACUUM must copy them
+            # Do not rewrite the file if the node's stand-ins for the application's collations sort differently.
             index_order.check(other, self.session.options.profile.collations)
             try:
                 other.execute("VACUUM")

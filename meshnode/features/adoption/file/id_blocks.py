@@ -58,6 +58,7 @@ def slot_of(membership: Membership, site: bytes) -> int:
 def largest_id(db: sqlite3.Connection, table: AppTable) -> int:
     """Return the id above which SQLite numbers the table's next row."""
     ((largest,),) = db.execute(f"SELECT max({quote(table.key[0].name)}) FROM {table.quoted}").fetchall()  # noqa: S608
+    # With AUTOINCREMENT, SQLite also remembers the largest id that the table has ever had.
     sequence = rows_if_present(db, "SELECT seq FROM sqlite_sequence WHERE name = ?", (table.name,))
     return max(each for each in (0, largest, *(row[0] for row in sequence)) if type(each) is int)
 

@@ -128,5 +128,6 @@ def _moved(old: Root | None, new: Root, encoding: str, kind: str, value: Any) ->
         value = (value or b"").decode(encoding) if kind == "text" else value
     except UnicodeDecodeError:
         return None
+    # Convert through the mesh's form: /old/a.ogg becomes <music>/a.ogg, and then /new/a.ogg.
     moved = new.in_file(old.in_mesh(value) if old and old.name == new.name else value)
     return None if moved == value else moved

@@ -211,6 +211,7 @@ class Suspects:
     def _role_clue(self, column: _Column, parent: _Table) -> _Clue | None:
         """Judge a possible parent for a column whose name says that it holds ids, but not whose."""
         table, naming, values = column.table, column.naming, column.values
+        # The column may hold '7' or 7.0 for the key 7.
         keys = self._keys_among(parent, {*map(as_integer, values), *values})
         if not (keys or _is_comparable(column, parent)):
             return None
@@ -266,6 +267,7 @@ class Suspects:
         if parent.key is None or not values:
             return set()
         found = values & parent.sample.get(parent.key, set())
+        # A row that the file does not show can be a parent too.
         found |= {each for each in values if each in self._hidden.get(parent.name, ())}
         if not parent.is_complete:  # the sample lacks some rows
             found |= values.intersection(_present(self._db, parent.name, parent.key, values - found))

@@ -61,6 +61,7 @@ def announce_tables(workspace: Workspace, options: FileOptions, creations: Mappi
     """
     carrier = _profile_carrier(workspace, options)  # only one definition includes the profile
     for no, binding in read_bindings(workspace.tx, workspace.file_no).items():
+        # A binding is the store's record of one of the file's tables, and remains after the table is gone.
         if no not in workspace.tables:
             announce_removal(workspace.context, workspace.tx, no)
         elif binding.name not in options.created:
@@ -139,6 +140,7 @@ def _definition(
         ),
         answers=tuple((name, each) for name in app.names if isinstance(each := answers.get(name), str)),
         marks_key_changes=True,
+        # These two are decisions about conflicts, not part of the schema, so carry them over.
         choices=earlier.file.choices if earlier and earlier.file else (),
         harmless=earlier.file.harmless if earlier and earlier.file else (),
     )

@@ -43,9 +43,11 @@ def retry_waiting(workspace: Workspace, state: FileState) -> bool:
         pending_rows.add(tx, list(unique_choices.rows_with_new_choice(workspace)))
         return False
     state.seen_conflict = 0  # examine all conflicts again: one may now prove to be harmless
+    # The store's rows that waited to be written to the file.
     for table_no in state.waiting:
         pending_rows.add_table(tx, table_no)
     pending_rows.add(tx, file_conflicts.active_rows(tx))  # the rows that are hidden, or shown in another version
+    # The file's own writes that waited to be signed.
     workspace.requeue(Queue.WAITING)
     _end_confirmed_sweeps(workspace)
     state.schema_digest, state.waiting = digest, []
@@ -69,6 +71,7 @@ def restore_edits(workspace: Workspace, state: FileState) -> None:
     tx = workspace.tx
     if not any(table.fillers or table.rewritten_by or table.sweeps for table in workspace.mesh.tables.values()):
         return  # no member's migration has generated a value
+    # Close the conflicts that a member has proved to lose no edit. This device publishes its own proofs at the end.
     harmless.close_announced(workspace)
     is_history_arriving = history_gaps.is_arriving(tx)
     if state.was_history_arriving and not is_history_arriving:
@@ -134,6 +137,7 @@ def _restore_edit(workspace: Workspace, conflict: Conflict, proved: list[Conflic
 def _has_other_writes(workspace: Workspace, conflict: Conflict, stored: StoreRow, migrated: Side) -> bool:
     """Return whether a deleted row has since got an insert or an edit, which deleting it again would lose."""
     table = workspace.tables[conflict.table_no]
+    # Losing a migration's values is harmless, and columns with the merge rule `latest` never conflict.
     expendable = {name for name, _, _ in _cells(None, migrated)}.union(workspace.latest_columns(table))
     is_edited = any(name in stored.state.columns and name not in expendable for name in table.app.columns)
     return is_edited or whole_rows.was_reinserted(workspace.tx, table.no, conflict.key_bytes, stored.state)
@@ -191,6 +195,7 @@ def _may_hold_unseen_edit(
         first_write = stored.newest([])  # without columns, this gives the rank of the row's oldest cell
         has_edited_source = store_rows.has_edited_dropped(table, stored, side.site, first_write)
         return has_edited_source and provenance.came_with_migration(rival.rank)
+    # Nothing is unseen if the rival's author computed the same result, or had seen every edit that went into it.
     if conflict.derived:
         rival_had_same_result = conversions.was_reproduced(column, side.rank, side.value, rival.rank)
         return not (rival_had_same_result or conversions.shares_input(column, side.rank, rival.rank))

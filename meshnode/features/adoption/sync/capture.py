@@ -123,6 +123,7 @@ class Capture:
         `is_replaced` says that the key was deleted, and now belongs to a different row.
         """
         table = self._table
+        # Find the base of the row that the file showed under this key. `uniques[0]` is the primary key.
         found = base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(key))
         if found is not None:
             stored_key, base = found
@@ -182,6 +183,8 @@ class Capture:
         """
         table, binding = self._table, self._binding
         changed = differing(values, before.file_row, table.app.columns)
+        # `mapped` has the ids that a checkout wrote in another form, which an edit replaces. An edit also ends the
+        # row's exemption from an `undeclared` unique rule on that column, one that the file has no index for.
         after = replace(
             before,
             kept={**before.kept, **{name: values[name] for name in changed}},
@@ -288,6 +291,7 @@ class Capture:
         """Queue a child whose parent has appeared or gone: for checkout if it is hidden, or else for signing."""
         base = base_rows.get(self._tx, row)
         if base is None or row[0] not in self._workspace.tables:
+            # The child is gone, or its table no longer syncs.
             return
         if base.hidden:
             pending_rows.add(self._tx, [row])

@@ -56,6 +56,7 @@ def seen_clocks(
         seen = {name: clocks[name] for name, renamed_to in columns.items() if renamed_to is None}
     else:
         seen = old.seen_dropped
+    # The file has also seen the values of the old base, unless that row was hidden.
     shown = values if old is None or old.hidden else {**old.values, **values}
     for cell in unseen(workspace, table, stored, shown, seen):
         del clocks[cell.column]

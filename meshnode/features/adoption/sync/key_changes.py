@@ -50,6 +50,7 @@ def record(workspace: Workspace, table: BoundTable, changes: Iterable[KeyChange]
     """
     tx = workspace.tx
     for change in changes:
+        # A row's base records what the file has, and its `unsigned` change. `uniques[0]` is the primary key.
         key, new = base_rows.holder(tx, table.no, table.app.uniques[0].claim(change.key)) or (b"", None)
         deleted = (each for former in change.former for each in _deleted(workspace, table, former))
         old_key, old = next(deleted, (b"", None))
@@ -69,6 +70,7 @@ def record(workspace: Workspace, table: BoundTable, changes: Iterable[KeyChange]
 
 def _deleted(workspace: Workspace, table: BoundTable, values: Sequence[Any]) -> Iterator[tuple[bytes, BaseRow]]:
     """Yield the encoded key and base of each row that had the key `values` in the file, and has an unsigned delete."""
+    # Several stored rows can have had one id, each with another token (a hidden key column).
     keys = table.keys_like(workspace.tx, dict(zip(table.app.key_names, values, strict=True)))
     for key in map(table.encode_key, keys):
         base = base_rows.get(workspace.tx, (table.no, key))

@@ -64,6 +64,7 @@ def _list_missed_deletes(workspace: Workspace, row: RowId, deletes: list[Write])
     if len(deletes) < 2:
         return
     site, table = workspace.context.site, workspace.tables[row[0]]
+    # If the row is a hidden duplicate, its `rival` is the row shown instead. `trace` returns bytes for a key change.
     merges = (each.detail for each in file_conflicts.of_row(workspace.tx, row))
     stand_ins = (each.rival for each in merges if each.kind == file_conflicts.DUPLICATE and each.rival)
     if any(isinstance(key_changes.trace(workspace, table, key), bytes) for key in stand_ins):
@@ -114,6 +115,7 @@ class _Move:
         cells.update(self._internal_cells(edits, repeated))
         key, view = table.encode_key(new.values), View(stale=dict.fromkeys(unseen))
         writes = [replace(table.change(new.values, part), view=view) for part in limits.payloads(cells, len(key))]
+        # Sign it as a key change, or other devices would take the new delete of the old key for a real one.
         return key_changes.mark(self._workspace, (table.no, key), self._delete_again(repeated), writes)
 
     def _internal_cells(self, edits: dict[str, Write], repeated: list[Write]) -> Values:

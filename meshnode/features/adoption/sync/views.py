@@ -104,6 +104,7 @@ class FileView:
     def changes(self, edited: Collection[str] = (), uncertain: Collection[str] = ()) -> list[LocalChange]:
         """Return the changes to sign. A user changed the `edited` columns, and perhaps the `uncertain` ones."""
         changes = list(self._changes)
+        # Without a view, an event counts as having seen the store's values. A merge rule must also know the edits.
         if self._unseen or uncertain or (edited and self._workspace.merge_rules(self._table)):
             view = replace(self._view(self._unseen), edits=edited, uncertain=uncertain)
             key = self._table.change(self._stored.values, None).key  # other keys are those of hidden duplicates
@@ -122,6 +123,7 @@ class FileView:
     def _remainder(self) -> dict[str, Rank]:
         """Return the writes that outlived this device's delete. Its upsert would make them pass for a whole row."""
         stored, tombstone = self._stored, self._stored.state.tombstone or b""
+        # A `whole` row is live and has all its columns, so it is no remainder.
         if stored.whole or self._changes or tombstone[SITE_OF_RANK] != self._workspace.context.site:
             return {}
         # The row's state lacks the columns that this device does not have, and the log lacks evicted writes.
@@ -140,6 +142,7 @@ class FileView:
     def _view(self, unseen: Iterable[str]) -> View:
         """Return a view that says which values the file showed in the place of the store's, in these columns."""
         defaults = self._workspace.implied_defaults(self._table)
+        # An unwritten cell showed its default. A merge rule takes a zero or empty default for no value at all.
         return View(stale={name: self._shown.get(name, defaults.get(name) or None) for name in unseen})
 
     def _share(self, column: str | None, value: Any, rank: Rank, written_by_app: set[str]) -> bool:
@@ -201,6 +204,7 @@ class FileView:
 
     def _add_lost_values(self, cells: Values) -> bool:
         """Arrange for cells to be signed as lost values. Return False if no event can carry them, or no peer exists."""
+        # A lost value travels under a longer column name, which must still fit the limit on names.
         fits = all(fits_reference(lost_name(name)) and not limits.value_problem(each) for name, each in cells.items())
         has_peers = len(self._workspace.context.membership.by_site) > 1
         if not (cells and fits and has_peers and len(self._lost) + len(cells) < PAYLOAD_COLUMNS):
