@@ -56,6 +56,7 @@ def unpack(
     """
     if (home.path / _ADOPTED).exists():  # it may hold the only copy of an application's data
         raise UsageError(f"{home.path / _ADOPTED} already exists: move it away, or choose another --home")
+    # The home is marked as unfinished, and not `founded`, until `finish`.
     home.begin(IMPORT)
     if home.database_path.parent != home.path and home.database_path.exists():
         raise UsageError(f"{home.database_path} already exists: remove `database` from the new home's config.toml")
@@ -125,6 +126,7 @@ def _write_keys(home: Home, archive: ArchiveReader) -> None:
         if name not in archive.files:
             continue
         if archive.kind == EXPORT:  # holds bare keys, where a backup holds the key files
+            # The export of protected keys is encrypted with their passphrase, so the user has just given it.
             secret = home.passphrase.said() if archive.manifest.protected else None
             write_key(path, private_from_cose(archive.files[name]), secret)
         else:
@@ -146,6 +148,7 @@ def _prepare_database(home: Home, key: SiteKey, *, in_place: bool) -> None:
 
 
 def _check_nothing_adopted(store: DatabaseFile) -> None:
+    """Raise UsageError if the store has an adopted file, including one adopted by an older release."""
     with closing(store.writer()) as database, database.transaction() as tx:
         migrate(tx)
         if adopted_files.read_all(tx) or adopted_files.has_old_adoption(tx):
@@ -156,6 +159,7 @@ def _check_nothing_adopted(store: DatabaseFile) -> None:
 
 
 def _encrypt(home: Home, key: SiteKey) -> None:
+    """Replace the home's database with an encrypted copy, and delete the plain one."""
     path, plain = home.database_path, home.path / f"{COPY}{os.getpid()}"
     replace_file(path, plain)
     file = encrypted_file(path, key)

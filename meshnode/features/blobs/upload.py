@@ -49,6 +49,7 @@ class Upload:
             # This also runs after success. It only removes an upload that has not been given a hash.
             with suppress(MeshError):  # the next start cleans up instead
                 await self._storage.transact(lambda _context, tx: uploads.abandon(tx, number))
+                # Each transaction deletes only a part, and returns whether it found any.
                 while await self._storage.transact(lambda _context, tx: garbage.remove_abandoned(tx)):
                     pass
 
@@ -108,4 +109,5 @@ async def _pieces(source: Stream) -> AsyncIterator[object]:
         while (piece := await asyncio.to_thread(next, pieces, end)) is not end:
             yield piece
     else:
+        # Plain bytes are one piece. `_chunks` rejects any other type.
         yield source

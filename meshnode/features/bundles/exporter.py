@@ -111,9 +111,11 @@ def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Ex
         start = start_for_all(context, tx, others) if to is None else start_for(context, tx, to)
         recipients = others if to is None else [to]
         offered = PeerFilter(peers.scope_of(tx, to) if to is not None else PeerFilter().scope, FEATURES)
+        # Sending a bundle advances this site's counter in the vector clock.
         vector_clock = frontier.read(tx)
         clock = frontier.tick(vector_clock, own_site)
         frontier.write_local(tx, vector_clock, own_site)
+        # Acknowledge the latest bundle imported from each recipient.
         received = {each: received_positions(context, tx, each) for each in recipients[:FRONTIER_SITES]}
         to_no = ANY if to is None else context.sites.number(tx, to)
         answers = _answered_request_ids(context, tx, recipients)
@@ -165,6 +167,7 @@ def _open_requests(context: Context, tx: Tx, recipients: Sequence[bytes]) -> tup
 
 def _probes(context: Context, tx: Tx, recipients: Sequence[bytes]) -> tuple[BundleRequests, ...]:
     """Return the rollback probes. A recipient whose request this bundle answers gets all its own events anyway."""
+    # A probe is the clock of one of the recipient's events. If the recipient lacks it, its store was set back.
     probed = (each for each in recipients if not _answered_request_ids(context, tx, [each]))
     starts = {each: start_for(context, tx, each) for each in probed}
     cursors = {peer: (start.cursor, start.record_cursor) for peer, start in starts.items()}
@@ -266,6 +269,7 @@ class BundleFrames:
         return frame(cbor)
 
     def _watermarks(self) -> list[Frame]:
+        """Split the watermarks into frames. `After` makes them count only once the last numbered frame is imported."""
         entries, after = self.plan.watermarks, After(self.plan.epoch, self.no)
         starts = range(0, len(entries), BUNDLE_WATERMARKS)
         return [Watermarks(after, entries[at : at + BUNDLE_WATERMARKS]) for at in starts]
@@ -289,5 +293,6 @@ def finish(context: Context, frames: BundleFrames, file_digest: bytes) -> bytes:
             frames.record_cursor,
             plan.answers,
         )
+        # Kept so that the recipient's acknowledgement can move the start of the next bundle.
         bundles.add(tx, written)
         return seal(context.key, context.mesh_id, file_digest)

@@ -82,6 +82,7 @@ class ConflictQueries:
                 if number is None:
                     raise NotFoundError(f"no table named {quoted(table)}")
             found = stored_conflicts(tx, number, content_id, everything=everything, limit=most)
+            # Conflicts between origins are not stored while they are open.
             found += islice(versions.open_conflicts(tx, number, content_id), most)
             if any(isinstance(each, FileConflict) for each in found):  # the engine's alone are in order already
                 found.sort(key=attrgetter("recorded_ms"), reverse=True)
@@ -287,6 +288,7 @@ def is_incomplete(tx: Tx, found: Conflict) -> bool:
         return False  # an adopted file reports its incomplete rows itself
     entry = TableNumbers().numbered(tx, found.table_no)
     table = open_replicated_table(tx, entry)
+    # A string is the reason why the table is unusable.
     return not isinstance(table, str) and WholeRows(tx, entry, table).is_incomplete(found.key_bytes, state)
 
 

@@ -91,6 +91,7 @@ def _shown_index(causes: Causes, entry: Entry, loaded: Sequence[Side]) -> int | 
 def is_gone(causes: Causes, group: Group) -> bool:
     """Return whether the application does not see the row that a group is about."""
     record = group.lead.record
+    # Typed tables also hide a row of which a delete has left only the edited columns.
     return causes.is_missing(group.row) or (isinstance(record, Conflict) and is_incomplete(causes.tx, record))
 
 
@@ -125,10 +126,12 @@ def _format_version(causes: Causes, version: Candidate, other: Candidate) -> Car
     entry, cells = version.entry, _cells(version)
     noun = causes.noun(entry.row) if entry.kind in (Kind.UNIQUE, Kind.SAME_ID) else "version"
     side = CardSide(heading=f"{version.owner} {noun}", written_ms=_time(version.side), shown=version.shown)
+    # Two moves made rows each other's ancestors, so show where each was moved instead of its cells.
     if entry.kind is Kind.CYCLE:
         return replace(side, heading=f"{version.owner} move", note=causes.destination(entry, version.side))
     if not version.loaded.kept:
         return replace(side, note="This value has left the log, or its content has not arrived.")
+    # The first side breaks one of the file's constraints.
     if entry.kind is Kind.INVALID:
         refused = f"{causes.device(version.side)}'s refused version"
         side = replace(side, heading=refused if version.side is entry.sides[0] else "The last valid version")

@@ -62,6 +62,7 @@ class DefinitionService:
         try:
             while self._handled_inputs != self._inputs(await storage.read(catalog.version_now)):
                 self._handled_inputs = await storage.transact(self._step)
+                # Send any new definitions to the connected peers.
                 self._runtime.peers.log_grew()
         except MeshError as error:
             self._handled_inputs = None
@@ -119,6 +120,7 @@ def exchange(context: Context, tx: Tx, *, create: bool, shared_file: bool) -> No
         DefinitionFollower(context, tx, known, shared_file=shared_file).follow(sources)
     merge_rules.learn_published(context, tx)
     if context.membership.retired(context.site) is None:
+        # Tell the members from when this device's events say which writes it had seen.
         ancestry_periods.announce(context, tx)
         _publish_tables(context, tx, sources, known)
     if known != before:
@@ -128,6 +130,7 @@ def exchange(context: Context, tx: Tx, *, create: bool, shared_file: bool) -> No
 def _publish_tables(context: Context, tx: Tx, sources: Sources, known: dict[int, Origin]) -> None:
     """Publish each table's definition, and note its columns in `known`, so that a dropped one is not added again."""
     for entry in context.tables.registered(tx):
+        # Tell the members if part of the table's history was lost to damage, or dropped by an older release.
         announce_unmeasured_gaps(context, tx, entry)
         table = context.destination(tx, entry)
         if table is None:

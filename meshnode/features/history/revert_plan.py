@@ -357,4 +357,5 @@ def _oldest_rank(state: RowState) -> bytes | None:
 
 
 def _same(one: Any, other: Any) -> bool:
+    """Compare values in the form that queries return, in which True is 1 and an infinity is text."""
     return same_value(presentable(one), presentable(other))

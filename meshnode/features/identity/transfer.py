@@ -40,6 +40,7 @@ def export_device(home: Home, file: Path, passphrase: str | None) -> MovedView:
     Afterwards this home no longer writes or syncs (`home.move_marker`). Raises UsageError if the file cannot be
     written, and IdentityError if the home may be a copy, was already exported, or its key cannot be decrypted.
     """
+    # An interrupted `identity renew` may have left the old key in place.
     finish_renewal(home)
     check_not_moved(home)
     file = file.absolute()
@@ -48,6 +49,7 @@ def export_device(home: Home, file: Path, passphrase: str | None) -> MovedView:
     key, protected = home.site_key(), is_protected(home.site_key_path)
     secret = home.passphrase.said() if protected else normalize_passphrase(passphrase or "")
     assert secret is not None
+    # The export must not overwrite one of the node's own files.
     check_output_path(home, file)
     _check_not_copy(home, key)
     temporary = file.with_name(f".{file.name}.{os.getpid()}")

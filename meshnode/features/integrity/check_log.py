@@ -74,6 +74,7 @@ def check_log(tx: Tx, findings: Findings, key_of: KeyLookup, applied: RowEvents)
             newest_hlc = max(newest_hlc, hlc)
         if fault:
             findings.add_difference("", f"log position {position}", fault)
+            # Labels and index entries can be rebuilt from the event. A damaged event must be fetched from a peer.
             is_intact = fault in (_MISLABELLED, _UNINDEXED)
             append_bounded(findings.repairable.mislabelled if is_intact else findings.repairable.damaged, position)
     applied.flush()

@@ -47,5 +47,6 @@ def merge_home(
         try:
             context.transact(lambda tx: switch_mesh(context, tx, mesh, rematched, progress))
         finally:
+            # Sets the old mesh's recovery key aside, but only if the switch has committed.
             home_files.finish_merge(home, key)
     return backup_file

@@ -72,6 +72,7 @@ def _published(mesh: MeshSnapshot) -> dict[bytes, dict[str, TableDefinition]]:
 
 def _supports_definitions(mesh: MeshSnapshot, site: bytes) -> bool:
     """Return whether the member would publish its tables if it had any."""
+    # `offered` has the scope and features of the member's last hello, or is None if none is known.
     offered = mesh.peer_states.get(site, PeerState()).offered
     return offered is not None and FEATURE_SCHEMA in offered.features
 

@@ -54,6 +54,7 @@ async def join(
     parsed, device_name = parse_invite_untrusted(invite), name or platform.node() or "meshnode"
     check_name(device_name)
     check_not_expired(parsed)
+    # Fail before changing the home if iroh is enabled but not installed, or the home already has a node.
     require_extra(device.config)
     device.refuse_founded()
     device.prepare()

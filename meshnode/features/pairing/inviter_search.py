@@ -86,6 +86,7 @@ class InviterSearch:
             link = await self._race(list(self._addresses))
             if link is not None:
                 return link
+            # Retry after ROUND_S, or as soon as mDNS finds an address.
             await self._found.wait(change, ROUND_S)
 
     async def _race(self, addresses: list[DialAddress]) -> Link | None:

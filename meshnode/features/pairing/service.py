@@ -40,6 +40,7 @@ class PairingService:
             )
         )
         if self._mesh.network is not None:  # None while the node is offline
+            # The network accepts pairing connections only until the last invite expires.
             self._mesh.network.invite_opened(view.expires_ms)
         return view
 

@@ -337,6 +337,7 @@ def open_table(tx: Tx, agreement: Agreement, table: int) -> ComparedTable | None
     if not agreed.rows:
         return None
     replicated_table = open_replicated_table(tx, TableNumbers().entry(tx, agreed.schema, agreed.name))
+    # A string is the reason why the table is unusable.
     if isinstance(replicated_table, str) or any(name not in replicated_table.columns for name in agreed.columns):
         return None
     return ComparedTable(tx, replicated_table, agreed.columns)

@@ -21,6 +21,7 @@ class RetentionService:
         self._mesh = mesh
 
     async def evict(self, table: str, *, before_ms: int, everything: bool = False) -> RetentionReport:
+        # Read these on the event loop, because the callback runs on another thread.
         states = self._mesh.peer_states
         return await maintenance.evict(
             self._runtime.storage, lambda tx: self._mesh.snapshot(tx, states), table, before_ms, everything=everything
@@ -32,6 +33,7 @@ class RetentionService:
         return HistoryRequest(table=table_text(schema, name), asked=asked)
 
     async def compact(self, table: str | None = None) -> RetentionReport:
+        # Read these on the event loop, because the callback runs on another thread.
         states = self._mesh.peer_states
         return await maintenance.compact(self._runtime.storage, lambda tx: self._mesh.snapshot(tx, states), table)
 

@@ -106,6 +106,7 @@ class LiveConfig:
         )
 
     async def _apply(self, config: Config, changed: Sequence[str]) -> None:
+        """Pass the `changed` settings to the store, the background tasks, and discovery and dialing."""
         await store_policy(self._runtime, config)
         updated = replace(self._mesh.settings.config, **{name: getattr(config, name) for name in changed})
         self._mesh.settings = replace(self._mesh.settings, config=updated)

@@ -43,6 +43,7 @@ class ColumnMatcher:
     def find(self, name: str) -> ColumnView | None:
         """Return the column that a name in the file stands for, or None."""
         name = self._rename(name)
+        # MARK is the apostrophe that `export` puts before a name that looks like a formula.
         return self.by_name.get(name) or self.by_name.get(name.removeprefix(MARK)) or self._by_folded.get(folded(name))
 
     def missing_key(self, names: Iterable[str]) -> str | None:
@@ -82,6 +83,7 @@ class ColumnMatcher:
         )
 
     def _add(self, name: str) -> ColumnView:
+        """Add an untyped column. Raises UsageError if its name has undecodable bytes, or the table is full."""
         check_decoded(name)
         if len(self.by_name) - len(self.key_names) >= PAYLOAD_COLUMNS:
             raise UsageError(f"a table can have at most {PAYLOAD_COLUMNS} columns besides its key")

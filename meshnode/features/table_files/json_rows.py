@@ -25,6 +25,7 @@ def read_json(file: BinaryIO, encoding: str, columns: ColumnMatcher, warn: Warn)
     """Yield the file's rows. The first object's keys must match the table, as a header must."""
     with open_text(file, encoding, newline=None) as text:
         try:
+            # Tell an array or indented JSON from one object per line, where a bad line does not spoil the rest.
             spans_lines = _SPANS_LINES.match(text.read(CHUNK))
         except (UnicodeError, OSError) as error:
             raise cannot_read(1, error) from error
@@ -59,6 +60,7 @@ def _lines(text: TextIO) -> Iterator[tuple[int, str] | BadRow]:
 def _objects(line: int, source: str, columns: ColumnMatcher, warn: Warn) -> Iterator[RawRow | BadRow]:
     """Yield the row in one JSON value, or the rows in a wrapper such as `{"rows": [...]}`."""
     try:
+        # Refuse undecodable bytes, and a value with too many items, before parsing it.
         check_decoded(source)
         check_item_count(source)
         value = parse_json(source)
@@ -85,6 +87,7 @@ def _matched(row: RawRow, columns: ColumnMatcher, *, first: bool) -> RawRow | Ba
     except UsageError as error:
         if first:
             raise UnreadableError(row.line, str(error)) from error
+        # One flag fixes all rows with this problem, so it is reported only once.
         return BadRow(row.line, str(error), once=True)
     row.values = {column.name: value for column, value in zip(found, row.values.values(), strict=True) if column}
     return row

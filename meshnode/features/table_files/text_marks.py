@@ -31,4 +31,5 @@ def needs_mark(text: str, column: ColumnView, *, is_key: bool) -> bool:
     kind = affinity(column.type)
     if kind != "numeric":
         return kind not in ("text", "any")  # in INTEGER, REAL and BLOB columns, `import` parses all text
+    # In a NUMERIC column, `import` converts blanks, booleans, and numbers with either decimal mark.
     return text.strip().lower() in ("", *BOOLEANS) or any(plain_number(text, mark) for mark in ".,")

@@ -97,6 +97,7 @@ def row_count(tx: Tx, name: tuple[str, str], condition: Condition) -> int:
     table = queries.Table(tx, *name)
     _check_columns(table.destination, condition)
     row_type = condition.row_type.for_table(table.destination)
+    # An SQL condition that leaves out the hidden rows. Plain dicts have no `fields`, and hide none.
     complete = typed_sql.complete_rows(tx, table, row_type.hides) if row_type.fields else ""
     with reporting_invalid(condition):
         source = _source(tx, table.destination, condition, where=complete)
@@ -131,6 +132,7 @@ def _source(tx: Tx, table: ReplicatedTable, condition: Condition, order: str = "
     sql = f"{condition.sql} {order}"
     expressions = typed_sql.column_expressions(tx, table, condition.row_type.fields, sql)
     keys = [f"{quote(column.name)} AS {alias}" for column, alias in zip(table.key, _key_aliases(table), strict=True)]
+    # The condition may still use a renamed column's other name.
     keys += typed_sql.alias_columns(table, expressions, table.aliases)
     typed_sql.prepare(tx)
     return f"({typed_sql.select(tx, table, expressions, sql, where=where, extra=keys)}) AS {quote(table.text)}"

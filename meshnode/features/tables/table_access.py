@@ -156,6 +156,7 @@ class TableAccess(ABC):
             try:
                 yield transaction
             finally:
+                # End it after an error too, so that it accepts no more writes.
                 writes = transaction.end()
         transaction.wrote(await self.write_rows(writes))
 

@@ -16,6 +16,7 @@ from meshnode.store.tables.renames import latest_names
 def check_renamed(row_type: RowType[Any], renamed: Mapping[str, str]) -> None:
     """Raise UsageError unless each rename leads from a name that is no longer a field to one that is."""
     name, fields = row_type.python.__name__, {field.column for field in row_type.fields}
+    # Chains are followed to their end, so with a -> b -> c only `c` must be a field.
     for old, new in latest_names(renamed).items():
         if old in fields:
             raise UsageError(f"`renamed` maps former names to new ones, but {old!r} is still a field of {name}")
@@ -50,6 +51,7 @@ def missing_columns(
         elif column is None:
             missing[field.column] = field.kind.sql
         elif column in taken:
+            # One field has the column's former name, and another its current one.
             problem = SHARED_COLUMN
         elif affinity_of(declared_type := declared[column], strict=False).value != field.kind.sql:
             problem = (
