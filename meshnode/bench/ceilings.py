@@ -47,6 +47,7 @@ def measure_ceilings(folder: Path, seconds: float, now_ms: int) -> Ceilings:
 
 
 def _on_one_core(call: Call, seconds: float) -> float:
+    """Return the median calls per second over short samples."""
     baseline = Baseline(call)
     baseline.sample(seconds)
     return baseline.per_s
@@ -87,6 +88,7 @@ def _upserts(path: Path, seconds: float) -> tuple[float, float]:
                 tx.executemany(upsert, rows)
             spent += time.perf_counter() - begun
             done, commits = done + BATCH_EVENTS, commits + 1
+        # Checkpoints cause fsyncs too. The WAL's sequence number counts them.
         return done / spent, fsyncs(commits, before, wal_sequence(path)) / done * 1000
 
 

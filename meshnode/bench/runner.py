@@ -73,6 +73,7 @@ def select_scenarios(only: Collection[str]) -> frozenset[str]:
     """Return the named scenarios, or the default ones if none is named. Raises UsageError for an unknown name."""
     if unknown := sorted(set(only) - set(SCENARIOS)):
         raise UsageError(f"unknown scenario {unknown[0]!r}: choose {', '.join(SCENARIOS[:-1])} or {SCENARIOS[-1]}")
+    # Fail before any scenario runs if the iroh package is missing.
     if "iroh" in only:
         require_extra(Config(transports=[TRANSPORT_IROH]))
     return frozenset(only) or frozenset(SCENARIOS) - _ONLY_IF_NAMED
@@ -166,6 +167,7 @@ class _Run:
         plan, result = self.plan, _PairRound()
         names = ", ".join(name for name in SCENARIOS if name in self.wanted & _PAIR_SCENARIOS)
         async with self._round_folder(names, number) as folder, pair(folder) as both:
+            # `pair` starts only `a`. The `start` scenario starts `b` itself, in order to time it.
             if "start" in self.wanted:
                 result.start = median_result([await start(both) for _ in range(plan.starts)])
             else:

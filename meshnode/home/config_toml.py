@@ -200,6 +200,7 @@ def _set_value(text: str, name: str, value: Any) -> str:
     if name in document:
         document[name] = item
         return document.as_string()
+    # Keep the file's line endings.
     item.trivia.trail = "\r\n" if "\r\n" in text else "\n"
     for at, (_, each) in enumerate(document.body):
         if isinstance(each, Comment) and re.match(rf"[#\s]+{name}\s*=", each.trivia.comment):

@@ -90,6 +90,7 @@ class Engine:
 
     @classmethod
     def _start(cls, database: Database, env: Environment, key: SiteKey | None, load: LoadMembership) -> Engine:
+        """Build the engine. Its transactions check the tables again after a schema change, and update the manifest."""
         hooks = Hooks(registry.refresh, keep_manifest=True)
         context = Context(database, env, key, load, hooks)
         context.transact(lambda tx: _on_start(context, tx))
@@ -168,6 +169,7 @@ class Engine:
         with context.transaction() as tx:
             entry = context.tables.entry(tx, schema_name, table)
             held.forget(tx, context.tables.number(tx, entry), cbor.encode(key))
+            # Validation looks for forgotten rows only in tables with this cached flag.
             entry.forgotten = True
 
     def close(self) -> None:
@@ -179,5 +181,6 @@ def _on_start(context: Context, tx: Tx) -> None:
     """Do the work due at every start: begin a change feed epoch, drop interrupted uploads and check the tables."""
     epochs.begin(tx, context.env.random_bytes(epochs.EPOCH_BYTES))
     uploads.abandon(tx)
+    # Runs once after an upgrade from a release that ignored references to blobs.
     content_retry.index_old_events(context, tx)
     registry.refresh(context, tx)

@@ -119,6 +119,7 @@ def rows_of(tx: Tx, found: Sequence[ChangeView]) -> list[RowView | None]:
 def row_page(tx: Tx, schema: str, name: str, limit: int, after: Values | None) -> list[RowView]:
     """Return a page of live rows after a key, in encoded key order."""
     table = queries.Table(tx, schema, name)
+    # `complete_key` adds the hidden key column, if the table has one.
     found = table.rows(b"" if after is None else cbor.encode(dict(complete_key(tx, table.destination, after))))
     return [row_view(row) for row in _page(found, limit)]
 

@@ -81,6 +81,7 @@ class SendWindow:
         elif elapsed >= SAMPLE_MS:
             self._resize(self._sample_load / elapsed, self._min_rtt_ms)
             self._start_sample(now_ms)
+        # Nothing is in flight although there is more to send, so the window is too small.
         if more and not self._frames:
             self._ran_empty = True
 

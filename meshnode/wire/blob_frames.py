@@ -77,5 +77,6 @@ def decode_request_untrusted(data: bytes) -> Ask | Get:
         case {"t": "blob-get", "blob": address, "parts": list(parts), **rest} if not rest:
             (blob,) = unpack_addresses_untrusted(field_decoder.byte_string(ADDRESS_BYTES)(address))
             if len(parts) <= PARTS_PER_REQUEST:
+                # Valid parts run from 0, the digests, to the number of chunks.
                 return Get(blob, field_decoder.array(field_decoder.unsigned(0, blob.chunks))(parts))
     raise ProtocolError("not a blob request")

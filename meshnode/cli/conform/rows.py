@@ -50,6 +50,7 @@ def _apply(engine: Engine, scenario: dict[str, Any], order: list[bytes], *, as_o
     engine.register_table(TableSpec("main", _TABLE, dict.fromkeys(scenario["key"], ""), columns))
     if scenario["horizon"] is not None:
         engine.set_horizon("main", _TABLE, decode_hlc(scenario["horizon"]))
+    # An empty list of patterns covers every table.
     scope = parse_scope_untrusted([])
     for batch in [order] if as_one else [[event] for event in order]:
         deliver(engine, batch, scope)

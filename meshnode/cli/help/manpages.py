@@ -56,6 +56,7 @@ def page(command: Command, root: Command) -> str:
             for spec in specs:
                 lines += _entry(f"\\fBmeshnode\\-{_escape(spec.name)}\\fR(1)", spec.summary)
     lines += _arguments_section(command)
+    # Subcommands such as `table add` have no page of their own.
     for sub in command.commands if command.words else ():
         lines += [f'.SH "{_escape(sub.name.upper())}"', *_synopsis(sub), *_paragraphs(sub.description, first=False)]
         lines += _arguments_section(sub)

@@ -79,6 +79,7 @@ class DoctorRunner:
         return True
 
     async def _run_checks(self, names: Sequence[str]) -> None:
+        """Run the checks one at a time, and refresh the open pages after each. Stop if the dashboard shuts down."""
         for name in names:
             if self._hub.stopping.is_set():
                 return
@@ -90,6 +91,7 @@ class DoctorRunner:
         asyncio.get_running_loop().call_soon(self._hub.wake, RefreshTrigger.CHECKS)
 
     async def _findings(self, name: str) -> Sequence[FindingView]:
+        """Run one check. An error becomes a failed finding, so that the other checks still run."""
         try:
             found = await unless_stopped(self._operations.doctor([name]), self._hub.stopping)
         except MeshError as error:

@@ -83,6 +83,7 @@ class _Fork:
 
     def _repeats_replaced_value(self, head: Write, column: str) -> bool:
         """Return whether this copy signed `head` as a lost value, and every other write of that value is replaced."""
+        # An ANNOTATION is a write that carries a lost value and changes no cell.
         if head.kind is not Kind.ANNOTATION or head not in self._here.history(column):
             return False
         sources = [each for each in self._row.history(column) if each is not head and each.agrees_with(head, column)]
@@ -125,6 +126,7 @@ class _Fork:
         pause = self._new.get(write.rank)
         if pause is None:
             return False
+        # True if the peer's range that covers the end of the pause reaches back past the lost write.
         return by_peer.included(column).start_of_range(write.site, reading(pause.before)) < reading_of(write.rank)
 
 
@@ -156,6 +158,7 @@ def keep_hidden_values(context: Context, tx: Tx, first: int) -> None:
     events = [] if site_no is None else event_log.of_site_from(tx, site_no, first)
     if not events:
         return
+    # `returned` has the log positions of the other copy's events. Ours up to `removed_up_to` may have left the log.
     returned, removed_up_to = ReturnedPositions(tx), own_events.removed_up_to(tx)
     published = pauses.of_site(tx, context.site)
     new_by_row: dict[tuple[int, bytes], dict[Rank, Pause | None]] = {}
@@ -168,6 +171,7 @@ def keep_hidden_values(context: Context, tx: Tx, first: int) -> None:
             returned.append(start, position + 1)
         start = position + 1
     returned.save()
+    # Publish that these clocks are no longer in a pause, so that the peers may compact the events.
     own_pauses.note_returned(context, tx, (event.hlc for _, _, event in events))
     for (table_no, key), new in new_by_row.items():
         entry = context.tables.numbered(tx, table_no)
@@ -191,6 +195,7 @@ def _changes_for_row(
     """Yield the changes that list a row's hidden values."""
     table = context.destination(tx, entry)
     if table is None:
+        # The table is missing or unusable here.
         return
     logged = event_log.of_row(tx, table.no, key, annotations=True)
     own_positions = {event.rank: position for position, event in logged if event.site == context.site}

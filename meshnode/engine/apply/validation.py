@@ -113,11 +113,13 @@ class EventValidator:
             return BELOW_HORIZON
         if target.destination is None:  # the table is missing or unusable here
             return HELD if self._may_hold(event, signer, target) else REJECTED_QUOTA
+        # A key resolves if it has exactly the table's key columns, with values that they store unchanged.
         return APPLIED if target.destination.resolves(key) else UNRESOLVED_KEY
 
     def retain(self, event: Event, signer: Signer) -> bool:
         """Track an event that this batch appends. Return whether another event has the same clock (profile §4)."""
         hlc = event.hlc
+        # `newest` is the signer's highest logged clock. `appended` has the ids that this batch has logged, by clock.
         if signer.newest is None or hlc > signer.newest:
             signer.newest = hlc
             signer.appended[hlc] = (event.event_id,)

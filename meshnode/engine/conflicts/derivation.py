@@ -282,11 +282,13 @@ class Derivation:
         loser_may_be_unseen = self._table.no in self._context.adopted and any(
             each.ancestry is None and self._periods.start(each.rank) is None for each in new
         )
+        # A conflict under a merge rule is unlisted until it is merged. These stay open, so list them.
         if loser_may_be_unseen:
             conflict_store.open_unmerged(tx, self._table.no, key)
         for each in conflicts:
             conflict_store.stop_deriving(tx, each.id)
             self._sites_to_trim.add(each.their_no)
+            # A conflict is `watched` until it is closed. Inference looks for ended ones only in `WatchedRows`.
             if each.watched and loser_may_be_unseen:
                 self._context.cache(WatchedRows).rows(tx).add((self._table.no, hash(key)))
             elif each.watched:

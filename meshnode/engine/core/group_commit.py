@@ -32,6 +32,8 @@ def commit_group(context: Context, first: Job, waiting: Iterable[Job]) -> None:
                 raise _JoinedJobError from error
 
     commits_before = context.commits
+    # `join` runs inside the first job's transaction, if that is safe. `attempt` returns a callback that completes the
+    # job's future, which must wait until the commit is known to have succeeded.
     complete_first = context.run_sharing_commit(first.attempt, join)
     if joined and context.commits == commits_before:  # the shared transaction was rolled back
         for job in (first, *joined):

@@ -37,6 +37,7 @@ def record_phase_untrusted(context: Context, tx: Tx, peer: bytes, epoch: bytes, 
         _end(tx, peer)
     else:
         catch_ups.save_receiving(tx, peer, Receiving(epoch, phase))
+        # Until the catch-up ends, the history of every table (None) counts as incomplete up to that clock.
         history_gaps.record(tx, None, Gap(history_gaps.ARRIVING, phase.until.physical, phase.until.physical))
 
 
@@ -54,6 +55,7 @@ def end_if_abandoned(tx: Tx, stream: Stream) -> None:
         and (current := inbound.read_inbound(tx, stream)) is not None
         and current.epoch != catch_up.epoch
     ):
+        # Let adopted files show the rows that waited for the rest of the state.
         pending_rows.end_changeset(tx, state_mark(stream.peer).changeset)
         _end(tx, stream.peer)
 

@@ -120,6 +120,7 @@ def _dry_run(tx: Tx, stream: Stream, outbound: Outbound, staged: Sequence[Staged
     offers.events_after(tx, after_staged.cursors.own, stream.no, allowed, last, author_no=own_no)
     if own_no is not None:
         relayed = offers.relayed_after(tx, after_staged.cursors.others, last, (own_no, stream.no), allowed)
+        # The scan is lazy, so advance it to the first event that would be offered.
         next((event for _, event in relayed if event is not None), None)
 
 

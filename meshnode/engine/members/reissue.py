@@ -52,6 +52,7 @@ def evicted_writes(context: Context, tx: Tx, limit: Hlc) -> list[OwnWrite]:
     """
     writes: list[OwnWrite] = []
     for table in context.tables.registered(tx):
+        # Only events below a horizon are evicted. `rehydrate` drops the horizon, so the former one counts too.
         if table.no is not None and max(table.horizon, gaps.former_horizon(tx, table.no)) > limit:
             writes.extend(_evicted_writes_of(context, tx, table, limit))
     return sorted(writes, key=lambda write: write.hlc)
@@ -79,6 +80,7 @@ def _evicted_writes_of(context: Context, tx: Tx, table: TableEntry, limit: Hlc) 
                 if rank == state.tombstone:
                     yield OwnWrite(hlc, table, key, None)
                 elif (shown := rows.shown(values)) is not None:
+                    # Without the event, only the SQL row still has the values.
                     cells = {name: value for name, (value, _) in shown.items() if state.columns.get(name) == rank}
                     yield OwnWrite(hlc, table, key, cells)
 
@@ -111,6 +113,7 @@ def _reissued(context: Context, tx: Tx, before: Membership) -> Iterator[Event]:
     if not new_voids or context.key is None:
         return
     below_void = Hlc(min(void.first for void in new_voids) - 1, U64_MAX)
+    # Clocks above `limit` are wrongly dated themselves, so they must not raise the floor.
     limit = min(below_void, future_limit(context.env.wall_ms()))
     floor = _writable_since(membership, site, limit)
     new_hlc = previous_hlc = ZERO

@@ -23,6 +23,7 @@ def adopt_rows(context: Context, schema: str, name: str) -> int:
     Safe to call again after an interruption. Does nothing if this device may not write.
     """
     adopted = 0
+    # The key of the last row read. A batch returns None for it when there is no more to do.
     after: tuple[Any, ...] | None = None
     while True:
         count, after = context.transact(lambda tx, after=after: _adopt_batch(context, tx, schema, name, after))  # type: ignore[misc]

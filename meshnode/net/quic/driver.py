@@ -68,6 +68,7 @@ class Driver:
             self._on_fatal_error("internal error in the transport")
             return
         for size in self._send(flight) if flight else ():  # too large for the interface
+            # Path MTU discovery then ends its probe, or lowers the datagram size.
             self._quic.refused(size, self._loop.time())
         if flight and self._quic.closing_locally:  # kept for a peer that misses the close
             self._close_flight = flight

@@ -93,6 +93,7 @@ class QuicSideStream:
         self._wake()
 
     def abort(self) -> None:
+        """Close the stream without delivering the buffered data. Setting the error keeps `close` from sending EOF."""
         if not self._closed:
             self._write_error = TransportError(STREAM_CLOSED)
             self._stream.sender.reset(0)
@@ -180,6 +181,7 @@ class SideStreams:
             if stream.finished:
                 del self._streams[stream_id]
                 if stream_id & 1 != self._own_parity:  # the peer opened it
+                    # Let the peer open another.
                     self._quic.stream_slots.release()
 
     def ended(self, ending: CloseInfo) -> None:

@@ -112,6 +112,7 @@ class DatagramSocket:
         with contextlib.suppress(OSError, AttributeError):
             if ipaddress.ip_address(self._sock.getsockname()[0]).is_unspecified:
                 self._sources = SourceAddresses(self._sock)  # to reply from the dialed address, where supported
+        # Enable GRO where the kernel has it, so that one read can return several datagrams.
         self._segmentation.listen(self._sock)
         self._stop_reading = readiness.watch(self._sock, self._drain)
 
@@ -172,6 +173,7 @@ class DatagramSocket:
         except BlockingIOError:  # there may be room for some of them
             return False
         except OSError as error:
+            # A permanent error turns GSO off, and so do several in a row. `sent` resets that count.
             self._segmentation.failed(error.errno)
             return False
         self._segmentation.sent()

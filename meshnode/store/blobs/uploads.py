@@ -26,6 +26,7 @@ def append(tx: Tx, number: int, chunk_no: int, data: bytes, now_ms: int) -> byte
 
 def finish(tx: Tx, number: int, blob: Blob, now_ms: int) -> None:
     """Publish upload `number` as `blob`. It replaces any earlier copy, which may be incomplete or damaged."""
+    # Fails if the upload was abandoned, and gives the caller time to refer to the blob from a row.
     _extend(tx, number, 0, now_ms)
     if (earlier := content.find(tx, blob)) is not None:
         # Leave the earlier copy to be collected like an expired upload, and take over what refers to it.
@@ -33,6 +34,7 @@ def finish(tx: Tx, number: int, blob: Blob, now_ms: int) -> None:
         for table in ("meshnode_blob_refs", "meshnode_blob_holders", "meshnode_waiting"):
             tx.execute(f"UPDATE {table} SET blob_no = ? WHERE blob_no = ?", (number, earlier.no))  # noqa: S608
     tx.execute("UPDATE meshnode_blobs SET hash = ? WHERE no = ?", (blob.hash, number))
+    # After the commit, the blobs to download and to serve are worked out again.
     tx.blobs_touched = True
 
 

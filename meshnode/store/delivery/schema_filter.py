@@ -27,6 +27,7 @@ def replicates(tx: Queryable, policy: Policy, schema: str, table: str, *, raw: b
         (schema, table, plain_name(table)),
     )
     classes = [TableClass(name) for (name,) in found.fetchall()]
+    # `days` is 0 for a class that does not replicate.
     return all(policy.days(each) for each in (*classes, TableClass.RAW if raw else TableClass.SHARED))
 
 

@@ -51,6 +51,7 @@ def find_stalled_groups(tx: Tx, own: bytes) -> list[StalledGroup]:
     stalled = []
     for key in sorted(groups.keys() | held.keys() | newest.keys()):
         group = groups.get(key) or Group(*key)
+        # `reached` is where the watermark would be without the stall. Rejected events are not in the log.
         newest_clock = max(newest.get(key, ZERO), group.reached, *group.rejected)
         reason = _reason(group, held.get(key, 0), newest_clock, is_own=sites.get(group.site_no) == own)
         if reason is not None and group.site_no in sites:

@@ -153,6 +153,7 @@ class TableNumbers:
 
     def mark_registered(self, tx: Tx, entry: TableEntry, *, own_numbers: bool) -> None:
         """Register a table for replication."""
+        # Have the manifest rewritten, from which a damaged database is rebuilt.
         tx.manifest_touched = True
         number = self.number(tx, entry)
         tx.execute(
@@ -162,6 +163,7 @@ class TableNumbers:
 
     def unregister(self, tx: Tx, entry: TableEntry) -> None:
         """Stop applying a table's events. Its rows and their states are kept, and later events are held."""
+        # Have the manifest rewritten, from which a damaged database is rebuilt.
         tx.manifest_touched = True
         tx.execute("UPDATE meshnode_tables SET registered = 0 WHERE no = ?", (entry.no,))
         entry.registered = False
@@ -176,6 +178,7 @@ class TableNumbers:
 
     def set_class(self, tx: Tx, entry: TableEntry, table_class: TableClass) -> None:
         """Set the table's replication class (profile §8.7)."""
+        # Have the manifest rewritten, from which a damaged database is rebuilt.
         tx.manifest_touched = True
         tx.execute("UPDATE meshnode_tables SET class = ? WHERE no = ?", (table_class.value, self.number(tx, entry)))
         entry.table_class = table_class

@@ -138,6 +138,7 @@ class TableWriter:
         values = merge.values
         if not merge.tombstone_moved:
             return tuple(values), tuple(values.values())
+        # The state names only the columns written after the delete. `values` has those that this batch wrote.
         ranked = merge.state.columns
         names = tuple(name for name in self._table.columns if name in values or name not in ranked)
         return names, tuple(values.get(name) for name in names)

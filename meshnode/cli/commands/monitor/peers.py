@@ -26,6 +26,7 @@ def run(options: argparse.Namespace) -> int:
     if options.output not in ("json", "jsonl"):
         peers.sort(key=lambda peer: peer.retired)
     print_many(peers, options.output, _COLUMNS)
+    # If an application runs the node without a control socket, its connections cannot be seen from here.
     if note := connect.unreachable_note(options):
         print_note(note)
     return 0

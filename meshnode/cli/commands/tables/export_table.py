@@ -49,6 +49,7 @@ async def _to_file(operations: Operations, options: argparse.Namespace) -> None:
 
 
 async def _to_stdout(operations: Operations, options: argparse.Namespace) -> None:
+    """Stream the table to standard output. Only the last chunk is `done`, which reveals a stream that ended early."""
     table, done = await find_table(operations, options.table), False
     format = options.format or (options.output if options.output in EXPORT_FORMATS else "csv")
     async for chunk in operations.export_text(table.table, format=format, bom=False):

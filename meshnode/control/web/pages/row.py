@@ -120,6 +120,7 @@ def _cell(query: Query, cell: CellView, labels: SiteLabels, room: int) -> Displa
     """Format one column in up to `room` characters, with a link to the full value if it does not fit."""
     # A cell is `cleared` by a delete, and `unmaterialized` if it was never written.
     value = {"cleared": CLEARED, "unmaterialized": UNMATERIALIZED}.get(cell.state)
+    # UNSET means that the cell was written, but its value is no longer available.
     if value is None:
         value = EVICTED if cell.value is msgspec.UNSET else display_value(cell.value, room, PREVIEW)
     href = ""
