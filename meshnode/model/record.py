@@ -254,6 +254,7 @@ def seal_record(key: SiteKey, mesh_id: bytes, body: Body) -> bytes:
         if isinstance(body, Vouch) and len(body.name.encode(errors="replace")) > LABEL_BYTES:
             raise MalformedError(f"a device name must be at most {LABEL_BYTES} bytes")
         data = cose.seal(content_type, key.site, _payload(body), external_aad=mesh_id, sign=key.sign)
+        # Run the checks that peers will run.
         parse_record_untrusted(split_record_untrusted(data, (content_type,)), data)
     except (CodecError, MalformedError) as error:
         raise UsageError(f"cannot issue this signed record: {error}") from None

@@ -66,6 +66,7 @@ class RestoreDetector:
 
     def _own_history_requests(self, outstanding: Iterable[bytes]) -> frozenset[bytes]:
         """Return the IDs of those encoded requests that ask for this site's own events."""
+        # Stored requests may use the feature `covering`, whether or not this peer supports it.
         decoded = (decode_control_untrusted(body, frozenset({FEATURE_COVERING})) for body in outstanding)
         return frozenset(
             each.id

@@ -45,7 +45,7 @@ def admit(
             continue
         if local and waiting:  # the write may have replaced the value that they wait for
             waiting_rows.add(tx, table.no, key, (), None)  # no blob: check the row again
-            context.pending.waiting_rows = True
+            context.pending.waiting_rows = True  # schedules that check
         else:
             waiting_rows.remove(tx, table.no, key)
         admitted[key] = ranked
@@ -58,6 +58,7 @@ def _load(context: Context, tx: Tx, table: ReplicatedTable, ranks: list[Rank]) -
     return [
         (event.rank, event)
         for event in found
+        # `judge` returns why an event is revoked, or None.
         if context.membership.judge(event.site, event.hlc) is None and table.takes(event)
     ]
 

@@ -169,7 +169,7 @@ class Rebuild:
             return
         for position, event in event_log.of_row(tx, self._destination.no, key_bytes, annotations=True):
             needed = current.intersection(map(blob_of, event.references().values()))
-            if not needed <= references.at(tx, position):
+            if not needed <= references.at(tx, position):  # the event's index entries lack one of them
                 references.add(tx, position, self._context.sites.number(tx, event.site), self._destination.no, event)
 
     def _rematerializer(self, tx: Tx) -> Rematerializer:
@@ -207,9 +207,9 @@ def drop_horizon(context: Context, tx: Tx, entry: TableEntry) -> None:
     # The evicted events may never return, so later purges must still keep the cells below this horizon.
     gaps.note_former_horizon(tx, number, entry.horizon)
     context.tables.set_horizon(tx, entry, ZERO)
-    pending_evictions.finish(tx, number)
+    pending_evictions.finish(tx, number)  # cancels an eviction that is still running
     shapes.replay_later(tx, number, context.next_position)
-    context.pending.schema_update = True
+    context.pending.schema_update = True  # the job for schema changes runs the replay
 
 
 def frozen_state(state: RowState, horizon: Hlc, membership: Membership) -> RowState:

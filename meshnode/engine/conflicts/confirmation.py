@@ -53,6 +53,6 @@ def _reevaluate(context: Context, tx: Tx, found: Sequence[Conflict]) -> None:
 def withdraw_purged(context: Context, tx: Tx, sites: Sequence[bytes]) -> None:
     """Withdraw the conflicts that involve a revoked event of these sites."""
     for each in conflict_store.of_sites(tx, sites):
-        judge = context.membership.judge
+        judge = context.membership.judge  # returns why an event is revoked, or None
         if any(judge(side.site, hlc_of_rank(side.rank)) is not None for side in (each.ours, each.theirs)):
             conflict_store.end(tx, each, Status.WITHDRAWN, TAKEN_BACK)

@@ -68,7 +68,7 @@ class BatchCache(Cache):
         version = tx.execute("PRAGMA data_version").fetchone()[0]
         # One author's events are the same for every peer, so the key leaves the peer out.
         key = _Key(position, 0 if author_no is not None else peer_no, author_no, allowed.text, most, version)
-        if tx.log_touched:
+        if tx.log_touched:  # this transaction has changed or deleted log rows
             self.log_changed()
         content = self._contents.get(key)
         # A batch that reached the end of the log is outdated once the log has grown.

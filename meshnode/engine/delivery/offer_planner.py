@@ -46,6 +46,7 @@ class OfferPlanner:
         self._context = context
         self._tx = tx
         self._stream = stream
+        # The cache keeps the scan's progress between transactions, and the `positions` that the peer is known to have.
         self._cache = context.cache(PeerCaches)[stream.key]
         self._cache.positions.forget_up_to(cursor)
         if cursor < self._cache.cursor:  # the last advance was not stored, because frames were in flight
@@ -104,6 +105,7 @@ class OfferPlanner:
             self._tx, cache.scanned_to, self._excluded_authors, self._allowed
         ):
             count += 1
+            # `cache.positions` are the events that need no offer, because the peer is known to have them.
             peer_may_have = site_no is not None and position in cache.positions
             if peer_may_have or site_no is None:  # None: the event is excluded or filtered out
                 if cache.scanned_to == self.cursor:  # no earlier event awaits an offer
@@ -163,6 +165,7 @@ class OfferPlanner:
         """
         if linked is None or site_no in linked:
             return True
+        # The peer's own events (`_stream.no`) are offered at once, because it may have lost them.
         return site_no != self._stream.no and self._comes_from_others(position, linked)
 
     def _comes_from_others(self, position: int, linked: frozenset[int]) -> bool:

@@ -43,6 +43,7 @@ def open_link(context: Context, peer: bytes, path: str) -> LinkState:
     """
     with context.transaction() as tx:
         stream = stream_of(context, tx, peer, path)
+        # Both caches describe the last connection, and the peer may have been restored since.
         context.cache(PeerCaches).forget(stream.key)
         context.cache(CatchUpPlans).forget(stream)
         connection_no = meta.read_counter(tx, _LINKS)
@@ -58,6 +59,7 @@ def open_link(context: Context, peer: bytes, path: str) -> LinkState:
         fault: CorruptStateError | None = None
         state: LinkState | None = None
         try:
+            # After `identity resume`, ask each new peer for the events that another copy of this device wrote.
             request_if_resumed(context, tx, stream.no, met=inbound.has_stream(tx, stream))
             state = _read_link_state(context, tx, stream, connection_no)
         except CorruptStateError as error:
@@ -81,7 +83,7 @@ def save_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> 
     if has_blobs:
         notices.end(tx, "blob-unsupported", hello.site)
     if FEATURE_ANCESTRY not in hello.features:
-        note_old_hello(context, tx, hello.site)
+        note_old_hello(context, tx, hello.site)  # records that this member runs an older release
     if FEATURE_SCHEMA not in hello.features:  # such a peer cannot tell us which history it has removed
         gap = Gap(history_gaps.OLD_PEER, row.last_seen_ms, row.last_seen_ms, hello.site)
         history_gaps.record(tx, None, gap)
@@ -92,11 +94,12 @@ def save_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> 
         limit = future_limit(max(hello.hlc.physical, row.last_seen_ms))
         abandon_rejected(tx, context.sites.number(tx, hello.site), above=limit)
     if FEATURE_STATE not in hello.features:
-        catch_up_receiver.abandon(tx, hello.site)
+        catch_up_receiver.abandon(tx, hello.site)  # after a downgrade, the peer cannot finish a catch-up that it began
     # Records that cancel wrongly dated writes were skipped if the peer used to run an older release.
     if context.membership.void_ids and FEATURE_VOID in hello.features:
         resend_skipped_records(context, tx, hello.site, row.last_seen_ms)
     try:
+        # Conflict detection must know which of our events peers have, even those sent before a restore.
         Concurrency(context, tx).note_peer_has_ours(hello.max_hlc.get(context.site, ZERO))
     except CorruptStateError as error:  # unreadable conflict evidence must not close the connection
         context.record_notice(tx, "unreadable-state", hello.site, str(error))
@@ -160,6 +163,7 @@ def _newest_per_site(context: Context, tx: Tx, peer: bytes) -> tuple[tuple[bytes
     Tables that do not replicate are left out, because the peer cannot request them. If the list is truncated, this site
     and the peer are kept, so that a restored peer can detect its loss (profile §8.8).
     """
+    # `days` is how much history replicates for a table class. Zero means none.
     private = [each for each in context.tables.known(tx) if not context.policy.days(each.table_class)]
     private_numbers = {each.no for each in private}
     private_names = {(each.schema, each.name) for each in private}

@@ -111,10 +111,11 @@ class _Purge:
             if number is None:
                 continue  # nothing is stored about it
             for void in self._context.membership.voids.get(site, ()):
+                # A span excludes its lower bound, so this covers the milliseconds `first` to `last`.
                 span = (void.first - 1, U64_MAX), (void.last, U64_MAX)
                 if found := history_requests.events_within(tx, number, span, EVENTS_PER_STEP, max_logical=void.logical):
                     _remove(tx, number, found)  # not counted: their author reissued them
-                    self._context.newest.clear()
+                    self._context.newest.clear()  # the cached newest clock may be that of a removed event
                     return True
             member = self._context.membership.by_site.get(site)
             for revoked_span in history_requests.complement(member.spans() if member else []):

@@ -37,7 +37,7 @@ def claim(context: Context, tx: Tx, spec: TableSpec) -> None:
     if any(types.get(each.name, each.declared).upper() != each.declared.upper() for each in present):
         _retype(context, tx, table, spec)
     for name, declared in spec.columns.items():
-        if name not in table.columns and name not in table.aliases:
+        if name not in table.columns and name not in table.aliases:  # an alias is another name of a renamed column
             alter.add_column(context, tx, entry, name, declared)
 
 
@@ -69,5 +69,6 @@ def _retype(context: Context, tx: Tx, table: ReplicatedTable, spec: TableSpec) -
         if not is_row_level(error):  # a fault of the database, such as a full disk, and not of the statement
             raise
         raise RegistrationError(f"SQLite cannot change the column types of table {table.text!r}: {error}") from error
+    # Drop the cached definitions, so that `refresh` sees the new types and refills those columns.
     context.schema.definitions.clear()
     registry.refresh(context, tx)

@@ -120,6 +120,7 @@ def _schedule_update(
     if stored == shape and not changed:
         return
     to_refill = [] if stored is None else shapes.changed_columns(stored, shape)  # None for all
+    # Reset the counts of values that were ignored because these columns were missing.
     shapes.forget_ignored(tx, destination.no, to_refill)
     # Keep what a pending update still needs: recomputing the row states, or replaying all columns.
     whole, replay = (progress.whole, progress.replay) if progress is not None else (False, False)
@@ -161,8 +162,9 @@ def _step_rows(
     for key_bytes, state, withheld_reason in page:
         key = key_values(destination, key_bytes)
         if key is None:
-            obsolete.append(key_bytes)
+            obsolete.append(key_bytes)  # the row belongs to a former primary key
             continue
+        # The row should be in the SQL table, and is not. A withheld row is absent on purpose.
         is_missing = withheld_reason is None and state.exists and rematerializer.shown(key) is None
         after = _surviving_state(context, entry, destination, state, progress.names, lost=is_missing)
         partial = is_missing and after != state and entry.horizon > ZERO

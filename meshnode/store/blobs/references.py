@@ -28,6 +28,7 @@ def add(tx: Tx, position: int, site_no: int, table_no: int, event: Event) -> Non
             "INSERT OR IGNORE INTO meshnode_blob_refs VALUES (?, ?, ?, ?, ?)",
             (position, number, isinstance(each, Attachment), table_no, event.key_bytes),
         )
+        # End the grace period that protects an upload until an event refers to it.
         tx.execute("UPDATE meshnode_blobs SET kept_until_ms = 0 WHERE no = ?", (number,))
         holders.clear(tx, number)  # peers that once had the blob may have deleted it; only the author surely has it
         holders.add(tx, site_no, [number])

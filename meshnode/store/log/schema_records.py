@@ -135,7 +135,7 @@ def insert(tx: Tx, record: SchemaRecord) -> None:
             record.signer,
             _CLOCK.pack(*body.issued),
             *_table_of(record),
-            not isinstance(body, VersionChange) and body.raw,
+            not isinstance(body, VersionChange) and body.raw,  # whether its table has the class `raw`
             record.data,
         ),
     )

@@ -321,6 +321,7 @@ class Database:
         self._check_files()
         try:
             self._fault("VACUUM")  # lets tests inject an error
+            # An encrypted connection keeps temporary data in memory, where VACUUM's copy may not fit.
             with nullcontext() if self._key is None else vacuum_on_disk(self._connection):
                 self._connection.execute("VACUUM")
         except self.sqlite.Error as error:

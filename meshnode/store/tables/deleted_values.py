@@ -65,7 +65,7 @@ class DeletedValues:
         delete = min((event.rank for _, event in events if event.columns is None), default=tombstone)
         gaps = [gap for gap in self._gaps_of(key) if hlc_of_rank(delete).physical <= gap.exact_from_ms]
         catch_up_reasons = [history_gaps.ARRIVING]
-        if has_declined_history(tx):
+        if has_declined_history(tx):  # this node once caught up without fetching history
             catch_up_reasons.append(history_gaps.NOT_SENT)
         if any(gap.reason in catch_up_reasons and self._is_open(gap) for gap in gaps):
             return False  # an event that a catch-up skipped may have overwritten the values that are here

@@ -40,7 +40,7 @@ def read(tx: Tx, table_no: int | None) -> list[Rename]:
 
 def write(tx: Tx, table_no: int, renames: Sequence[Rename]) -> None:
     """Replace a table's renames."""
-    tx.manifest_touched = True
+    tx.manifest_touched = True  # the manifest, from which a damaged database is rebuilt, has a copy
     tx.execute("UPDATE meshnode_tables SET renames = ? WHERE no = ?", (msgspec.msgpack.encode(renames), table_no))
 
 
@@ -68,7 +68,7 @@ def former_names(renames: Sequence[Rename], column: str, aliased: Mapping[str, s
 def earlier_names(renames: Sequence[Rename], name: str) -> list[str]:
     """Return the names from which a chain of renames leads to `name`, nearest first."""
     found = [name]
-    for later in found:
+    for later in found:  # the loop also visits the names that it appends
         found.extend(old for old, new in renames if new == later and old not in found)
     return found[1:]
 

@@ -116,7 +116,7 @@ def compare_later(tx: Tx, table_no: int, top: int) -> None:
     `top` is the end of the log. A rebuild in progress keeps its own position there, but visits the rows again.
     """
     stored, progress = read(tx, table_no)
-    if stored is not None:
+    if stored is not None:  # without a stored shape, there is nothing to compare with
         write_progress(tx, table_no, (progress or RebuildProgress([], b"", top))._replace(after=b""))
 
 
