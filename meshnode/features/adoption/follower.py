@@ -87,12 +87,14 @@ class LoopHost:
             result, touched = await storage.transact(run)
             self._own_changes += touched
             if storage.engine.context.next_position != position:
-                self._runtime.peers.log_grew()
+                self._runtime.peers.log_grew()  # offer the newly signed events to the peers
             return result
 
         return self._call(transact)
 
     def caught_up(self, *, everyone: bool = False) -> bool:
+        """Return whether the store has all that one peer has or, with `everyone`, all that every member has."""
+
         async def caught_up() -> bool:
             return await self._caught_up(everyone)
 
@@ -142,6 +144,7 @@ class Follower:
             work = partial(self.copy.step, store_unchanged=version == synced_version and not thorough)
             step = Step() if self._closed else await self.host.run(work)
             self._synced_version = version if step == Step() else None  # an empty result: no work or problem is left
+        # A routine problem ends with ordinary use, such as a wait for a peer or for the file to be closed.
         if step.problem and step.problem != self.last_step.problem and not step.is_routine:
             log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work=f"syncing {self.path}", reason=step.problem)
         self.last_step = step

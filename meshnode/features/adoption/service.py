@@ -150,6 +150,7 @@ class AdoptionService:
                 return ReleasedView(database=str(path), tables=[])
             follower = self._follower(known)
             step = await follower.settle(math.inf)
+            # Unread writes would never sync. If the file is gone, there is nothing to wait for.
             if step.is_unread and await asyncio.to_thread(path.exists):
                 raise BusyError(
                     f"{path} was not released, because its last changes could not be read: {step.problem}. To release "
@@ -213,7 +214,7 @@ class AdoptionService:
             step = await follower.settle(deadline)
             if step.more or step.problem:
                 reasons[str(follower.path)] = step.problem or "changes are still being signed or written to it"
-            elif step.expects_watermark and self._runtime.peers.linked:
+            elif step.expects_watermark and self._runtime.peers.linked:  # only a connected peer can end this wait
                 reasons[str(follower.path)] = "restoring a deleted parent waits for the deleter's earlier changes"
         return reasons
 
@@ -276,6 +277,7 @@ class AdoptionService:
             if writes or (not follower.copy.session.tables and not step.problem):
                 step = await follower.settle(time.monotonic() + FLUSH_S)
             session = follower.copy.session
+            # `bindings` has every table adopted from this file, and `tables` only those that it has now.
             if table_no in session.bindings:
                 if not any(table.no == table_no for table in session.tables) or step.is_unread:
                     raise BusyError(f"{follower.path} cannot be used now: {step.problem or 'it lacks the table'}")
@@ -356,6 +358,7 @@ class AdoptionService:
         finally:
             await self._refresh()
         if table_class is not None:
+            # The new class may replicate less or more than the old one, so assume both.
             await self._runtime.peers.policy_changed(PolicyChange(narrowed=True, widened=True))
         return self._follower(file)
 
@@ -375,7 +378,7 @@ class AdoptionService:
 
     async def _refresh(self) -> None:
         """Give every adopted file a follower, and a task if the node runs in the background."""
-        self._runtime.files = self
+        self._runtime.files = self  # replaces the stub that other services call while no file is adopted
         for file in await self._runtime.storage.read(adopted_files.read_all):
             follower = self._follower(file)
             if self._tasks is not None and file.no not in self._tasks:
@@ -401,6 +404,7 @@ class AdoptionService:
         return LoopHost(self._runtime, self._caught_up)
 
     async def _find(self, path: Path) -> AdoptedFile | None:
+        """Return the record of the file at this path, even if it was released, or None."""
         home = self._runtime.home.path
         return await self._runtime.storage.read(lambda tx: adopted_files.find(tx, home, path, released=True))
 

@@ -168,6 +168,7 @@ def _next_page(tx: Tx, schema: _Schema, position: _Position) -> tuple[Projection
 def _current_rows(tx: Tx, found: Sequence[ChangeView], *, is_snapshot: bool) -> Sequence[RowView | None]:
     """Read the row that each change's key names now, unless the changes carry their rows."""
     entries = [TableNumbers().named(tx, *parse_table(name)) for name in {each.table for each in found}]
+    # These tables add a hidden token to SQLite's row id, and a suffix to their replicated name.
     token_keyed = {each.text for each in entries if each.name != plain_name(each.name)}
     # A snapshot's changes do not say whether a row with cleared columns is incomplete.
     if is_snapshot and not token_keyed and not any(each.cleared for each in found):

@@ -20,11 +20,12 @@ def resume_from_backup(database: Database, env: Environment, key: SiteKey, incar
     """
     now_ms = env.wall_ms()
     with database.transaction() as tx:
-        start_stride(tx, env)
+        start_stride(tx, env)  # the HLC counter now advances in large random steps
         tx.execute("DELETE FROM meshnode_invites")  # they may have been used or withdrawn since
         migrations.migrate(tx)
         # Up to format 7, the store was inside the application's own database.
         if adopted_files.has_old_adoption(tx):
             # SQL writes that the backup caught unsigned get its date. With today's they would beat every later edit.
             meta.write(tx, adopted_files.CAPTURED_BEFORE, min(created_ms or now_ms, now_ms))
+    # Start the new incarnation, and queue the requests to the peers.
     resume(Context(database, env, key, load_membership, Hooks(keep_manifest=True)), incarnation)

@@ -108,7 +108,7 @@ class BlobFetcher:
         try:
             await self._transfer(blob)
         except (NoRoomError, MalformedError) as error:
-            self._requester.reset()
+            self._requester.reset()  # abandons the request, whose remaining parts may still be arriving
             if isinstance(error, MalformedError):
                 self._distrusted[blob] = asyncio.get_running_loop().time() + DISTRUST_S
                 self.available.discard(blob)

@@ -65,6 +65,7 @@ def _lost_clocks(context: Context, tx: Tx, peer: bytes, cursor: int, record_curs
     They must end even if the pause does not, because the peer may refuse the event, as it does below a horizon.
     """
     for _, hlc in pauses.with_lost_events(tx, context.sites, peer):
+        # The (signer, schema, table) of each unacknowledged record.
         new_subjects = (each[1:4] for each in schema_records.subjects(tx, record_cursor))
         position = event_log.position_up_to(tx, context.sites.number(tx, peer), hlc) or 0
         # The probe is new if the event, or the record with the peer's pauses, arrived after the acknowledged positions.
@@ -74,6 +75,7 @@ def _lost_clocks(context: Context, tx: Tx, peer: bytes, cursor: int, record_curs
 
 def detect_rollback_untrusted(context: Context, tx: Tx, asks: Iterable[BundleRequests]) -> bool:
     """Return whether a bundle's probes name an event of this site that this store has never had."""
+    # Probes travel as requests to the pseudo site PROBE_SITE. Each clock ends with its author's site id.
     entries = next((each.requests for each in asks if each.site == PROBE_SITE), ())
     if any(len(each) % CLOCK_BYTES or len(each) > _KEPT * CLOCK_BYTES for each in entries):
         raise ProtocolError(f"a list of probes must consist of at most {_KEPT} clocks of {CLOCK_BYTES} bytes")

@@ -152,7 +152,7 @@ class Card:
             subject = "belongs to a missing row"
         elif self._new_key:
             subject = "given another key on one device, changed on another"
-        elif lead.is_suspected_delete:
+        elif lead.is_suspected_delete:  # the row was missing from the file, and has been put back
             subject = "may have been deleted"
         elif lead.kind is Kind.SAME_ID:
             subject = f"same id as {self._causes.name(lead.rival)}"

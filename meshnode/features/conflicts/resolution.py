@@ -141,6 +141,7 @@ def changes_for(context: Context, tx: Tx, conflict: Conflict, wanted: dict[str, 
             _check_restorable(values, conflict, state, lacks_columns=bool(table.columns.keys() - row.keys()))
             parts = payloads(row, len(conflict.key_bytes))  # the row may not fit in one event
             first, *rest = (LocalChange(entry.schema, entry.name, key, part) for part in parts)
+            # `insert_over` may add a delete first, so that peers take the writes for a new row.
             return [*insert_over(context, table, state, first), *rest]
     current = lookup_values(tx, context.sites, {name: rank for name, rank in state.columns.items() if name in wanted})
     if all(name in current and same_value(current[name], value) for name, value in wanted.items()):

@@ -45,6 +45,7 @@ def _stored_identity(context: DiagnosticContext) -> _Stored:
     """
     try:
         file = context.database()
+        # SQLite can read a database in a read-only folder only as immutable, which assumes that nothing writes to it.
         immutable = not context.running and file.is_immutable
         with closing(file.reader(immutable=immutable)) as reader, reader.snapshot() as tx:
             site, incarnation = meta.read_bytes(tx, meta.SITE), meta.read_bytes(tx, meta.INCARNATION)

@@ -35,5 +35,5 @@ async def read_retirement(runtime: Runtime, channel: Channel, peer: bytes) -> bo
     is_retired = await runtime.storage.transact(accept, peer)
     if is_retired:
         await runtime.peers.membership_changed()
-        runtime.peers.log_grew()
+        runtime.peers.log_grew()  # pass the records on to the connected peers
     return is_retired

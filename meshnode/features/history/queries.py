@@ -76,7 +76,7 @@ class HistoryQueries:
             runtime.check_open()
             search = search_of(table, where, params, order_by)
             search = search._replace(limit=limit, offset=offset, timeout_s=_time_limit(timeout_s), hidden=hidden)
-            await runtime.files.flush()
+            await runtime.files.flush()  # include recent SQL writes to adopted files
             pages = find_pages(runtime, search, at_ms)
             # The pages share a SQLite connection, so they must all be read and closed on one thread.
             thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-rows")
@@ -93,7 +93,7 @@ class HistoryQueries:
         """Run a SELECT in the first adopted file that has its tables, or else in the node's own database."""
         runtime = self._runtime
         runtime.check_open()
-        await runtime.files.flush()
+        await runtime.files.flush()  # let the adopted files show the latest changes from peers
         paths = await runtime.storage.read(_query_paths)
         files = [DatabaseFile(path) for each in paths if (path := runtime.home.path / each).exists()]
         return await limited_query([*files, runtime.storage.file], sql, params, timeout_s)
@@ -119,7 +119,7 @@ class HistoryQueries:
             tally.add_warnings(scope.warnings())
             return tally.report(orphans.warnings())
 
-        await self._runtime.files.flush()
+        await self._runtime.files.flush()  # include recent SQL writes to adopted files
         return await self._runtime.storage.read_isolated(preview)
 
 

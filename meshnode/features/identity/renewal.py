@@ -44,7 +44,7 @@ async def renew(
     parsed, device_name = parse_invite_untrusted(invite), name or home.config.name
     check_name(device_name)
     check_not_expired(parsed)
-    finish_renewal(home)
+    finish_renewal(home)  # in case an earlier renewal was interrupted
     if _read_meta(home, meta.MESH_ID) != parsed.mesh_id:
         raise UsageError("the invite is for another mesh: move this device there with `meshnode join --merge`")
     old_site = _read_meta(home, meta.SITE)
@@ -78,7 +78,7 @@ def finish_renewal(home: Home) -> None:
             with closing(file.writer()) as database:
                 database.rekey(key.database_key())
         home.write_incarnation(_read_meta(home, meta.INCARNATION))
-        clear_move_marker(home)
+        clear_move_marker(home)  # if the old identity was exported, that must not block the new one
         replace_file(home.renewed_key_path, home.site_key_path)
 
 

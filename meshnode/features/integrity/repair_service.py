@@ -42,7 +42,7 @@ async def repair_home(
     progress: Callable[[int], None] = lambda _events: None,
 ) -> CheckReport:
     """Repair a locked home whose node is stopped. `invite` supplies the membership if the home has lost it."""
-    check_not_moved(home)
+    check_not_moved(home)  # raises if the device's identity was exported to another home
     key = home.site_key()
 
     async def in_place() -> CheckReport:
@@ -76,7 +76,7 @@ async def repair_running(
         rescued = await storage.write(lambda engine: rescue_unlinked(engine.context.db))
         async with suspended():
             if rescued:
-                await run_in_thread_shielded(lambda: relink(storage.file.path))
+                await run_in_thread_shielded(lambda: relink(storage.file.path))  # puts the copy in the file's place
             return await run_in_thread_shielded(
                 lambda: rebuild(home, key, _load_manifest(home, key), lambda _events: None)
             )

@@ -67,6 +67,7 @@ class LogSalvage:
     def _read_events(self) -> None:
         """Queue each event of the damaged log for the replay, if its signature is valid."""
         context = self._context
+        # `verified` also yields rows from orphaned pages, since the signature check rejects any that do not belong.
         for row in self._source.rows(self._tx, "meshnode_log", verified=True):
             data = stored_events.unpack(bytes(row["event"])) if isinstance(row.get("event"), bytes) else b""
             try:

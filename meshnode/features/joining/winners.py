@@ -53,6 +53,7 @@ def collect(context: Context, tx: Tx, advance: Callable[[int], None]) -> int:
         "INSERT OR IGNORE INTO temp.meshnode_history VALUES (?, ?, ?, ?, ?)", _logged_events(tx, context.site, advance)
     )
     for entry in context.tables.known(tx):
+        # Add the evicted winners, which have no log position. Those that are still logged are already listed.
         number = context.tables.number(tx, entry)
         tx.executemany(
             "INSERT OR IGNORE INTO temp.meshnode_history VALUES (?, ?, ?, NULL, ?)", _state_ranks(tx, number)

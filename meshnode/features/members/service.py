@@ -79,7 +79,7 @@ class MemberService:
 
     async def _require_received(self) -> None:
         """Require that some member has this device's changes, which it cannot send once it is retired."""
-        await self._runtime.files.flush()
+        await self._runtime.files.flush()  # sign recent SQL writes to adopted files, so that they count too
         others = [peer for peer in await self._replication.peers() if not peer.retired]
         if others and all(peer.behind or peer.blobs_behind for peer in others):
             raise MembershipError(

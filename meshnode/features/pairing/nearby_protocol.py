@@ -159,6 +159,7 @@ class Guest:
         raise ProtocolError("unexpected nearby pairing frame")
 
     def _welcomed_untrusted(self, frame: NearWelcome, now_ms: int) -> Welcome:
+        """Accept a welcome if its records make both this device and the host members. Raises PairingError."""
         own, host = self._parties.guest.public_key, self._parties.host.public_key
         membership = verify_admission_untrusted(frame.records, frame.mesh, frame.founder, site_id_of(own), now_ms)
         if not membership.is_peer(site_id_of(host), host):

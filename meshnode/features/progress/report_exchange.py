@@ -73,7 +73,7 @@ class ReportExchange:
         if self._drivers.get(driver.peer) is driver:  # ignore a connection that a newer one has replaced
             self.gossip.receive_untrusted(driver.peer, frame)
             self._send(driver)
-            self._storage.changed.notify()
+            self._storage.changed.notify()  # wakes `run`, which stores the received reports
 
     async def run(self) -> None:
         """Exchange reports until cancelled."""
@@ -140,6 +140,7 @@ class ReportExchange:
         """Send a peer at most one frame. Return whether there may be more to send."""
         if driver.link.control_backlog > REPORT_BYTES:  # let the send buffer drain first
             return True
+        # The reports of members that both nodes are connected to (`peer_links`) need no relaying.
         frame = self.gossip.frame_for(driver.peer, driver.session.peer_links or ())
         if frame is not None:
             driver.send_progress(frame)

@@ -172,7 +172,7 @@ class ComparisonCoordinator:
 
     def _cancel_responder(self, responder: ComparisonResponder) -> None:
         """Cancel a comparison that this node is answering, including its scan."""
-        responder.scan_task.is_cancelled = True
+        responder.scan_task.is_cancelled = True  # the scan runs on a thread, which cancelling the task does not stop
         self._responders.pop(responder.driver.peer, None)
         if responder.task is not None:
             responder.task.cancel()

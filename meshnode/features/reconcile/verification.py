@@ -163,6 +163,7 @@ class _Progress:
 async def _repair(storage: Storage, initiator: ComparisonInitiator, outcome: Outcome, found: Divergence) -> None:
     """Resend missing events in both directions, and wait up to `REPAIR_S` for them to arrive."""
     search, peer = outcome.search, initiator.driver.peer
+    # `missing` is (only here, only on the peer). Running the search again carries out the resends.
     search.request_resend(*found.missing)
     await initiator.run_search(search, outcome.agreement)
     expected_from_peer = [

@@ -264,8 +264,9 @@ class Network:
                 driver.send_bye(CloseCode.DONE, "reconnecting after a scope change")
                 self._discovery.redial(driver.peer)
             else:
+                # Frames that are already staged stay valid only if the policy excludes nothing new.
                 driver.policy_changed(widened=not change.narrowed)
-        if not change.scope:
+        if not change.scope:  # a new connection sends the requests by itself
             await self.ask()
 
     async def clock_changed(self, keep: bytes | None = None) -> None:
@@ -357,7 +358,7 @@ class Network:
         if link.live:
             driver.start()
         elif link.opened_by_us and not link.admitted:
-            driver.open_to_non_member()
+            driver.open_to_non_member()  # the peer needs our control stream to present its records
 
     def _hooks(self) -> DriverHooks:
         return DriverHooks(
@@ -396,6 +397,7 @@ class Network:
     def _on_hello(self, driver: SessionDriver, peer_hello: PeerHello) -> None:
         """Record a newly connected peer, and start exchanging progress reports, blobs and iroh addresses with it."""
         hello = peer_hello.hello
+        # The peer's time may confirm that our HLC is ahead and needs repair.
         self._spawn(self._clock.on_hello(peer_hello))
         self._known_to.add(driver.peer)
         self._unknown_to.discard(driver.peer)
@@ -465,7 +467,7 @@ class Network:
             self._peer_states[driver.peer] = state
             self._discovery.unlinked(driver.peer, ending.code, ending.why, ours=ending.local)
         self._broadcast_links()
-        self._own_history.on_disconnect(driver.peer)
+        self._own_history.on_disconnect(driver.peer)  # local writes no longer wait for this peer's answer
         if not ending.local:
             self._on_closed_by_peer(driver.peer, ending.code)
         self._storage.changed.notify()

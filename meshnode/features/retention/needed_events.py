@@ -84,6 +84,7 @@ class NeededByRow:
         insert = None
         if not state.exists:
             restorable = restorable or self._is_unconfirmed(state.tombstone) or self._keeps_values(key)
+        # `_table` is a string, the reason, if the table is unusable.
         elif not (isinstance(self._table, str) or is_whole(state, self._table.columns)):
             # The row was written after its delete, but not in every column. Only its history tells a new insert from an
             # edit that needs the older values (profile §5.10).
@@ -124,5 +125,6 @@ class RowFilter:
         is_head = event.rank in heads or (self._may_conflict and is_waiting)
         if event.is_annotation:  # it writes no values, so it supersedes nothing
             return is_head or event.rank == state.upsert, set(), state  # the latest upsert makes the row exist
+        # A head keeps all its blobs, because a conflict may need its values.
         unneeded = event_filter.unneeded_blobs(event) if event.referring and not is_head else set()
         return event_filter.needs(event) or is_head, unneeded, state

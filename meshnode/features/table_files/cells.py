@@ -54,7 +54,7 @@ class Converter:
         if isinstance(raw, BadCell):
             raise UsageError(f"column {name!r}: {raw.problem}")
         if isinstance(raw, MarkedText):  # the file marks it as text, whatever the column's type
-            check_decoded(raw.text, name)
+            check_decoded(raw.text, name)  # raises if the file had bytes that its encoding cannot decode
             return None if raw.text.strip() in self._options.null else raw.text
         if isinstance(raw, str):
             check_decoded(raw, name)

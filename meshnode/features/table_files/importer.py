@@ -106,6 +106,7 @@ async def _find_table(node: Operations, name: str, options: ImportOptions) -> Ta
 
 
 async def _create(node: Operations, table: TableView, report: TableImportBuilder, *, dry_run: bool) -> None:
+    """Add the new table, unless this is a dry run. The report lists its columns in either case."""
     key, columns = ({column.name: column.type for column in part} for part in (table.key, table.columns))
     if not dry_run:
         await node.add_table(table.table, key, columns)

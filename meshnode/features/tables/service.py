@@ -168,7 +168,7 @@ class TableService:
         def set_class(engine: Engine) -> PolicyChange:
             with engine.context.transaction() as tx:
                 removed = removed_tables.former_class(tx, engine.context.tables.named(tx, schema, name).no)
-            if removed:
+            if removed:  # only a removed table has a former class
                 raise NotFoundError(f"table {table!r} was removed: add it again, with the class that it should have")
             return classify(engine.context, schema, name, wanted, linked=linked)
 
@@ -195,7 +195,7 @@ class TableService:
         return ImportReport(rows=len(rows))
 
     async def write_rows(self, writes: Sequence[RequestedWrite]) -> Receipt:
-        self._transactions.check_outside()
+        self._transactions.check_outside()  # raises inside a `transaction()` block
         tables = [table_text(each.schema, each.table) for each in writes]
 
         def write(engine: Engine) -> Receipt:

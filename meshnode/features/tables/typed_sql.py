@@ -42,6 +42,7 @@ def view_for_query(tx: Tx, table: queries.Table, row_type: RowType[Any], sql: st
     destination = table.destination
     describes = row_type.describes(destination)  # if not, as for a joined table, its fields do not apply
     expressions = column_expressions(tx, destination, row_type.fields if describes else (), sql)
+    # Typed reads skip a row that a delete has left incomplete. Plain dicts, which have no fields, skip none.
     hides = row_type.for_table(destination).hides if describes else attrgetter("incomplete")
     where = complete_rows(tx, table, hides) if row_type.fields else ""
     extra = alias_columns(destination, expressions, aliases)

@@ -128,6 +128,7 @@ def _loses_value(edit: Edit) -> bool:
     old = edit.before or edit.predecessor  # for a hidden row, the values that its children kept
     new = edit.after or edit.successor  # for a row that leaves the file, the one that replaces it
     if old and new:
+        # `claimed` are the columns of the table's unique indexes.
         return bool(differing(old, new, [*table.key_names, *table.claimed]))
     return edit.deleted or edit.may_have_moved
 

@@ -116,7 +116,7 @@ def _check_words(statement: SchemaObject, patterns: Collection[str], private: se
     # SQLite and `sql_text` would read a NUL or a byte order mark differently.
     if start is None or "\0" in sql or _BYTE_ORDER_MARK in sql or fold_case(name).startswith(_RESERVED):
         raise RefusedError(f"{name!r} is not a plain table, index, trigger or view")
-    if start[1] not in ("TRIGGER", "VIEW"):
+    if start[1] not in ("TRIGGER", "VIEW"):  # only these have a body, which the authorizer does not check
         return
     if hidden := [word for word in sql_text.names_in(sql) if word in private or word.startswith(_RESERVED)]:
         raise RefusedError(f"{name!r} names {min(hidden)!r}, which stays on this device")

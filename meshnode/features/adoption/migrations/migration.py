@@ -170,7 +170,7 @@ class Migration:
 def _date_early(workspace: Workspace, table: BoundTable) -> None:
     """Date the rows that only the migration seems to have changed as early as possible, so that other edits win."""
     binding = bindings.read_binding(workspace.tx, table.no)
-    migrated = {*binding.added, *binding.rewritten_by}
+    migrated = {*binding.added, *binding.rewritten_by}  # the columns that migrations have added or rewritten
     for key, base in base_rows.unsigned_rows(workspace.tx, table.no) if migrated else ():
         change = base.unsigned
         # `written` has the columns that are known to be edits.

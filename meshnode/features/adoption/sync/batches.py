@@ -57,6 +57,7 @@ def next_batch(workspace: Workspace, tables: TableWaits) -> Batch:
         return Batch([], more=False, delayed=True)
     has_blobs = references.exist(tx)
     has_changesets = pending_rows.any_changeset(tx)
+    # `waits` delays the rows that depend on a missing table, or on a row whose large value has not arrived.
     waits = ContentWaits(workspace, tables)
     rows: dict[RowId, None] = {}  # an ordered set
     awaiting_table = set[RowId]()  # their changeset also writes a table that the file does not have yet

@@ -37,6 +37,7 @@ def is_undisturbed(base: BaseRow, parents: Mapping[Reference, BaseRow | None]) -
     for reference, parent in parents.items():
         if parent is None and None not in reference.parent_values(base.values):
             return False  # the foreign key is dangling
+        # The parent has another key in the file, or was involved in a clash.
         if parent is not None and (parent.mapped or parent.disturbed):
             return False
     return True
@@ -75,7 +76,7 @@ def skip_checkout(workspace: Workspace, rows: Sequence[RowId]) -> None:
     `order` is when a row got its unique values. It decides which of two rows with the same value is shown.
     """
     tx = workspace.tx
-    pending_rows.remove_alone(tx, rows)
+    pending_rows.remove_alone(tx, rows)  # a row stays queued as a part of a changeset
     for table_no, keys in pending_rows.by_table(rows).items():
         table = workspace.tables[table_no]
         for chunk in row_states.chunks(keys) if store_rows.needs_order(table) else ():

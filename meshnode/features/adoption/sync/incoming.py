@@ -71,6 +71,7 @@ class Incoming:
             return BaseRow(remains, hidden=Hidden.INCOMPLETE, kept=_still_kept(old, remains))
         is_shown = base is not None and not base.hidden
         new = self._adapt_to_file(table, old, stored, is_shown=is_shown)
+        # Remember which writes the file has seen in the columns that a migration has dropped.
         new.seen_dropped = dropped_cells.seen_clocks(self._workspace, table, stored, base, new.values)
         # A version that the file already has is valid, whatever the checks here say.
         is_in_file = is_shown and not differing(new.mesh_row, old.mesh_row, table.app.columns)
@@ -98,7 +99,7 @@ class Incoming:
             if name not in values and not (is_shown and name not in old.mesh_row and not table.token):
                 file_only.setdefault(name, default)
         file_only.update(self._fillers(table, {**values, **file_only}))
-        order = store_rows.claim_order(table, stored)
+        order = store_rows.claim_order(table, stored)  # decides which of two rivals is shown
         return BaseRow(
             values, order=order, kept=file_only, revived=stored.state.tombstone is not None, outdated=outdated
         )

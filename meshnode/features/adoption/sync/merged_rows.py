@@ -142,6 +142,7 @@ def list_equal_sums(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
         for name, value in counted_once.items()
         if value and value != defaults.get(name) and (not base.merged or value == shown.history(name)[0])
     ]
+    # The view has no writes, so its changes only record the conflicts.
     view = FileView(workspace, shown.row, shown.stored, {}, [])
     for name in names:
         ours, theirs = (Version(each.stored.newest([name]), each.base.mesh_row.get(name)) for each in (hidden, shown))
@@ -224,6 +225,7 @@ class RowMerge:
     def delete(self) -> list[LocalChange]:
         """Return the changes that delete the hidden row. Values that the shown one lacked become a conflict."""
         workspace, hidden = self._workspace, self._hidden
+        # Sign the delete as if it had not seen the waiting values, so that it conflicts with them.
         seen = {name: value for name, value in hidden.base.values.items() if name not in self.waiting}
         view = FileView(
             workspace, hidden.row, hidden.stored, seen, [self._table.change(seen, None)], hidden.base.seen_dropped
@@ -262,6 +264,7 @@ class RowMerge:
         """Return whether the hidden row's value can be ignored without marking it as handled."""
         if self._rules.get(name) is MergeRule.LATEST and len(self._group(name)) == 1:  # only the later write counts
             return name in self._shown.stored.values and not self._hidden_is_later(name)
+        # `cuts` shows that some member has dropped or skipped events of this table.
         if self._workspace.cuts(self._table):  # the members' logs may differ, so only a mark convinces them all
             return False
         # The shown row was inserted with this value, and has been edited since.
@@ -328,6 +331,7 @@ class RowMerge:
         table, hidden_row = self._table, self._hidden.base.mesh_row
         cells = {**{each: self._shown.base.mesh_row.get(each) for name in cells for each in self._group(name)}, **cells}
         parents = {each.cell: hidden_row.get(each.cell) for each in table.app.references if cells.keys() & each.columns}
+        # Split the cells if they do not fit in one event together with the key.
         parts = limits.payloads({**cells, **parents}, len(self._shown.row[1])) if cells else ()
         return [table.change(self._shown.stored.values, part) for part in parts]
 
