@@ -50,6 +50,7 @@ async def _idle_usage(group: PeerGroup, peers: int, seconds: float) -> tuple[flo
 
 
 async def _write_cpu_s(group: PeerGroup, peers: int, first: int, events: int) -> float:
+    """Return the node's CPU time to write `events` rows, numbered from `first`, and deliver them to `peers` peers."""
     await group.start_peers(peers)
     before = fine_cpu_s(group.node.pid)
     await write_rows(group.node.client, first, events)

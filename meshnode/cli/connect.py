@@ -56,7 +56,7 @@ def loaded_home(options: argparse.Namespace) -> Home:
 def _home_without_config(options: argparse.Namespace) -> Home:
     """Return an existing home without reading its config, so that an invalid file does not hide a running node."""
     home = Home(home_path(options), Config())
-    home.refuse_empty()
+    home.refuse_empty()  # raises if the home has no node
     return home
 
 
@@ -118,7 +118,7 @@ def _warnings_on_stderr() -> Iterator[None]:
     if handler is None or logging.getLogger().handlers:
         yield
         return
-    logger.addHandler(handler)
+    logger.addHandler(handler)  # the package's NullHandler keeps Python from using it automatically
     try:
         yield
     finally:
@@ -259,7 +259,7 @@ async def new_home(options: argparse.Namespace, command: str) -> AsyncIterator[H
     """Lock an empty home while a node is created in it."""
     home = resolve_home(options)
     home.refuse_founded()
-    home.prepare()
+    home.prepare()  # creates the folder for the lock file
     with await acquire_lock(home.lock_path, command):
         home.refuse_founded()  # another process may have won the race
         yield home

@@ -17,7 +17,7 @@ def read_recovery(path: Path, passphrase: Passphrase) -> SiteKey:
     if is_open_database(path):  # reading it would drop SQLite's locks
         raise IdentityError(f"{path} is part of the node's open database, not a recovery key")
     text = read_plain_text(path)
-    if text is None:
+    if text is None:  # not plain text, so it can only be a key file
         return read_key(path, passphrase)
     try:
         return SiteKey.from_seed(decode_mnemonic(text))

@@ -129,10 +129,11 @@ async def open_local(home: Home, *, writing: bool, taking_back: bool = False) ->
     try:
         node = LocalNode(home, storage)
         if writing:  # the startup steps of a running node that writes depend on
-            await maintenance.finish_erasure(storage)
+            await maintenance.finish_erasure(storage)  # in case erasing a forgotten row was interrupted
+            # Tell members from when this device's events name the writes that they replace (profile §27).
             await storage.transact(ancestry_periods.announce)
             await node._services.start_adoption()
-            node._services.definitions.attach()
+            node._services.definitions.attach()  # registering a table now also publishes its definition
         yield node
         if writing and storage.engine.context.pending.merges:  # no background task will write the merged values
             await node._runtime.finish_merges()

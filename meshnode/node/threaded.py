@@ -128,8 +128,8 @@ class Threaded(Generic[N]):
             yield transaction
         finally:
             self._threads_in_transaction.discard(here)
-            writes = transaction.end()
-        transaction.wrote(self.run(lambda node: node.write_rows(writes)))
+            writes = transaction.end()  # rejects further writes, even if the block has raised
+        transaction.wrote(self.run(lambda node: node.write_rows(writes)))  # stores the receipt
 
     def _check_no_transaction(self) -> None:
         if threading.get_ident() in self._threads_in_transaction:

@@ -152,7 +152,7 @@ class Hub:
         for tick in itertools.count(1):
             await asyncio.sleep(TICK_S)
             if tick % COARSE_TICKS == 0:
-                self.seen[RefreshTrigger.COARSE] += 1
+                self.seen[RefreshTrigger.COARSE] += 1  # the `wake` below notifies the streams of both
             self.wake(RefreshTrigger.TICK)
 
     async def _follow_changes(self) -> None:

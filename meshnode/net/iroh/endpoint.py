@@ -54,7 +54,7 @@ class IrohEndpoint:
     async def listen(self) -> None:
         """Bind and start accepting. Raises TransportError."""
         await self.socket.open()
-        if self.socket.relays:
+        if self.socket.relays:  # rebinding only serves to reach the relay sooner
             self._background.spawn(self._rebind_after_network_changes())
 
     @property

@@ -300,6 +300,7 @@ class Discovery:
         return blocked
 
     async def _check_policy(self, guard: WifiGuard, found: Selection) -> BlockedInterfaces:
+        """Return the interfaces that the Wi-Fi policy blocks. Meanwhile, `state` can name the awaited command."""
         self._awaited_tool = guard.tool
         try:
             return await guard.look(found.used)
@@ -429,5 +430,5 @@ def _reach_problem(paths: Paths, selection: Selection) -> str:
         return NO_NETWORK
     if paths.beyond_loopback:
         return ""
-    unmatched = selection.describe_unmatched(ALLOW)
+    unmatched = selection.describe_unmatched(ALLOW)  # configured interface patterns that match nothing
     return "; ".join((*filter(None, (unmatched,)), ONLY_LOOPBACK, *paths.refused))

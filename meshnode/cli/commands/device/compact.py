@@ -31,6 +31,7 @@ def print_report(report: RetentionReport, output: str | None) -> None:
     """Print the report, and its warnings on standard error."""
     fields = asdict(report)
     if output not in ("json", "jsonl"):
+        # The warnings are printed below, and already name the members that are `lacking` evicted events.
         del fields["warnings"], fields["lacking"]
     print_one(fields, output)
     print_warnings(report.warnings)

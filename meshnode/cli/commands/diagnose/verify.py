@@ -75,6 +75,7 @@ def _table_row(table: ComparedTableView) -> dict[str, object]:
     """Summarize one table. Its `kind` says why a part was not compared: `schema`, `horizon` or `policy`."""
     differs = "" if table.equal else "yes" if table.compared else "not compared"
     note = f"{table.kind}: {table.note}" if table.kind else ""
+    # `above_*` counts the events that were too new for the comparison.
     after_cutoff = [(table.above_here, "here"), (table.above_there, "there")]
     in_transit = [f"{pluralize(number, 'event')} more {where}, in transit" for number, where in after_cutoff if number]
     return {

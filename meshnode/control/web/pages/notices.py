@@ -110,6 +110,7 @@ async def _acknowledge_all(web: Web, request: Request, form: Form) -> Response:
 
 
 def _respond(web: Web, request: Request, text: str) -> Response:
+    """Refresh the cached status and all open pages after an acknowledgement, and show `text` as the result."""
     web.reads.invalidate()
     web.hub.wake(RefreshTrigger.NOTICES)
     return action_response(web, request, text, back=PATH)
