@@ -119,6 +119,7 @@ class CellHistory:
         # A write that is not known to be an edit (UNKNOWN_WRITE) counts as setting its value. Latest first.
         roots = [each for each, claim in claims if claim is None or claim.parents in (None, (UNKNOWN_WRITE,))]
         first, second = (next((each for each in roots if each.rank in side), None) for side in (one, other))
+        # Two different writes count as one root if showing either loses nothing, as with equal values.
         return first is second or (
             first is not None and second is not None and first.adds_nothing_to(second, self._column)
         )

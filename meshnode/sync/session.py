@@ -272,7 +272,7 @@ class SyncSession:
         if self._sender is not None:
             self._sender.log_grew(now_ms)
             self._sender.want_watermarks()
-            self._sent_watermarks.postpone(now_ms)
+            self._sent_watermarks.postpone(now_ms)  # deferred watermarks wait for a pause in writes
         return self._start_due_jobs(now_ms)
 
     def wake(self, now_ms: int) -> list[Effect]:
@@ -457,10 +457,12 @@ class SyncSession:
             claimed, skewed=self._greeting.site not in hello.max_hlc, known=known, outstanding=outstanding
         )
         effects: list[Effect] = [PeerHello(hello, scope, hello.wall - now_ms, self._features, claimed)]
+        # These report a clock that is off, and a restore of this node.
         effects.extend(hello_effects(hello, skewed, known, self._greeting.site, now_ms))
         # The peer has frames that we do not remember sending.
         if holds_more(hello.inbound, self._state.outbound, self._state.past_epochs):
             effects.append(RolledBack(None, everything=True))  # the lost frames may have included offers
+        # Send the requests that were made before this hello, and then the stored ones that are not among them.
         effects.extend(self._send_requests(self._requested))
         effects.extend(self.requests(self._state.requests, now_ms))
         if self._uses_offers:
@@ -533,6 +535,7 @@ class SyncSession:
                 # These authors reach the peer without a relay, so their watermarks can wait.
                 direct = {self._greeting.site, self.peer, *(self.peer_links or ())}
                 entries = self._sent_watermarks.select_due(entries, direct, now_ms)
+            # The report names our last staged frame, because the peer may adopt it only once it has that frame.
             effects.extend(
                 map(control_message, self._sent_watermarks.messages(entries, *self._started_sender().last_staged))
             )

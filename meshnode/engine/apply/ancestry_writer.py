@@ -150,6 +150,7 @@ class AncestryWriter:
         self, entry: TableEntry, table: ReplicatedTable, earlier: Sequence[Event], change: LocalChange
     ) -> bytes | None:
         """Return the ancestry cell of an upsert that follows the `earlier` events, to reconstruct a damaged event."""
+        # Replay those events to get the row's state as the author had it. A delete has None for its columns.
         accepted = ((each.rank, each.columns and table.accepted(each.columns)) for each in earlier)
         state = merge_events(None, accepted).state
         ranks = {each.rank for each in earlier}
@@ -267,6 +268,7 @@ class AncestryWriter:
     def _including(self, rank: Rank, claims: Claims) -> Claims:
         """Return the claims that include an event and all that it includes, given its own."""
         start, site = self._start, self._context.site
+        # `of` adds the event itself. `until` drops this site's writes above `start`, which the claim covers anyway.
         return {name: Claim(start, claim.of(rank).until(start, site)) for name, claim in claims.items()}
 
     def _claims(
@@ -321,6 +323,7 @@ class AncestryWriter:
         Including both writes in the claim tells the other author's device to close the conflict too.
         """
         for each in filter(None, (conflict_store.get(self._tx, each) for each in view.settles)):
+            # A `derived` conflict was found from ancestry, and `_seen_in_conflicts` handles it.
             if not each.derived and each.key_bytes == row.key:
                 ours, theirs = (Ranges.up_to(side.rank, reading_of(side.rank)) for side in (each.ours, each.theirs))
                 yield claimed_column(row.table, each), ours | theirs

@@ -192,6 +192,7 @@ def _draft_changeset(context: Context, changes: Iterable[tuple[int, LocalChange]
             clock = ChangesetClock(context.site, context.next_hlc(at_ms), nonce)
         is_last = following is None or clock.issued == MAX_EVENTS - 1
         hlc = clock.next(at_ms, last=is_last)
+        # Move past the changeset's range of clocks, so that a later event does not look like part of it.
         context.clock = clock.end
         yield _draft(change, hlc, store)
         if is_last:

@@ -46,6 +46,7 @@ def record_acks(
     if all(row.items.kind not in _EVIDENCE_FRAMES for row, _ in settled):
         return []  # frames such as offers and records deliver none of our events
     now_ms = context.env.wall_ms()
+    # The log positions that in-order acks already cover. Without any, start with an empty range at the cursor.
     recorded_from, recorded_to = ack_history.bounds_of(tx, stream) or (before.cursor + 1, before.cursor)
     ranges: list[AckRange] = []
     for row, ack in settled:
@@ -81,6 +82,7 @@ def _state_sent_to(tx: Tx, stream: Stream) -> int:
 
 def _has_pending_resends(tx: Tx, stream: Stream) -> bool:
     """Return whether any resend or backfill is pending."""
+    # The first count is the length of the whole queue.
     return resend_queue.count(tx, stream)[0] > 0 or backfills.any_pending(tx, stream)
 
 

@@ -93,6 +93,7 @@ class RowConflicts:
         self._may_be_sql = may_be_sql  # the events may come from an application that saw only the winner
         self._pairs: dict[str | None, list[_Pair]] = {}  # the conflicts that later events can affect, by column
         for each in known:
+            # The ledger may not have kept our value, so take it from the log.
             ours = lookup_side(tx, context.sites, each.ours, each.column)
             self._watch(_Pair(each.column, ours, each.position, each.theirs, each))
 
@@ -209,7 +210,7 @@ class RowConflicts:
     def _relation(self, our_rank: Rank, rank: Rank) -> tuple[Relation | None, int | None]:
         """Return the causal relation and our event's log position, or (None, None) if they cannot conflict."""
         if self._evidence.have_ancestry(our_rank, rank):
-            return None, None
+            return None, None  # `derivation.py` compares such events
         relation = self._evidence.relation(self._entry, our_rank, rank)
         if relation is None or relation is Relation.SEQUENTIAL:
             return None, None
@@ -229,6 +230,7 @@ class RowConflicts:
         relation = self._evidence.relation(self._entry, pair.ours.rank, rank)
         if relation is Relation.SEQUENTIAL and self._evidence.may_ignore_blobs(rank) and has_reference(pair.ours.value):
             relation = Relation.UNKNOWN  # their release received our event, but may not have shown its value
+        # SEQUENTIAL means that the author had seen our write. The event must also win over both sides.
         if relation is Relation.SEQUENTIAL:
             if rank > max(pair.ours.rank, pair.theirs.rank):
                 self._close_if_seen(pair, columns, OVERWRITTEN)

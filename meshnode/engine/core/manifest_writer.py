@@ -56,6 +56,7 @@ class ManifestKeeper:
         self._clock_ms = clock_ms
         if expired:
             self._limit_ms = self._clock_ms + CLOCK_LEASE_MS
+        # The manifest also copies the SQL schema, and some internal rows whose writers set `manifest_touched`.
         if expired or tx.manifest_touched or self._schema_version != schema_version:
             self._schema_version = schema_version
             try:

@@ -228,8 +228,10 @@ def _commit_batches(
         job.outcomes.append(_tally(job, frame, verdicts, len(batch.events)))
         for site, counter in batch.clock.items():
             vector_clock[site] = max(vector_clock.get(site, 0), counter)
+        # Only the batches of a catch-up have a `phase`, which says how far it has come.
         if isinstance(batch, BatchFrame) and batch.phase is not None:
             record_phase_untrusted(context, job.tx, job.stream.peer, batch.epoch, batch.phase)
+    # The frontier is a vector clock of batches, which is kept only for diagnostics.
     frontier.merge(job.tx, context.site, vector_clock)
 
 
@@ -258,6 +260,7 @@ def _commit_other(job: _ReceiveJob, frame: ReceivedFrame) -> None:
         job.membership_changed = job.membership_changed or outcome.changed
         job.outcomes.append(_Outcome(frame, tuple(outcome.rejected), 0, outcome.dropped))
     elif isinstance(frame.content, Answered):
+        # This gives no item for an unknown id, and None for a stored request that is unreadable.
         for request in inbound.remove_request(job.tx, job.stream, frame.content.id):
             job.answered[frame.content.id] = request
         job.outcomes.append(_Outcome(frame))
@@ -305,6 +308,7 @@ def wanted_indexes(context: Context, tx: Tx, stream: Stream, offer: Offer) -> tu
         position = None if site_no is None else event_log.position_of(tx, site_no, hlc, short_id)
         if position is not None:
             peer_cache.add_position(position)
+        # A receipt is the id that remains of a forgotten row's event.
         elif not held.has_receipt(tx, short_id):
             peer_cache.add_id(short_id)
             indexes.append(index)

@@ -86,6 +86,7 @@ def _take_effect(
 
     `scope_gains` has the (schema, table) patterns that the scope newly accepts, and `linked` the connected peers.
     """
+    # The new number shows that frames and bundles which were prepared under the old policy are outdated.
     context.policy_generation = policies.bump_generation(tx)
     narrower = [entry for entry, old, new in spans if new < old]
     wider = [entry for entry, old, new in spans if new > old]
@@ -94,6 +95,7 @@ def _take_effect(
             cancel_table_request(tx, entry.schema, entry.name)  # a request would reveal the table's name
     if narrower:
         _discard_staged(context, tx, linked)
+    # `resend_table` queues the table on each stream that may have skipped it, and returns whether there was one.
     resent = [entry for entry in wider if resend_table(context, tx, entry.schema, entry.name)]
     for entry in resent:  # the resend omits superseded events; say so now, before new events can overtake it
         if entry.no is not None:
@@ -102,6 +104,7 @@ def _take_effect(
     to_request = [(each.schema, each.name) for each in wider if accepts(each.schema, each.name, each.table_class)]
     classes = policies.classes(tx)
     to_request += [pair for pair in scope_gains if context.policy.days(classes.get(pair, TableClass.SHARED))]
+    # `covering` asks only for the events that the current rows depend on.
     peers_asked = request_tables_again(context, tx, list(dict.fromkeys(to_request)), covering=True)
     return PolicyChange(
         narrowed=bool(narrower),

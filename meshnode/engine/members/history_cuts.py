@@ -60,6 +60,7 @@ def announce_cut(
         erased_ms=max(cut.erased_ms, erased_ms),
         raw=entry.table_class is TableClass.RAW,
     )
+    # Signing fails without a key or over a limit. The position must then keep matching the published cut.
     if cut == published or sign_and_store(context, tx, cut, entry.text):
         meta.write(tx, _SUMMED_TO.format(entry.no), context.next_position - 1)
     return authors

@@ -23,8 +23,10 @@ def publish(context: Context, tx: Tx, body: SchemaBody) -> bool:
     if not isinstance(body, TableDefinition):
         return sign_and_store(context, tx, body, "")  # no table to name in a notice
     entry = context.tables.entry(tx, body.schema, body.table)
+    # A published definition also carries the columns' merge rules, and whether the table's class is raw.
     body = replace(with_rules(context, tx, entry, body), raw=entry.table_class is TableClass.RAW)
     latest = schema_records.definition_by(tx, context.site, body.schema, body.table)
+    # Compare everything but the date.
     if latest is not None and _is_same(latest, replace(body, issued=latest.issued)):
         return False
     return sign_and_store(context, tx, body, entry.text)

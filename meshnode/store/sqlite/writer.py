@@ -125,6 +125,7 @@ class Writer:
             try:
                 self._executor.submit(self._run_next)  # one call per job, though not necessarily for this job
             except RuntimeError:
+                # The executor has shut down, so the job would never run.
                 self._turns.withdraw(lane)
                 raise
         return job.future

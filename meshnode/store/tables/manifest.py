@@ -63,6 +63,7 @@ def read_manifest(tx: Tx) -> Manifest:
     return Manifest(
         mesh_id=meta.read_bytes(tx, meta.MESH_ID),
         founder=meta.read_bytes(tx, meta.FOUNDER),
+        # A record's id is the hash of its bytes.
         records=[data for record_id, data in records.verified(tx) if blake3_256(data) == record_id],
         pragmas={name: tx.execute(f"PRAGMA {name}").fetchone()[0] for name in _PRAGMAS},
         schema=[SchemaObject(*row) for row in objects if is_schema_object(row)],

@@ -74,6 +74,7 @@ def replace(tx: Tx, table_no: int, before: Iterable[bytes], rows: Sequence[Store
     """
     if rows:
         pending_rows.add(tx, (row[:2] for row in rows))
+        # Checksums are XORs, so one pass removes the old states and adds the new ones.
         row_checksums.update(tx, table_no, [*before, *[row[2] for row in rows]])
         tx.executemany("INSERT OR REPLACE INTO meshnode_rows VALUES (?, ?, ?, ?)", rows)
 
@@ -119,6 +120,7 @@ def remove(tx: Tx, table_no: int, keys: Sequence[bytes]) -> None:
 
 def rename_column(tx: Tx, table_no: int, old: str, new: str) -> None:
     """Move a column's rank to its new name in every row of a table."""
+    # The updates below bypass the checksums, which must be computed again.
     row_checksums.discard(tx, table_no)
     after = b""
     while found := page(tx, table_no, after, _SIZES[-1]):
