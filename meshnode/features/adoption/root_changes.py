@@ -32,6 +32,7 @@ class RootChanges:
         If the rewritten paths would clash, set `problem` instead.
         """
         session, options = self._session, self._session.options
+        # A scan reads a whole table again, instead of only the rows that the file's triggers have noted.
         is_scan_due = bool(session.scans)
         if self._followed == (options, session.schema_version) and not is_scan_due:  # checked already
             return

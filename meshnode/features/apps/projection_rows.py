@@ -45,7 +45,7 @@ class Feed:
         self._rows: list[changes.ChangeRow] = []
 
     def silent(self) -> Feed:
-        """Return a feed that discards its changes."""
+        """Return a feed that discards its changes, so that removing an erased row does not store its values again."""
         return Feed(self._tx, keeps=False)
 
     def add_incoming(self, table_no: int, incoming: IncomingChange) -> None:
@@ -114,6 +114,7 @@ class Rows:
             values = [change.key[name] for name in self._keys]
             if row is None:
                 self._tx.execute(self._delete, values)
+                # A state with only a tombstone marks the row as deleted.
                 state = RowState(_PLACEHOLDER)
             else:
                 self._tx.execute(self._upsert, [*values, *(row.columns.get(name) for name in self._columns)])

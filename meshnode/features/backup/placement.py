@@ -39,6 +39,7 @@ def place(staged: Home, store: DatabaseFile, home: Home, setting: str, chosen: s
     if chosen and not files:
         setting = chosen
     target = _checked_target(home, setting, "--database FILE" if not files else "")
+    # The default location needs no setting.
     if setting and target != home.path.resolve() / DATABASE:
         staged.change_setting("database", setting)
     placement, taken = Placement(target, {store.path: target}), {target}

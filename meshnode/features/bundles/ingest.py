@@ -114,14 +114,17 @@ def begin_untrusted(
         scope = parse_scope_untrusted(head.scope)
         peers.save_bundle_header(tx, PeerRow(head.site, head.name, head.software, context.env.wall_ms(), 0), scope)
         stream = stream_of(context, tx, head.site, BUNDLE_PATH)
+        # `holds` says how far the writer has imported each site's bundles, and so acknowledges ours.
         apply_report(context, tx, stream, head.holds.get(context.site))
         if not record_requests(tx, stream, requests_to_us):
             context.record_notice(tx, "request-limit", head.site, "the peer's bundle has too many open requests")
         received = inbound.read_inbound(tx, stream)
+        # After `identity resume`, a new peer may have events that another copy of this device wrote.
         request_if_resumed(context, tx, stream.no, met=received is not None)
         # Each bundle has its own epoch, so this one was imported before, at least in part.
         if received is not None and received.epoch == opened.epoch:
             return ImportStart(received.next, gap=False, membership_changed=generation != context.generation)
+        # The bundle names some of our events that its writer has. If this store never had one, it was restored.
         if rollback_probes.detect_rollback_untrusted(context, tx, asks):
             request_lost_events(context, tx, stream)
         # The bundle may continue from a point that this device has not reached, as after a restore.
@@ -154,6 +157,7 @@ def _admit_untrusted(context: Context, tx: Tx, head: Bundle, introduction: Seque
     )
     if not known:
         raise MembershipError(f"device {name}, which wrote this bundle, is not a member; nothing was imported")
+    # Every peer needs one of the limited slots in the vector clock.
     if not frontier.admit(tx, context.site, head.site):
         raise ProtocolError(f"the mesh has reached its limit of {FRONTIER_SITES} devices that have ever connected")
 
@@ -183,6 +187,7 @@ def commit_frame(
             note_old_member(context, tx, peer)
         outcome = _commit(context, tx, stream, frame, checked)
         if settle and outcome.settled:
+            # Advance the cursor. The stored ack is empty, because our next bundle's header acknowledges the frame.
             inbound.record(tx, stream, [StoredAck(frame.no, frame.digest, b"")])
         return outcome
 
@@ -205,7 +210,9 @@ def _commit(
             peer=stream.peer,
             completeness=read_completeness(tx, stream),
         )
+        # Events from a bundle are later offered to their own author, in case it has lost them in a restore.
         relay_positions.record(tx, first, stream_of=None)
+        # If this device's own lost events have returned, keep the values that it has since overwritten unseen.
         keep_hidden_values(context, tx, first)
         # The peer's new events could mask a rollback of its store, so ask whether it still has its previous newest.
         if newest is not None and newest != event_log.newest(tx, stream.no):
@@ -223,6 +230,7 @@ def _commit(
     elif isinstance(content, Answered):  # the peer has sent all the events for one of this device's requests
         for request in inbound.remove_request(tx, stream, content.id):
             outcome.own_events_returned = asks_for_own_events(context, request)
+            # If it has returned our own events, its watermarks for this site are accepted from now on.
             note_answered(context, stream, request)
     return outcome
 

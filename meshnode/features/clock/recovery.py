@@ -47,6 +47,7 @@ def recover_if_confirmed(context: Context, tx: Tx, peer: bytes, peer_wall_ms: in
     if not (is_ahead(context) and is_confirmed):
         return False
     future = FutureData(tx, context.membership, now_ms)
+    # The reason why the future-dated data cannot be reissued without the user, if there is one.
     obstacle = future.obstacle(peer, peer_holds)
     if obstacle:
         context.record_notice(
@@ -86,6 +87,7 @@ def recover(context: Context, tx: Tx, recovery_key: SiteKey | None = None) -> tu
     add_records(context, tx, [*signed, *voids], peer=None)  # reissues the events (engine/members/reissue.py)
     if not context.membership.counted.issuperset(map(blake3_256, voids)):
         raise MembershipError("cannot repair the clock, because this device is no longer a member of the mesh")
+    # The stored evidence of real times was needed only to date the reissued data.
     clock_bounds.clear(tx)
     _report(context, tx, len(events), records)
     return len(events), len(records)
@@ -126,7 +128,9 @@ def _check_own_role(context: Context, future: FutureData, keys: dict[bytes, Site
 def _rewind(context: Context, tx: Tx, limit: Hlc, now_ms: int) -> None:
     """Set the HLC back, and reset the state that was derived from its future readings."""
     context.clock = max(context.newest_known(tx, limit), Hlc(now_ms, 0))
+    # A restart resumes the clock from the log, and must ignore the events before this position.
     meta.write(tx, meta.REWOUND_AT, context.next_position)
+    # Future-dated acks and watermarks would seem to cover every new write.
     clock_ranges.forget_evidence(tx, limit)
     watermarks.retract(tx, context.sites.number(tx, context.site), lambda hlc: hlc > limit)
     for entry in context.tables.registered(tx):

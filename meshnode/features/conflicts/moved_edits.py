@@ -112,6 +112,7 @@ class MovedRow:
         ranks = self._edited_cells(chosen)
         writes = write_version(self._workspace, self.row, self._load(ranks))
         writes = [replace(each, view=self._view(each, ranks)) for each in writes]
+        # Order the delete and the writes so that other devices read them as a key change.
         return key_changes.mark(self._workspace, self.row, self._table.change(self._old_key, None), writes)
 
     def _edited_cells(self, entries: Iterable[Entry]) -> dict[str, Rank]:

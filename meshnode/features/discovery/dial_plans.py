@@ -81,6 +81,7 @@ class DialPlans:
         peers = [parse_peer(text) for text in texts]
         self._static_iroh = {each.id: each for each in peers if isinstance(each, IrohAddress)}
         self.quic.set_static_peers([each for each in peers if isinstance(each, Address)], time.monotonic())
+        # The plan gets only the ids. Hints are added when dialing.
         self._iroh.set_static_peers(map(IrohAddress, self._static_iroh), time.monotonic())
 
     @property

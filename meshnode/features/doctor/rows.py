@@ -176,6 +176,7 @@ def evaluate_streams(states: Iterable[SyncStateView]) -> list[FindingView]:
 
 
 def _stream_problems(state: SyncStateView) -> Iterator[FindingView]:
+    """Yield a stream's most serious problem, if any. A `stuck` stream has stopped because its state is unreadable."""
     who = f"{state.name or 'a member'} ({state.short})"
     if state.stuck:
         todo = "`meshnode check --repair` restarts the stream within a minute; see `meshnode sync-state`"

@@ -111,6 +111,7 @@ class PeerExchange:
         for name, blob in absent.items():  # last, so that rows sync if one does not fit
             if name not in self._failed and not await write_blob(self._runtime.storage, self.outbox, blob):
                 self._failed.add(name)
+        # Once every missing blob is written, clear the status flag that `_check_blobs` has set.
         if absent and self._failed.isdisjoint(absent):
             await self._save(lacks_blobs=False)
 

@@ -42,6 +42,7 @@ class RevertScope:
     def __init__(self, tx: Tx, runtime: Runtime, request: RevertRequest) -> None:
         """Make one plan per table: to go back to a time, or else to undo the named transaction."""
         _check_arguments(request)
+        # The end of the log. A preview returns it, and the revert gets it back as `previewed`.
         self.position = meta.read_counter(tx, meta.NEXT_POSITION) - 1
         self._key = request.key
         self._warnings: list[str] = []

@@ -198,6 +198,7 @@ class _TableChecker:
             # A clock is taken on trust if its event may have been evicted.
             assumed = {rank for rank in absent if hlc_of_rank(rank) < self._entry.horizon or self._evicted}
             for rank in absent - assumed:
+                # The event is missing without a reason, so a watermark that covers it is wrong too.
                 self._watermarks.record_missing(self._table.no, rank)
             replayed, _ = self._replay(key_bytes, self._assumed_state(state, assumed), absent)
         if replayed.state != state:

@@ -52,10 +52,12 @@ def reset_streams(context: Context, tx: Tx) -> None:
         relay_positions.record(tx, 1, stream_of=None)  # our hello can no longer tell a restored peer what it lost
     for request_id, peer_no in _damaged_requests(tx):
         history_requests.remove_request(tx, request_id)
+        # What the request asked for is unknown, so ask for everything.
         request_history(context, tx, peer_no)
 
 
 def _discard(context: Context, tx: Tx, stream: Stream, tables: tuple[str, ...]) -> None:
+    """Delete a stream's rows in these tables, the cache of which events its peer has, and the notice of the damage."""
     for name in tables:
         tx.execute(f"DELETE FROM meshnode_{name} WHERE site_no = ? AND path = ?", stream.key)  # noqa: S608
     context.cache(PeerCaches).forget(stream.key)

@@ -53,6 +53,7 @@ def reconstruct(context: Context, tx: Tx, row: SurvivingRow, rank: Rank) -> Even
     """
     if context.key is None or split_clock(rank)[2] != context.site:  # [2] is the author
         return None
+    # Take the cells that this event has won. `shown` pairs each value with whether it is the column's default.
     values = {name: value for name, (value, _) in (row.shown or {}).items() if row.state.columns.get(name) == rank}
     # SQLite stores True and False as 1 and 0.
     booleans = {name: bool(value) if value in (0, 1) else value for name, value in values.items()}

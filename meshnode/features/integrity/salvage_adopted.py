@@ -33,7 +33,7 @@ def restore_files(context: Context, tx: Tx, source: Salvage, manifest: Manifest)
         # An entry with unreadable state that the manifest's list lacks is taken to be a product of the damage.
         is_garbage = not state and "meshnode_files" in manifest.rows and no not in in_manifest
         try:
-            decode_options(row["options"])
+            decode_options(row["options"])  # raises if they are damaged
             if type(row["path"]) is not str or is_garbage:
                 raise ValueError("damaged entry")
         except UNREADABLE:

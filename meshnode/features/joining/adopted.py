@@ -70,6 +70,7 @@ def start_over(context: Context, tx: Tx, table_nos: Collection[int]) -> None:
     for file in adopted_files.read_all(tx):
         numbers = [number for number in bindings.read_bindings(tx, file.no) if number in table_nos]
         for number in numbers:
+            # Forget how the file's rows correspond to the store's, so that the next scan matches them again.
             bindings.clear_base(tx, number)
             bindings.set_scan(tx, file.no, Scan.MATCH, only=number)
             _empty_table(context, tx, number)

@@ -133,6 +133,7 @@ class JoinService:
         with self._exclusively():
             await self._check_ready(confirmed)
             mesh, inviter_name = await self._unless_closed(handshake(key, self._mesh.config, device_name))
+            # Nearby pairing has no invite, so only the handshake reveals which mesh it is.
             if mesh.mesh_id == runtime.storage.engine.context.mesh_id:
                 return self._already_member(mesh.mesh_id, mesh.inviter, merge=confirmed.merge)
             await self._check_ready(confirmed)  # pairing can take minutes
@@ -180,6 +181,7 @@ class JoinService:
         if (names := [each.name for each in others if each.current]) and not confirmed.leave_members:
             raise UsageError(f"{leaving_text(names)} To confirm, pass --leave-members (`leave_members=True`)")
         if not confirmed.leave_members:
+            # Rows whose key names another device as their origin cannot be signed here, and would stay behind.
             await storage.transact(left_behind.check_no_foreign_rows)
         if not confirmed.leave_content:
             await storage.transact(left_behind.check_content_present)
@@ -188,6 +190,7 @@ class JoinService:
         # Tables whose ids SQLite assigns are read from their file again, so it must hold all their values.
         rematched = await asyncio.to_thread(adopted.tables_with_ids, self._adoption.sessions)
         await storage.transact(lambda context, tx: adopted.check_files_complete(context, tx, rematched))
+        # A row that was edited after a concurrent delete needs its other values from the log.
         await storage.transact(deleted_rows.check_restorable)
 
     async def _switch(self, key: SiteKey, mesh: JoinedMesh, name: str, confirmed: _Confirmed) -> str:
@@ -209,6 +212,7 @@ class JoinService:
             try:
                 await runtime.storage.relocate(move)
             finally:
+                # `relocate` reopens the engine even if the move fails.
                 self._reattach()
                 if runtime.running:
                     self._mesh.settings = replace(self._mesh.settings, mesh_id=runtime.storage.engine.context.mesh_id)

@@ -102,12 +102,14 @@ async def _run_host(
                 return HostResult(
                     host.guest_name, compared=False, reason=_RETIRED if refused is CloseCode.RETIRED else _UNABLE
                 )
+            # Commit to our nonce. The guest replies with its own, from which this side can compute the digits.
             frames.send(host.opened())
             comparison = host.receive_untrusted(await frames.next())
             assert isinstance(comparison, CodeComparison)
             if not hosting.turn():  # only one guest gets to compare digits
                 close_code, close_reason = CloseCode.LIMIT, BUSY
                 return HostResult(host.guest_name, compared=False, reason="another device started pairing first")
+            # With our nonce, the guest can compute the digits too.
             frames.send(host.revealed())
             compared = True
             deadline.reschedule(asyncio.get_running_loop().time() + NEARBY_CONFIRM_S)
@@ -171,6 +173,7 @@ async def run_guest(
     try:
         async with asyncio.timeout(HANDSHAKE_S) as deadline:
             frames.send(guest.hello())
+            # The host commits to its nonce, `step` reveals ours, and the host then reveals its own.
             step = guest.receive_untrusted(await frames.next(), now_ms())
             assert isinstance(step, bytes)
             frames.send(step)

@@ -146,6 +146,7 @@ def _file_shape(tx: Tx, file: AdoptedFile, tables: Sequence[TableEntry | None]) 
 def _hidden_checksum(tx: Tx, table_no: int) -> int:
     """XOR the hashed keys of a table's hidden rows."""
     checksum = 0
+    # A file's conflict is `active` while its row is hidden or invalid.
     sql = (
         "SELECT DISTINCT key FROM meshnode_file_conflicts INDEXED BY meshnode_file_conflicts_active"
         " WHERE active AND table_no = ?"

@@ -84,6 +84,7 @@ class ReplicationService:
         asked = await self._runtime.storage.write(
             lambda engine: sync_status.request_from_members(engine.context, members, table_name, linked)
         )
+        # The requests are only stored so far. Start a sync cycle to send them.
         await self._runtime.peers.wake([each.site for each in members])
         return SyncRequest(asked=asked)
 
@@ -208,6 +209,7 @@ class ReplicationService:
             result, views = await self._check_delivery(live_only=live_only, only=only, require_contact=require_contact)
             if result.complete and not stale_files:  # for the events that arrived during the check
                 stale_files = await self._runtime.files.flush(min(deadline - loop.time(), FLUSH_S))
+            # Once all is delivered, this compares rows. It sets `is_final` if waiting longer cannot change the outcome.
             result = await row_check.add_to(_with_files(result, stale_files), views)
             # An automatic merge writes new events, so check again if one was queued (None) or ran meanwhile.
             if result.complete and (merges_before is None or merges_before != await self._merge_count()):

@@ -117,9 +117,11 @@ class DeletedRowExchange:
         return [each for each in self._open_drivers() if FEATURE_DELETED in each.offered.features]
 
     async def _wanted(self) -> list[DeletedRow]:
+        """Return the deleted rows that a conflict may bring back, and whose last values may not all be here."""
         return await self._storage.read(lambda tx: DeletedRows(tx).wanted())
 
     async def _lacking(self, rows: Sequence[DeletedRow]) -> list[DeletedRow]:
+        """Return those of the rows that are deleted here too, and whose last values may not all be here."""
         return await self._storage.read(lambda tx: DeletedRows(tx).lacking(rows)) if rows else []
 
     async def _ask_each(
@@ -146,6 +148,7 @@ class DeletedRowExchange:
                 return False
             unfinished = await self._storage.transact(partial(_store_answers, driver.peer, answered), driver.peer)
             todo[: len(answered)] = unfinished
+            # The answers' events are in the log now, so wake the senders.
             self._runtime.peers.log_grew()
         return True
 
@@ -176,6 +179,7 @@ class DeletedRowExchange:
             if driver.session.may_publish:  # a node that may be a copy of the device sends no events
                 answers = await self._storage.read(read)
         finally:
+            # Unlike a decrement, this removes the entry at zero, so that a closed connection is not kept.
             self._serving -= Counter([driver])
             driver.send_comparison(DeletedResponse(request.id, answers))
 

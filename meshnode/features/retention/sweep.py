@@ -252,6 +252,7 @@ class Sweep:
 
     def _forked_events(self, tx: Tx, key: bytes) -> set[Rank]:
         """Return all events of a row if an author has lost one, and may have overwritten it unseen (profile §27.8)."""
+        # A pause is a period in which a site's store says that it wrote nothing, so an event in it is a lost one.
         if self._lost_in is None:  # read once, because the indexed events arrived after their authors' pauses
             self._lost_in = {}
             for site in (each.site for each in self._context.membership.members() if each.cutoff is None):
@@ -281,6 +282,7 @@ class Sweep:
         return self._context.membership.judge(event.site, event.hlc) is None and not is_forged(event)
 
     def _waiting_events(self, tx: Tx, key: bytes) -> list[Event]:
+        """Return a row's valid events that are logged, but wait for a large value before they are merged."""
         return list(filter(self._is_valid, waiting_events(tx, self._context.sites, self._table_no, key)))
 
     def _remove_events(self, tx: Tx, entry: TableEntry, chosen: Mapping[int, _Removal]) -> list[_Removal]:

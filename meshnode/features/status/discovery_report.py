@@ -151,6 +151,7 @@ def _why_unused(interface: Interface, scan: DiscoverySnapshot) -> str:
         return ""
     if not scan.listening:
         return "mDNS is off" if scan.discovery == OFF else "not currently used by mDNS"
+    # `refused` has one message per interface that cannot multicast, each starting with its name.
     for sentence in scan.refused:
         if sentence.startswith((f"{name}: ", f"{name} (")):
             return f"cannot multicast: {sentence}"
@@ -229,6 +230,7 @@ def dial_words(reason: DialReason, peer: PeerState) -> str:
         words.append(f"{_counted(reason.failures, 'failure', 'failures')} so far")
     if reason.error and reason.state not in _SETTLED:
         words.append(f"last error: {reason.error}")
+    # `elsewhere` has the addresses at which another site has answered.
     for address, site in reason.elsewhere:
         words.append(f"skipped {address.text()}, which belongs to {short_text(site)}")
     return "; ".join(words)

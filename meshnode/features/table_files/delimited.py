@@ -43,6 +43,7 @@ def read_records(
             except csv.Error as error:
                 reader = None
                 if delimiter == "\t":  # many programs write TSV without quoting, so a quote is just a character
+                    # The reader took the following lines for part of a quoted cell, so put them back.
                     lines.unread(record_lines[1:], after=first_line)
                     yield FileRecord(first_line, record_lines[0].rstrip("\r\n").split("\t"))
                 else:

@@ -127,6 +127,7 @@ def write_rows(context: Context, tx: Tx, writes: Sequence[RequestedWrite]) -> li
     # Two edits of a cell with a merge rule are combined into the later one, which can leave the earlier one empty.
     changes = [each for each in changes if each.columns or each.view is None]
     events = write_changes(context, tx, changes, changeset=True) if changes else []
+    # Record conflicts with the values that were overwritten unseen. That needs the new events, so it comes last.
     plan.unseen.record()
     return events
 
@@ -194,6 +195,7 @@ class _Planned(NamedTuple):
     deleted_state: RowState | None = None  # the state of a deleted or incomplete row, which an insert replaces
 
     def with_columns(self, columns: Mapping[str, Any]) -> _Planned:
+        """Return the row after a write of these columns, which then no longer count as cleared by a delete."""
         assert self.row is not None
         cleared = [name for name in self.row.cleared if name not in columns]
         return self._replace(row=self.row._replace(columns={**self.row.columns, **columns}, cleared=cleared))

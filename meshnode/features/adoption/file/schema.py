@@ -69,6 +69,7 @@ def describe(db: sqlite3.Connection, names: Collection[str], profile: Profile) -
     tables = {}
     reasons = {}
     ordinary = set(application_tables(db))
+    # The file records the root folder of each path column, by table.
     recorded = roots.recorded(db)
     for name in sorted(names):
         try:
@@ -78,6 +79,7 @@ def describe(db: sqlite3.Connection, names: Collection[str], profile: Profile) -
         except RegistrationError as error:
             reasons[name] = str(error)
     linked = {each.name: replace(each, references=_references(db, each, tables, profile)) for each in tables.values()}
+    # Add the profile's rules for which columns are unique, and what happens when two rows clash.
     linked = unique_rules.with_rules(linked, profile)
     return [linked[name] for name in _parents_first(linked)], reasons
 
@@ -296,6 +298,7 @@ def _references(
         children = (synced_columns[fold_case(name)] for name in key.columns)
         by_target = dict(zip(map(fold_case, key.parent_columns or parent.key_names), children, strict=False))
         parent_columns = {column.name: column for column in (*parent.key, *parent.columns.values())}
+        # The referenced columns must be exactly those of the parent's key or of a unique index, in any order.
         for target in parent.uniques:
             if target.columns and set(map(fold_case, target.columns)) == by_target.keys():
                 columns = tuple(by_target[fold_case(name)] for name in target.columns)
@@ -313,5 +316,6 @@ def _parents_first(tables: Mapping[str, AppTable]) -> list[str]:
         try:
             return list(TopologicalSorter(parents).static_order())
         except CycleError as error:
+            # The error lists the cycle, with each table before one that refers to it.
             parent, child = error.args[1][:2]
             parents[child].remove(parent)

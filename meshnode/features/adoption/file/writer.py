@@ -60,6 +60,7 @@ def write_edits(db: sqlite3.Connection, edits: Sequence[Edit]) -> dict[RowId, st
         try:
             write(db, edit)
         except sqlite3.Error as error:
+            # Only a row that is written can be rejected. Other errors, such as a lock or a full disk, end the checkout.
             if write is _delete or not is_row_level(error):
                 raise
             rejected[edit.row] = str(error)
@@ -164,6 +165,7 @@ def _put_first(db: sqlite3.Connection, edit: Edit, rowid: int) -> None:
     table, name = edit.table, quote(edit.table.rowid)
     first = read_local(db, edit._replace(before=edit.after), [table.rowid]).get(table.rowid, rowid)
     if first != rowid:
+        # Swap the two rowids by way of an unused one.
         ((spare,),) = db.execute(f"SELECT min({name}) - 1 FROM {table.quoted}").fetchall()  # noqa: S608
         for old, new in ((first, spare), (rowid, first), (spare, rowid)):
             _execute(db, f"UPDATE {table.quoted} SET {name} = ? WHERE {name} = ?", (new, old))  # noqa: S608

@@ -125,6 +125,7 @@ class TableWaits:
                 if site == context.site or fold_case(file.name) in present:
                     continue
                 order = workspace.mesh.versions.compare(defined.version_at(site), workspace.version)
+                # A bound table already belongs to an adopted file on this device.
                 is_bound = context.tables.entry(workspace.tx, schema, name).no in context.adopted
                 if order in (Order.SAME, Order.UNKNOWN) and not is_bound and is_same_file(workspace, site, file.file):
                     yield file.name

@@ -33,6 +33,7 @@ _PAGE: Final = 256
 def keep_first_results(workspace: Workspace) -> None:
     """Record conflicts for the columns that this file and another both rewrote on their way to the same version."""
     versions, own_site = workspace.mesh.versions, workspace.context.site
+    # `own` and `other` are upgrades of this file and of `site`'s that ran some of the same migrations.
     for own, site, other in versions.shared_upgrades(own_site, workspace.file_no):
         if workspace.now_ms - own.change.until_ms > LATE_MS:  # only this file's recent upgrades are examined
             continue
@@ -79,6 +80,7 @@ def _unconverted(workspace: Workspace, table: BoundTable, site: bytes, upgrade: 
     if definition is None or definition.file is None or definition.file.file != upgrade.change.file:
         return set()  # the table is not in the file that the member upgraded
     version_id = upgrade.version and upgrade.version.id
+    # Both lists have the ids of the versions whose migrations changed the column's values.
     names = {each.name for each in definition.columns if version_id not in (*each.rewritten_by, *each.swept_by)}
     return names.intersection(table.app.columns)
 
@@ -121,6 +123,7 @@ def _keep(workspace: Workspace, table: BoundTable, key: bytes, column: str, rank
     first = next(each.columns or {} for each in whole_rows.history(workspace.tx, table.no, key) if each.rank == rank)
     if isinstance(first[column], LargeValue):  # only its hash is in the event, and the content is gone
         return []
+    # There is no edit to sign. The view is used only to build the events that record the conflict.
     view = FileView(workspace, (table.no, key), stored, {}, [])
     second = Version(stored.state.columns[column], stored.values[column])
     view.add_conflict(column, Version(rank, first[column]), second, [column])

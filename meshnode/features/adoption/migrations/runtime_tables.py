@@ -199,6 +199,7 @@ class RuntimeTables:
         return was_dropped_before or (is_new and not self._is_migrated(state))  # a migration creates it everywhere
 
     def _is_migrated(self, state: FileState) -> bool:
+        """Return whether the file's schema version differs from the one that was last recorded for it."""
         return version_of(state.version) != version_of(self._session.file_version)
 
     def _is_numbered(self, name: str) -> bool:
@@ -351,6 +352,7 @@ class RuntimeTables:
                 bindings.set_scan(workspace.tx, session.file_no, Scan.MATCH, only=table.no)
 
         with session.verified(db, write=True):
+            # Triggers leave a note for each write, and `state.note` is the last one that was captured.
             if app_file.last_note(db) == session.state.note:
                 session.update(job)
                 for table in tables:

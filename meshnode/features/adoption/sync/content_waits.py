@@ -68,6 +68,7 @@ class ContentWaits:
             parents = ((workspace.parent_table(reference).no, key) for reference, key in keys if key is not None)
             return [each for each in parents if not self._is_shown(each)]
         base = base_rows.get(tx, row)
+        # `claims` are the encoded unique values by which children in the file can refer to the row.
         claims = base.claims if base is not None and not base.hidden else []
         children = (child for claim in claims for _, child in base_rows.linked(tx, row[0], claim, Role.CHILD))
         return [each for each in children if each[0] in workspace.tables and self._is_shown(each)]

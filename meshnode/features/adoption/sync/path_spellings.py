@@ -44,9 +44,11 @@ def make_relative(workspace: Workspace, table: BoundTable, rows: Sequence[FileRo
     """Capture the absolute paths that a new root covers as edits, or as key changes."""
     capture, now_ms = Capture(workspace, table), workspace.now_ms
     for row in rows:
+        # `row` has its paths in relative form, and `old` has them as they were last synced.
         old = as_in_base(workspace, table, row)
         if old.key != row.key:  # the path is in the key: delete the absolute one, and insert the relative one
             capture.read([FileRow(old.key, None, Note(now_ms)), row])
+            # Link the two, so that they are signed as a key change and not as unrelated rows.
             key_changes.record(workspace, table, [KeyChange(row.key, [old.key], was_taken=False)])
         elif old != row:
             capture.read([row])

@@ -95,6 +95,7 @@ def sign(workspace: Workspace) -> Signed:
     rows = 0
     new_doubts: list[Doubt] = []
     up_to_date: list[RowId] = []  # the signed rows that need no checkout
+    # Finds cycles of references that the file itself has. Their events are marked as deliberate.
     file_cycles = cycles.FileCycles(workspace)
 
     @cache
@@ -168,7 +169,7 @@ def _sign_row(
 
     page.finish(row, outcome.base, is_current=outcome.is_current)
     if outcome.base is not None and outcome.base.unsigned is not None:  # some columns were postponed
-        page.flush()
+        page.flush()  # first, because it takes the finished rows off the signing queue
         workspace.enqueue(row, Queue.DEFERRED if outcome.lacks_content else Queue.WAITING, at_ms)
     new_doubts += outcome.losers.doubts
     changes = outcome.changes
@@ -177,6 +178,7 @@ def _sign_row(
         edited = (*unsigned.written, *unsigned.reverted)
         for column, ours, theirs in outcome.losers.conflicts:
             view.add_conflict(column, Version.local(workspace.context.site, at_ms, ours), theirs, edited)
+        # A migration's writes would end a conflict with a delete, although no user has decided it.
         view.keep_delete_conflicts(unsigned.unproven)
         changes = view.changes(unsigned.written if unsigned.action is Action.UPDATE else (), outcome.uncertain)
     elif outcome.uncertain:
@@ -477,6 +479,7 @@ class _RowSigner:
             self._contest(stored).record(name, value, stored.state.tombstone or stored.newest([name]))
             # A `latest` column has no conflicts, so its value would be lost unless it wins.
             return is_edit or name in self._workspace.latest_columns(self._table)
+        # No event has this cell. A migration's value is signed unless it was computed from outdated ones.
         return is_edit or self._contest(stored).first_value_wins(unsigned, name, value)
 
     def _record_sum_conflicts(self, unsigned: Unsigned, stored: StoreRow, own: Values) -> list[str]:
