@@ -45,6 +45,7 @@ async def apply(folder: Path, seconds: float, most: int) -> Apply:
         closing(VerifierPool()) as pool,
     ):
         mesh_id, commits_before = engine.context.mesh_id, meter.commits.count
+        # This number counts checkpoints, which add fsyncs to those of the commits.
         wal_before = wal_sequence(home.database_path)
         applied, applying_s, cpu_s = 0, 0.0, 0.0
         now_ms = wall_ms()
@@ -55,6 +56,7 @@ async def apply(folder: Path, seconds: float, most: int) -> Apply:
             _apply(engine, author.site, events, pool)
             taken = time.perf_counter() - begun
             applying_s, cpu_s = applying_s + taken, cpu_s + time.process_time() - cpu
+            # Time raw verification after each turn, for a fraction of the turn's duration.
             baseline.sample(SHARE * taken)
             applied += len(events)
             await asyncio.sleep(0)  # allow cancellation

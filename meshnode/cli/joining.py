@@ -32,6 +32,7 @@ def merge_home(options: argparse.Namespace, command: str, start: Callable[..., A
     leave = options.leave_members or _agrees_to_leave(options)
 
     async def work(node: Operations) -> tuple[JoinView, bool]:
+        """Join, and return the result and whether a running node did the work."""
         reporting = asyncio.create_task(_report(node))
         try:
             view = await start(
@@ -95,10 +96,12 @@ async def _report(node: Operations) -> None:
             status = await node.join_status()
             if status.message and status.message != before.message:
                 print_progress(status.message)
+            # `code` is set while nearby pairing waits for the user to compare digits.
             if status.code and status.code != before.code:
                 yes = await ask_about_code(status.name, status.code)
                 with suppress(NotFoundError):  # the comparison has ended, and `pair` reports why
                     await node.pair_answer(status.code, yes=yes)
+            # Only the steps of a merge have a size to report.
             if status.total:
                 show(f"Merging ({status.phase}): {100 * status.done // status.total}%")
             before = status

@@ -47,6 +47,7 @@ def _passphrase(options: argparse.Namespace) -> Passphrase:
     number = options.passphrase_fd
     if number is not None:
         return Passphrase(lambda: read_descriptor(number, "--passphrase-fd"))
+    # Not every command has this flag.
     if getattr(options, "passphrase", False):
         return Passphrase(new_passphrase)
     return Passphrase(ask=prompt_hidden)

@@ -26,6 +26,7 @@ def dispatch(route: Route, node: Operations, request: requests.Arguments) -> Any
         case "stop":  # and so does the server of `meshnode up`
             raise UsageError("this node runs inside an application: quit that application to stop it")
         case "verify":
+            # A progress callback cannot reach another process, so its calls become lines of a stream.
             return verify_stream.lines(node, arguments)
     return getattr(node, route.operation.name)(**arguments)
 

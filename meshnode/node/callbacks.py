@@ -85,7 +85,7 @@ class Subscription(Generic[T]):
         except Exception:
             log_event(logger, logging.ERROR, LogEvent.FAULT, work="a subscription", trace=True)
         finally:
-            with suppress(AttributeError):
+            with suppress(AttributeError):  # only generators have `aclose`
                 await items.aclose()  # type: ignore[attr-defined]
 
     async def _dispatch(self, loop: asyncio.AbstractEventLoop, call: Callable[[], object]) -> None:

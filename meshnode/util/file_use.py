@@ -30,6 +30,7 @@ def is_open(path: Path) -> bool:
 
         return is_open_for_writing(path)
     if sys.platform == "darwin":
+        # Room for one process id is enough to tell whether there is any.
         pids = (ctypes.c_int * 1)()
         find = ctypes.CDLL("/usr/lib/libproc.dylib").proc_listpidspath
         return int(find(_ALL_PIDS, 0, os.fsencode(path), _WITHOUT_WATCHERS, pids, ctypes.sizeof(pids))) > 0
@@ -109,6 +110,7 @@ if sys.platform == "linux":
                         yield int(name)
 
     def _is_on_network(file: os.stat_result) -> bool:
+        # In a line of `mountinfo`, the third field is the device, and the file system type follows " - ".
         device = f"{os.major(file.st_dev)}:{os.minor(file.st_dev)}".encode()
         mounts = (line for line in Path("/proc/self/mountinfo").read_bytes().splitlines() if line.split()[2] == device)
         return any(line.partition(b" - ")[2].startswith(_NETWORK_FILE_SYSTEMS) for line in mounts)

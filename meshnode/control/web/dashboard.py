@@ -73,6 +73,7 @@ async def serve_dashboard(
     port = listener.getsockname()[1]
     sessions = SessionStore(clock, new_secret)
     stopping = asyncio.Event()
+    # The `--home` value for commands shown on pages. It is empty for the default home.
     home = named_home((await operations.status()).home, str(platform_home()))
     app = dashboard_app(operations, sessions, port, stopping, home)
     async with serve_http(app, listener, stopping):
@@ -99,6 +100,7 @@ def dashboard_app(
         return login_response(sessions, request.query_params.get("token", ""), port, style)
 
     async def live(request: Request) -> Response:
+        """Stream updates of a page's fragments. `ALIVE` holds the guard's check that the login is still valid."""
         page = next((page for page in EVERY if page.name == request.path_params["page"]), None)
         if page is None:
             raise HTTPException(404)

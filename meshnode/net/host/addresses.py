@@ -92,6 +92,7 @@ def parse_host(host: str) -> str | None:
 
 def announced_addresses(interfaces: Sequence[Interface]) -> tuple[str, ...]:
     """Return the addresses to announce. Loopback is included only if there are no others."""
+    # Physical interfaces come first, so that the limit cuts off virtual ones.
     ordered = sorted(interfaces, key=lambda interface: interface.order)
     hosts = [address.ip for interface in ordered for address in interface.addresses if not address.ip.is_loopback]
     hosts = hosts or [address.ip for interface in ordered for address in interface.addresses]

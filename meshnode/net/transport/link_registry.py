@@ -102,6 +102,7 @@ class LinkRegistry:
             link.site,
             older_opened_by_us=older.opened_by_us,
             newer_opened_by_us=link.opened_by_us,
+            # A connection begins with its handshake, and a link once both sides are authenticated.
             overlapping=link.connection.begun < older.begun,
         )
         if (older.route is Route.LAN) != (link.route is Route.LAN):  # the LAN is preferred (profile §7.7)
@@ -219,6 +220,7 @@ class LinkRegistry:
             previous.close(CloseCode.DUPLICATE, _REPLACED)
         self._live.pop(older.site, None)
         older.live = False
+        # Detach the link from its connection, so that the node sees it end while the connection stays open.
         connection.sink = None
         older.ended(CloseInfo(CloseCode.DUPLICATE, _REPLACED, local=True))
         if older.boot is None:  # without a boot id to compare, there is no twin check

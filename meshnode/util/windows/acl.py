@@ -59,6 +59,7 @@ if sys.platform == "win32":
         The user and the owner can differ: Administrators own an elevated process's files, and a server's account owns
         those on a share.
         """
+        # SDDL: `A` allows, `FA` is full access, `OICI` extends it to contents, and `D:P` ignores the parent ACL.
         entries = "".join(f"(A;{inheritance};FA;;;{sid})" for sid in (_user_sid(), _OWNER_RIGHTS, _SYSTEM))
         descriptor = wintypes.LPVOID()
         convert = "ConvertStringSecurityDescriptorToSecurityDescriptorW"

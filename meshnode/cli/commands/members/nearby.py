@@ -90,6 +90,7 @@ async def _print_instructions(operations: Operations, opened: NearbyView, minute
 
 async def _wait_for_join(operations: Operations, *, as_json: bool) -> int:
     """Wait until a device has joined, asking the user to compare digits when one connects (the state `asks`)."""
+    # `nearby` is a long poll: it returns once the state differs from `seen`.
     view = await operations.nearby(seen="open", timeout_s=_WAIT_S)
     while True:
         if view.state == "asks" and view.who is not None:
@@ -111,6 +112,7 @@ async def _confirm_code(operations: Operations, view: NearbyView, who: Candidate
     try:
         await asyncio.wait({answer, changed}, return_when=asyncio.FIRST_COMPLETED)
         if answer.done() and not changed.done():
+            # The answer is None at the end of input, which counts as no.
             await operations.nearby_answer(view.code, yes=answer.result() or False)
     finally:
         await cancel_and_wait(answer, changed)

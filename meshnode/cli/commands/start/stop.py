@@ -30,6 +30,7 @@ def run(options: argparse.Namespace) -> int:
 async def _stop(options: argparse.Namespace) -> bool:
     """Stop the node, and return whether one was running."""
     async with connect.open_for_config(options, "stop") as (home, node):
+        # `node` is a client of the running node, or None if none is running.
         if not isinstance(node, ControlClient):
             return False
         await node.stop()

@@ -87,6 +87,7 @@ def _transaction_lines(each: TransactionView) -> Iterator[Row]:
         columns = f" ({', '.join(row.columns)})" if row.columns else ""
         yield {**head, "action": row.action, "table": row.table, "row": row.label + columns}
         head = {}
+    # `rest` is a text that sums up the rows which are not listed.
     if each.rest:
         yield {"row": each.rest}
 

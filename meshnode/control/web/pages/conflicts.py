@@ -106,6 +106,7 @@ def _report(web: Web, request: Request, receipts: Sequence[SettleReceipt]) -> Re
 
 
 def _respond(web: Web, request: Request, text: str, kind: str = "good") -> Response:
+    """Show an action's outcome, after dropping the cached counts and making the open pages refresh."""
     web.reads.invalidate()
     web.hub.wake(RefreshTrigger.CONFLICTS)
     return action_response(web, request, text, kind=kind, back=PATH)

@@ -27,6 +27,7 @@ async def _invite(web: Web, request: Request, form: Form) -> Response:
     if minutes not in dict(TTLS):
         raise UsageError("invalid invite lifetime; choose one of the times on the page")
     view = await web.operations.invite(int(minutes) * _MINUTE_MS, confirm="confirm" in form)
+    # The Members page follows the state of the invites that were created on it.
     web.invites.add(view)
     context = {"invite": view, "qr": qr_of(view.invite), "now_ms": web.now_ms(), "scripted": is_htmx_request(request)}
     if is_htmx_request(request):

@@ -72,8 +72,10 @@ async def _form(web: Web, _query: Query) -> Context:
 
 
 async def _save(web: Web, request: Request, form: Form) -> Response:
+    """Save the edited settings and show what changed. Warn if `database` now names a missing file."""
     before = await _form(web, {})
     receipt = await web.operations.set_config(edited_values(before["fields"], form))
+    # The cached status lists the settings that need a restart.
     web.reads.invalidate()
     context = {
         **await _form(web, {}),
