@@ -136,7 +136,7 @@ def check_adoptable(path: Path) -> None:
     if not (os.access(path, os.W_OK) and os.access(path.resolve().parent, os.W_OK)):
         raise StoreError(f"{path} cannot be adopted: it or its folder is read-only")
     with app_file.open_file(path, _BUSY_S) as db:
-        allow_schema_edits(sqlite3, db)
+        allow_schema_edits(sqlite3, db)  # raises if this SQLite forbids the schema edits that adoption needs
         if app_file.is_damaged(db):
             raise StoreError(f"{path} cannot be adopted: it is damaged (see `PRAGMA integrity_check`)")
 
@@ -287,6 +287,7 @@ def _read_file(
 
 def _has_mark(db: sqlite3.Connection, catalog: Catalog, released: AdoptedFile) -> bool:
     """Return whether the file still has the random mark that it got when it was released."""
+    # Each schema change adds one to the mark, so a migrated file may have a slightly higher number.
     is_migrated = setup.schema_checksum(catalog, released.options.created) != released.state.released_schema
     return setup.has_mark(db, released.state.released_mark, is_migrated=is_migrated)
 
@@ -299,6 +300,7 @@ def release(host: Host, path: Path, file: AdoptedFile | None) -> list[str]:
     """
 
     def job(context: Context, tx: Tx, checksum: int = 0) -> tuple[list[str], int]:
+        """Release the file in the store. Return the tables that stop replicating, and the mark for the file."""
         assert file is not None
         if file.state.released:
             return [], file.state.released_mark
@@ -362,6 +364,7 @@ def stop_showing(context: Context, tx: Tx, table_no: int, *, unregister: bool) -
 
     With `unregister`, the table also stops replicating on this device.
     """
+    # `unbind` deletes all of the table's conflicts, so read them first and save some again, oldest first.
     conflicts = file_conflicts.page(tx, table_no=table_no, everything=True, limit=-1)
     bindings.unbind(context, tx, table_no, unregister=unregister)
     for each in reversed(conflicts):

@@ -98,7 +98,7 @@ class FileReader:
                 state.was_ahead = False
 
         if migration is None:
-            session.postponed.append(finish)
+            session.postponed.append(finish)  # shares the transaction that signs the rows
         else:
             session.update(finish)
         session.is_announced, session.saw_migration = True, False
@@ -114,10 +114,12 @@ class FileReader:
         """
         session, db = self._session, self._db
         matched = {table.no: table for table in session.tables if scans.get(table.no) is Scan.MATCH}
+        # By table, the id of a tree's root row that both sides have. Raises if the mesh might get a second root.
         roots = RootRows(session, db, self._suspects).check(matched.values()) if matched else {}
         if session.state.existing is Existing.NEW and any(app_file.has_rows(db, each.app) for each in matched.values()):
             self._back_up()
         if matched:
+            # Matching starts without a base, but needs the signing queue to tell which noted writes are events already.
             session.run(lambda workspace: bindings.clear_base(workspace.tx, *matched, keep_queue=True))
         after, recount = session.state.captured_to, []
         noted = app_file.noted_tables(db, after)
@@ -292,6 +294,7 @@ class FileReader:
         # A delete cannot be signed while the store lacks its row. The gap makes it a conflict once that row arrives.
         if matcher.lacks_deleted_row and stamp is not None:
             session.update(partial(missed_deletes.note_gap, [table.app.name], stamp.at_ms))
+        # Ask the user if a renumbered id is also in a table's name, or in a column that may be an undeclared reference.
         check_moved_ids(session.state, table.app.name, matcher.moved)
         check_references(session, self._suspects, {table.app.name: matcher.moved})
 

@@ -113,7 +113,7 @@ class Session:
 
     def run(self, job: Callable[[Workspace], T]) -> T:
         """Run a job in one transaction of the store."""
-        if self.postponed:
+        if self.postponed:  # those jobs may change the file's state, which only `update` saves
             return self.update(lambda workspace, _state: job(workspace))
         return self._transact(job)
 
@@ -132,7 +132,7 @@ class Session:
             for earlier in self.postponed:
                 earlier(workspace, state)
             result = job(workspace, state)
-            file = self.read_file(tx)
+            file = self.read_file(tx)  # again, because the job may have saved new options
             if file.state != state:
                 adopted_files.save_state(tx, self.file_no, state)
             self.blocks = IdBlocks(slot_of(context.membership, context.site), file.options.id_block)
@@ -174,7 +174,7 @@ class Session:
 
     def wait_until_quiet(self, db: sqlite3.Connection, quiet_s: float = app_file.QUIET_S) -> None:
         """Wait for a migration to end, unless the application has closed the file."""
-        if not self.access.is_alone:
+        if not self.access.is_alone:  # `is_alone`: this round runs only while the file is closed
             app_file.wait_until_quiet(db, self.host.pause, quiet_s)
 
     # --- Positions

@@ -44,6 +44,7 @@ def of_table(db: sqlite3.Connection, table: str, profile: Profile) -> list[Forei
     This version of the table may lack a stated column. An *alternative* is one of several parents for one column.
     """
     section = profile.table(table)
+    # A `references` value that is not the parent's own name stands for several possible parents.
     stated = [
         ForeignKey(table, (column,), parent, is_alternative=section.references[column] != parent)
         for column, parent in parents_of(section)

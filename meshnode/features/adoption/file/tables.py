@@ -78,7 +78,7 @@ class Unique:
         return next((each for each in claims if each.startswith(self.prefix)), None)
 
     def covers(self, row: Mapping[str, Any]) -> bool:
-        """Return whether a row is subject to an index that has `columns`."""
+        """Return True, since an index with `columns` covers every row. `Rule` overrides this."""
         return True
 
 

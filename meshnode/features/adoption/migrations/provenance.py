@@ -40,7 +40,7 @@ class Provenance:
 
     def waiting_cells(self, state: RowState) -> list[str] | None:
         """Return the cells written at a later version than the file's, or None if the whole row must wait for it."""
-        if not self._any_ahead:
+        if not self._any_ahead:  # no member has had a later version
             return []
         if state.tombstone is not None and self.order(state.tombstone).is_ahead:
             return None  # it was deleted at that version

@@ -92,8 +92,8 @@ def follow_late_renames(workspace: Workspace, state: FileState, file: AdoptedFil
         # `existing` applies to the whole file, so it stays as it is while another table is being matched.
         if all(each.scan is not Scan.MATCH for each in workspace.bindings.values()):
             state.existing = Existing.COPY if former in bound else Existing.ASK
-        state.awaits_peer = True
-        announce.announce_removal(context, tx, bound[name])
+        state.awaits_peer = True  # sign none of its rows until the store has caught up
+        announce.announce_removal(context, tx, bound[name])  # withdraw the definition published under the new name
         bindings.set_scan(tx, file.no, Scan.MATCH, only=bound[name])
         others = {old: each for old, each in options.renamed.items() if old != former}
         options = replace(options, renamed={**others, name: replicated})

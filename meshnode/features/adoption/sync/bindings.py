@@ -304,9 +304,10 @@ def bind(
         if has_base and earlier is not None:
             binding = _with_differences(binding, earlier, trace, unwatched=table.name in unwatched)
         else:
+            # Without base rows, it is unknown whether these renames also converted the values.
             binding = msgspec.structs.replace(binding, unchecked_renames={**binding.unchecked_renames, **trace})
         save(tx, bound.no, file.no, _with_stated(binding, stated))
-    tx.adopted = context.adopted = pending_rows.adopted_tables(tx)
+    tx.adopted = context.adopted = pending_rows.adopted_tables(tx)  # refresh the cached set of bound tables
     return bound_tables
 
 
@@ -328,7 +329,7 @@ def unbind(context: Context, tx: Tx, table_no: int, *, unregister: bool) -> None
     clear_base(tx, table_no)
     for name in ("file_tables", "file_conflicts", "pending"):
         tx.execute(f"DELETE FROM meshnode_{name} WHERE table_no = ?", (table_no,))  # noqa: S608
-    tx.adopted = context.adopted = pending_rows.adopted_tables(tx)
+    tx.adopted = context.adopted = pending_rows.adopted_tables(tx)  # refresh the cached set of bound tables
     if unregister:
         context.tables.unregister(tx, context.tables.numbered(tx, table_no))
         context.schema.definitions.clear()

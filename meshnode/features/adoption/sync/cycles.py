@@ -56,6 +56,7 @@ class FileCycles:
         for table in self._workspace.tables.values():
             for reference in _self_references(table):
                 changes = dict(page.changes_to_known_rows(table.no))
+                # A FOUND row was in the file when that was matched. `queue_found` passes its cycles on to a checkout.
                 found = {key for key, each in changes.items() if each.action is Action.FOUND}
                 moved = (key for key, each in changes.items() if not set(reference.columns).isdisjoint(each.written))
                 for cycle in _cycles(_Parents(self._workspace, table, reference, {}).of, sorted({*found, *moved})):
@@ -128,7 +129,10 @@ def _conflicts(
 
 
 def _is_deliberate(workspace: Workspace, reference: Reference, moves: Collection[Rank]) -> bool | None:
-    """Return whether a move was signed as deliberate, or None if the last one is evicted or has no ancestry."""
+    """Return whether a move was signed as deliberate, or None if the last one is evicted or has no ancestry.
+
+    *Ancestry* is an internal cell of an event, which says what its author had seen and carries that flag.
+    """
     cells = event_log.ancestry_cells(workspace.tx, moves)
     for claims in map(decode_untrusted, filter(None, cells.values())):
         # A claim is the event's ancestry in one column. The one under None applies to the columns without their own.
@@ -151,6 +155,7 @@ def undo_move(workspace: Workspace, conflict: FileConflict, *, first: bool) -> l
     reference = next((each for each in references if _Parents(workspace, table, each, {}).leads_to(key, key)), None)
     if reference is None:
         return []
+    # `detail.undo` has the former parents as saved with the conflict, in case the log has been compacted since.
     cells = _former_parent(workspace, table, reference, key, move.rank) or detail.undo[0 if first else 1]
     if not cells:
         name = workspace.context.tables.numbered(workspace.tx, table.no).text
@@ -204,6 +209,7 @@ class _Parents:
         return (key for claim, key in self._holders.items() if earlier._holders.get(claim, key) != key)
 
     def _claim(self, key: bytes) -> bytes | None:
+        """Return the unique value that a row's foreign key refers to, or None if the row is hidden or that is null."""
         base = self._given[key] if key in self._given else base_rows.get(self._tx, (self._table_no, key))
         if base is None or base.hidden:
             return None

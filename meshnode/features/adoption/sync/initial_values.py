@@ -55,7 +55,7 @@ def overrule(workspace: Workspace, row: RowId) -> list[LocalChange]:
     # A column with the merge rule `latest` has no conflicts, so it is examined whenever it has its default.
     latest = [name for name in defaults if name in workspace.latest_columns(table)]
     stored = store_rows.load(tx, table, row[1]) if conflicts or latest else None
-    if stored is None or not stored.whole:
+    if stored is None or not stored.whole:  # not `whole`: deleted, or only the remains of a deleted row
         return []
     latest = [name for name in latest if is_initial(table, stored.values, name)]
     if not (conflicts or latest):
@@ -70,6 +70,7 @@ def overrule(workspace: Workspace, row: RowId) -> list[LocalChange]:
             is_our_edit = write.site == context.site and not is_initial(table, dict(write.cells), name)
             if is_our_edit and winner is not None and _is_inserted_default(table, heads, name, winner, write):
                 cells.update(_group_cells(table, write, name))
+    # With `lost={}`, a change without cells is an annotation: it settles the conflicts and writes nothing.
     change = replace(table.change(stored.values, cells), view=View(settles=frozenset(settled)), lost={})
     return [change] if settled or cells else []
 

@@ -51,7 +51,7 @@ def record(workspace: Workspace, gap: CaptureGap, inserted: Iterable[RowId]) -> 
 
 
 def add_conflict(workspace: Workspace, table: BoundTable, stored: StoreRow, deleted_ms: int) -> None:
-    """Offer the user a delete that the file may have made."""
+    """Record a conflict between a row and a supposed local delete at `deleted_ms`, which the user can then choose."""
     delete = Version.local(workspace.context.site, deleted_ms, None)
     cells = {name: value for name, value in stored.values.items() if name in table.app.columns}
     detail = Detail(VALUE, delete, Version(stored.latest, cells), text=_TEXT)

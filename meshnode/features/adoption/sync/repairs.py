@@ -151,7 +151,7 @@ class Repairs:
             old_id = verdicts[row].base.values[column]
             notices[row] = f"another device had used id {old_id}, so this one's row now has {new_id}"
         changes = moves.move_if_safe(workspace, wanted)
-        for row in filter(changes.get, notices):
+        for row in filter(changes.get, notices):  # `move_if_safe` may have refused some moves
             workspace.notice(id_clashes.RENUMBERED, workspace.tables[row[0]], notices[row])
         self.moved += moves.old_keys(changes)
         return changes
@@ -202,7 +202,7 @@ class Repairs:
             if (row[0], base.rival) in changes:  # a second duplicate must start from the result of the first
                 continue
             merge = merged_rows.find(self._workspace, row, base)
-            if merge is None or not merge.own_columns:
+            if merge is None or not merge.own_columns:  # each device carries over only the values that it wrote
                 continue
             if not merge.is_ready:  # the file lacks the latest version of one of the two rows
                 self.postponed.add(row)
@@ -411,7 +411,7 @@ def moved_parent(workspace: Workspace, reference: Reference, child: BaseRow) -> 
     table = workspace.parent_table(reference)
     key = parent_key(workspace, reference, child.mesh_row)
     old = None if key is None else store_rows.load(workspace.tx, table, key)
-    if key is None or old is None or old.whole:
+    if key is None or old is None or old.whole:  # a key change deletes the row under its old key
         return None
     new_key = key_changes.trace(workspace, table, key)
     # `trace` returns bytes only if the delete was part of a key change.
@@ -482,6 +482,7 @@ def parent_key(workspace: Workspace, reference: Reference, child: Values) -> byt
 
 def require_migrated(workspace: Workspace, table: BoundTable, ranks: Mapping[str, Rank]) -> None:
     """Raise MissingValuesError if these cells have converted values that this file's migration would convert again."""
+    # `rewritten` has the columns that a migration converts. A write `is_ahead` if a newer version made it.
     provenance = workspace.provenance(table)
     if any(name in provenance.rewritten and provenance.order(rank).is_ahead for name, rank in ranks.items()):
         raise MissingValuesError(

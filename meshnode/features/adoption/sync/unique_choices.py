@@ -72,6 +72,7 @@ def rows_with_new_choice(workspace: Workspace) -> Iterator[RowId]:
         hidden = sorted(file_conflicts.hidden_keys(workspace.tx, table.no))
         for key, base in base_rows.load(workspace.tx, table.no, hidden).items():
             row = table.no, key
+            # A choice of the rival may close an open conflict, and a choice of the hidden row may reopen a closed one.
             if _choices(workspace, row, base.rival or b"") if key in undecided else is_disputed(workspace, row, base):
                 yield row
 
