@@ -157,7 +157,7 @@ def _checksummed(stream: BinaryIO) -> Iterator[bytes]:
     digest.update(BACKUP)
     for chunk in chunks_of(stream):
         data = tail + chunk
-        body, tail = data[:-DIGEST_BYTES], data[-DIGEST_BYTES:]
+        body, tail = data[:-DIGEST_BYTES], data[-DIGEST_BYTES:]  # hold back the last bytes, which may be the digest
         digest.update(body)
         yield body
     if tail != digest.value():

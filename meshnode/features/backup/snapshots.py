@@ -59,6 +59,7 @@ def take_snapshots(home: Path, store: DatabaseFile, folder: Path, progress: Prog
             errors[file.no] = "it is damaged" if isinstance(error, DamagedError) else str(error)
     snapshots = Snapshots(take_snapshot(store, folder / archive.DATABASE, progress))
     snapshots.parts[archive.DATABASE] = snapshots.store.path
+    # Files may have been adopted or released meanwhile, so the store's copy decides which belong in the archive.
     for file in read_adopted_files(snapshots.store, immutable=True):
         if file.no in copies:
             snapshots.parts[archive.adopted_part(file.no)] = copies[file.no]

@@ -66,7 +66,8 @@ def _remove_some(tx: Tx, number: int) -> None:
         (number, CHUNKS_PER_STEP),
     ).rowcount
     if removed < CHUNKS_PER_STEP:
-        holders.clear(tx, number)
+        holders.clear(tx, number)  # the record of which peers have it
+        # Rows that waited for this blob become due to be examined again.
         tx.execute("UPDATE meshnode_waiting SET blob_no = NULL WHERE blob_no = ?", (number,))
         tx.execute("DELETE FROM meshnode_blobs WHERE no = ?", (number,))
 

@@ -74,7 +74,7 @@ class BundleService:
 
     async def plan(self, to: Member | None) -> exporter.ExportPlan:
         """Fix the contents of a bundle for one member, or for any."""
-        await self._update_definitions()
+        await self._update_definitions()  # sign the current table definitions, so that the bundle has them
         name, site = self._mesh.own_name, None if to is None else to.site
         return await self._runtime.storage.write(
             lambda engine: exporter.begin(engine.context, site, name=name, software=self._software)
@@ -115,7 +115,7 @@ class BundleService:
                 if throttle.restart_if_due():
                     yield importer.view()
         await self._import_schema_records(importer)
-        await self._update_definitions()
+        await self._update_definitions()  # create or extend the tables that the bundle defines
         blobs = ContentImport(self._runtime.storage, importer)
         while await blobs.step():
             if throttle.restart_if_due():
@@ -126,6 +126,7 @@ class BundleService:
         yield importer.view(done=True)
 
     async def _begin_import(self, importer: BundleImporter) -> None:
+        """Commit the membership records and requests that precede the numbered frames, and find where to resume."""
         records, requests, opened = await asyncio.to_thread(importer.preamble)
         head = importer.head
         importer.epoch = opened.epoch
@@ -139,6 +140,7 @@ class BundleService:
 
     async def _import_frame(self, importer: BundleImporter, read: Read) -> None:
         """Commit a frame or the final watermarks. A frame from an earlier import is only counted."""
+        # `frame` is None for the watermarks. `checked` has the results of verifying its events.
         part, frame, checked = read
         # `settle` is false once a frame had a rejected item. The cursor then stays, so that the peer sends it again.
         peer, epoch, settle = importer.head.site, importer.epoch, importer.total.settled

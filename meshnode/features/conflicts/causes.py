@@ -183,7 +183,7 @@ class Causes:
         if kinds - {Kind.CELL, Kind.ORIGIN, Kind.CYCLE}:
             found += conflict_store.open_deletes(tx)
             found += file_conflicts.page(tx, table_no=None, everything=False, limit=-1)
-        repeated = repeated_conflicts.all_repeated(tx)
+        repeated = repeated_conflicts.all_repeated(tx)  # not listed, because another conflict stands for each
         return [Entry.of(each) for each in found if each.status is Status.OPEN and each.id not in repeated]
 
     def _group(self, members: dict[bytes, Entry]) -> Group:

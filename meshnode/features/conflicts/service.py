@@ -67,6 +67,7 @@ class ConflictService:
         if (prefer is None) is (value is UNSET):
             raise UsageError("to resolve a conflict, give either `prefer` or `value`")
         named = await self._runtime.storage.read(lambda tx: _find_by_any_id(tx, conflict_id))
+        # A conflict between origins changes no row, so only the preference is stored.
         if prefer is not None and isinstance(named, FileConflict) and named.detail.kind == versions.KIND:
             return await self._runtime.write(lambda engine: _choose_origin(engine.context, named, prefer))
 
@@ -103,7 +104,7 @@ class ConflictService:
             raise UsageError("to settle conflicts, give either `choice` or `prefer`")
         if (choice == VALUE) is (value is UNSET):
             raise UsageError(f"the choice {VALUE!r} needs a value, and no other takes one")
-        await self._runtime.files.flush()
+        await self._runtime.files.flush()  # capture the applications' latest writes before deciding
         groups = await self._groups(conflict_ids)
         if choice == VALUE and len(groups) > 1:
             raise UsageError("a value can settle only one conflict at a time")

@@ -42,6 +42,7 @@ def read_sources(context: Context, tx: Tx) -> Sources:
     sources = defaultdict(list)
     for site, body in sorted(schema_records.definitions(tx), key=lambda each: each.body.issued):
         member = context.membership.by_site.get(site)
+        # Only a retired member has a `cutoff`.
         may_write = member is not None and member.cutoff is None and member.role != READER
         if may_write and not body.removed and has_usable_key(body):
             sources[body.schema, body.table].append(body)

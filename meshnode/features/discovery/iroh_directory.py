@@ -71,7 +71,7 @@ class IrohDirectory:
         for data in await self._storage.read(iroh_records.read_all):
             with suppress(EnvelopeError):
                 self._accept(self._open_untrusted(data))
-        self._unsaved.clear()
+        self._unsaved.clear()  # `_accept` queued them, but they are stored already
         self._own_address = self.last_own_address
 
     def publish(self, address: IrohAddress | None) -> None:

@@ -56,7 +56,7 @@ class FolderSync:
 
         `stopping` marks the last run before the node stops, which postpones nothing.
         """
-        if self._mesh.network is None:
+        if self._mesh.network is None:  # the node is offline
             return
         async with self._lock:
             self._errors = []
@@ -96,6 +96,7 @@ class FolderSync:
         # `_stored` is set if the store has changed since the last scan. A peer that has disconnected may need files.
         has_news = self._stored is None or self._stored.is_set() or self._linked != runtime.peers.linked
         self._stored, self._linked = runtime.storage.changed.listen(), runtime.peers.linked
+        # An exchange `is_deferred` if a bundle is due, but the last one was too recent.
         is_unfinished = bool(self._mesh.folder_problem) or any(each.is_deferred for each in self._exchanges.values())
         return await in_thread(self._list_files) or has_news or is_unfinished
 
@@ -124,7 +125,7 @@ class FolderSync:
         )
         if self._mesh.folder_inbox != inbox:
             self._mesh.folder_inbox = inbox
-            self._runtime.storage.changed.notify()
+            self._runtime.storage.changed.notify()  # wakes `wait`, which depends on the inbox
 
     async def _send(self, *, stopping: bool) -> None:
         """Write each active peer's files, or this device's retirement if it has left. Remove those of retired peers."""

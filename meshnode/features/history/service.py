@@ -50,7 +50,7 @@ class RevertService:
         previewed: int | None = None,
     ) -> RevertReport:
         """Plan each batch of rows on a snapshot and then write it, so that planning never blocks the writer."""
-        self._transactions.check_outside()
+        self._transactions.check_outside()  # raises inside a `transaction()` block
         runtime, request = self._runtime, RevertRequest(table, key, to_ms, by, file, transaction, previewed)
 
         def next_batch(after: RowId, tally: Tally | None, tx: Tx) -> tuple[Tally, list[list[RevertStep]], bool]:
@@ -68,7 +68,7 @@ class RevertService:
             tally.add_warnings(scope.warnings())
             return tally, batch, more
 
-        await runtime.files.flush()
+        await runtime.files.flush()  # the plan must include the latest writes to adopted files
         # An adopted file hides a row that its constraints refuse, which reverted values can cause.
         hidden = await runtime.storage.read(_count_hidden_rows)
         tally, batch, more = await runtime.storage.read_isolated(partial(next_batch, FIRST_ROW, None))
@@ -121,7 +121,7 @@ def _changes(context: Context, tx: Tx, step: RevertStep) -> Iterator[LocalChange
     rejected = frozenset(each.id for each in conflicts if step.cells is None or each.column in step.cells)
     view = View(sees_conflicts=True, settles=rejected)
     change = partial(LocalChange, entry.schema, entry.name, queries.key_of(step.key_bytes), view=view)
-    if step.cells is None:
+    if step.cells is None:  # the step deletes the row
         yield change(None)
         return
     first, *rest = map(change, payloads(step.cells, len(step.key_bytes)))

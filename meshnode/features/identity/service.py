@@ -33,6 +33,7 @@ class IdentityService:
             lambda engine: delivery_incarnation.resume(engine.context, incarnation)
         )
         await asyncio.to_thread(self._runtime.home.write_incarnation, incarnation)
+        # The marker keeps a home from starting once its identity has been moved elsewhere.
         clear_move_marker(self._runtime.home)
         if self._runtime.running:
             self._mesh.settings = replace(self._mesh.settings, publishing=True)

@@ -70,7 +70,7 @@ def rebuild(home: Home, key: SiteKey, manifest: Manifest, progress: Callable[[in
         create_empty(file, pragmas)
         with closing(file.writer()) as database:
             report = rebuilder.build(database, home.incarnation() or secrets.token_bytes(INCARNATION_BYTES))
-            database.empty_wal()
+            database.empty_wal()  # only the main file is moved into place
         return report
 
     return replace_damaged(home, key, home.database_path.resolve(), fill, marker="meshnode_meta")
@@ -81,7 +81,7 @@ def replace_damaged(home: Home, key: SiteKey, path: Path, fill: Fill, *, marker:
 
     `marker` is a table that tells the database from a new one that an application has created at its path.
     """
-    if sys.platform == "win32" and is_locked(path):
+    if sys.platform == "win32" and is_locked(path):  # elsewhere, `_lock` detects other programs
         raise _busy(path)
     try:
         with ExitStack() as stack:

@@ -53,7 +53,7 @@ class Salvage:
         names, rowid = _layout(tx, table)
         tree = self._trees.get(table, _Tree(rowid is not None, broken=True))
         for cell in self._cells(table, tree.pages):
-            if len(cell.values) > len(names):
+            if len(cell.values) > len(names):  # too many values for a row of this table
                 self.damaged.add(table)
             else:  # a row that predates ADD COLUMN is shorter
                 yield _row_by_name(cell, names, rowid)

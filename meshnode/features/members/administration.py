@@ -46,7 +46,7 @@ def vouch(engine: Engine, subject: str, name: str, recovery: SiteKey | None) -> 
 
     def issue(context: Context, tx: Tx) -> bytes:
         public_key, called = _vouched(context, tx, subject)
-        # The role must outlast the retirement of the authority that first issued it.
+        # A reader must stay one, even if the authority that gave it that role has been retired.
         reader = was_always_reader(context, tx, site_id_of(public_key))
         return issue_vouch(context, tx, public_key, name or called, signer=recovery, reader=reader)
 

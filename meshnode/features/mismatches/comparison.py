@@ -81,6 +81,7 @@ def describe(definition: TableDefinition) -> str:
 
 def compare(report: MismatchBuilder, ours: TableDefinition, theirs: TableDefinition) -> Iterator[MismatchView]:
     """Yield the differences between two definitions of a table."""
+    # The replicated names differ if only one side has the extra key column for ids that SQLite assigns.
     if ours.table != theirs.table or _key(ours) != _key(theirs):
         here, there = _key_text(ours), _key_text(theirs)
         message = f"the key is ({here}) on {HERE} and ({there}) on {report.device}, so rows do not sync"

@@ -151,7 +151,7 @@ def admit(context: Context, tx: Tx, public_key: bytes, name: str, how: str, role
     site = site_id_of(public_key)
     if not context.membership.is_peer(site, public_key):
         issue_vouch(context, tx, public_key, name, reader=role == READER)
-        if role == AUTHORITY:
+        if role == AUTHORITY:  # a vouch admits only a member or a reader
             issue_role(context, tx, site, role)
     context.record_notice(tx, "joined", site, f"{name} ({short_text(site)}) joined {how}")
 

@@ -96,6 +96,7 @@ class ComparisonInitiator:
             ]
         all_pairs = list(match_tables(advertised.tables, their_tables).values())
         pairs = [all_pairs[each] for each in accepted_indexes]
+        # Both sides derive the same terms of comparison. `thinned` says that one may have dropped superseded events.
         agreement = agree(
             (nonce, response.nonce),
             (advertised.hlc, within_skew(response.hlc, advertised.hlc)),

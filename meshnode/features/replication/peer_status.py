@@ -250,7 +250,7 @@ def _with_report(mesh: MeshSnapshot, site: bytes, view: PeerView) -> PeerView:
     ahead = lag.ahead
     if not lag.behind:  # until it has the events, a member cannot know which blobs it needs
         view = msgspec.structs.replace(view, blobs_behind=min(view.blobs_behind, stored.signed.content.blobs))
-    if not mesh.reports.overrides_acks(stored):
+    if not mesh.reports.overrides_acks(stored):  # the report was not relayed, or an ack has arrived since
         # The report may be outdated, so still count the events that the member has announced directly.
         ahead = max(ahead, _count_missing_here(mesh, site, mesh.peer_states.get(site, PeerState())))
         lag_by_report = (lag.behind, ahead)

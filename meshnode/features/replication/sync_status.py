@@ -125,6 +125,7 @@ def _request_view(member: NamedSite, request: Request, linked: bool) -> AskedVie
 def _sync_state_view(tx: Tx, member: Member, path: str, name: str, peer_state: PeerState, now_ms: int) -> SyncStateView:
     """Describe the streams to and from one member on one path. In-memory state applies only to connections (PATH)."""
     state = sync_state(tx, member.site, path, offered_to(tx, member.site, peer_state), now_ms, peer_state.links)
+    # `stopped` is the running node's reason why sending has stalled.
     if path == PATH and peer_state.stopped and peer_state.stopped not in state.faults:
         state.faults.append(peer_state.stopped)
     outbound = state.outbound

@@ -109,6 +109,7 @@ def unforget(context: Context, schema: str, name: str, key: Mapping[str, KeyValu
         keys = _keys_to_unforget(tx, destination, key)
         if not sum(held.unforget(tx, destination.no, each) for each in keys):
             raise NotFoundError(f"row {str(dict(key))[:100]} of table {entry.text!r} is not forgotten here")
+        # Only while this flag is set are the table's events checked against the forgotten keys.
         entry.forgotten = held.any_forgotten(tx, destination.no)
         return request_table_history(context, tx, entry)
 
@@ -159,7 +160,7 @@ def _forget_row(
 ) -> int:
     """Remove a row from every table that may hold its key or values. Return the number of events removed."""
     key_bytes = _key_bytes(destination, key)
-    garbage.release_row(tx, destination.no, key_bytes)
+    garbage.release_row(tx, destination.no, key_bytes)  # lets `collect` below remove even recently added blobs
     events = _remove_events(context, tx, destination.no, key_bytes)
     held.forget(tx, destination.no, key_bytes)
     if destination.has_token:
@@ -169,7 +170,7 @@ def _forget_row(
     was_visible = remove_row(context, tx, entry, destination, key_bytes, key)
     search_index.erase_deleted(tx, destination)
     erasure_store.remove_file_conflicts(tx, destination.no, key_bytes)
-    adopted_files.request_erasure(tx, destination.no)
+    adopted_files.request_erasure(tx, destination.no)  # an adopted file must be vacuumed too
     erasure_store.remove_changes(tx, destination.no, key_bytes)
     conflict_store.remove_row(tx, destination.no, key_bytes)
     merge_queue.remove(tx, destination.no, key_bytes)
@@ -205,15 +206,16 @@ def _remove_events(context: Context, tx: Tx, table_no: int, key_bytes: bytes) ->
             receipts[position] = event.event_id
             clocks.append((event.site, event.hlc))
             if state == event_log.HELD:
-                held.remove_held(tx, site_no, table_no, 1, len(data))
+                held.remove_held(tx, site_no, table_no, 1, len(data))  # updates the count and size of held events
     event_log.remove(tx, receipts)
+    # An unexplained gap in the log would count as damage, and stop sync.
     removed_ranges.record(tx, receipts, removed_ranges.FORGOTTEN)
     # If these events return, conflict detection must not treat them as new.
     replay_bounds.record_removed(tx, context.site, clocks)
     abandon(context, tx)  # rebuilds in progress may have read these events
     held.save_receipts(tx, receipts.values())
     for stream in erasure_store.streams_in_flight(tx, receipts, key_bytes):
-        reopen(context, tx, stream)
+        reopen(context, tx, stream)  # discards its stored frames, which contain copies of the events
     return len(receipts)
 
 

@@ -108,6 +108,7 @@ def first_unconfirmed(mesh: MeshSnapshot, table: TableEntry) -> Hlc | None:
     With a merge rule every author counts, because this device may be the last to have the edits of one.
     """
     members = _recipients(mesh, table)
+    # A string in place of the definition means that the table is unusable.
     opened = open_replicated_table(mesh.tx, table) if table.registered else ""
     has_merge_rule = not isinstance(opened, str) and opened.merged_columns
     authors = list(mesh.membership.by_site) if has_merge_rule else [mesh.own]

@@ -63,7 +63,7 @@ class CheckedFile:
                         report.duplicate(row.line, key_text(change.key), first_line)
                 if report.checked % ROWS_PER_STEP == 0:
                     yield report.checked
-        decimals.finish()
+        decimals.finish()  # raises if a number's decimal mark is still ambiguous
         report.total = valid
 
     def batches(self) -> Iterator[RowBatch]:

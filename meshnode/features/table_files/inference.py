@@ -49,7 +49,7 @@ class TypeInference:
         types = {_TYPES.get(kind, "TEXT") for kind in kinds} or {"TEXT"}
         if len(types) == 1:
             return types.pop()
-        if kinds == {"integer", "real"}:
+        if kinds == {"integer", "real"}:  # but not "large" integers, which would lose digits
             return "REAL"
         return "" if self._typed else "TEXT"  # an untyped column keeps each JSON value's own type
 

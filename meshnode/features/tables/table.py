@@ -209,8 +209,9 @@ class Table(Generic[T]):
 
         def read(tx: Tx) -> tuple[RowType[T], RowView | None]:
             table = queries.Table(tx, self.schema, self.plain_name)
-            self.row_type.check(table.destination)
+            self.row_type.check(table.destination)  # raises if the row type does not fit the table's columns
             row = table.get(named_key(table.destination, stored))
+            # `for_table` follows renamed columns. `hides` is true of what a concurrent edit has left of a deleted row.
             row_type = self.row_type.for_table(table.destination)
             return row_type, None if row is None or row_type.hides(row) else row_queries.row_view(row)
 
@@ -238,6 +239,7 @@ class Table(Generic[T]):
         """
         condition, storage = condition_of(where, self.row_type), self._host.storage
         pages = RowPages((self.schema, self.plain_name), condition, order_by, limit, offset)
+        # A slow query gets its own connection, so that it does not hold up other reads.
         read = storage.read_isolated if pages.may_be_slow else storage.read
         while not pages.done:
             page = await read(pages.read)
