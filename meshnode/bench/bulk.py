@@ -149,7 +149,7 @@ async def _dial_own(seconds: float, port: int) -> None:
     while time.perf_counter() < end:
         link.send_events(CHUNK)
         sent += len(CHUNK)
-        await link.drained(IN_FLIGHT_BYTES)
+        await link.drained(IN_FLIGHT_BYTES)  # wait until at most this many bytes are unacknowledged
     link.send_control(sent.to_bytes(_TOTAL, "big"))
     await link.drained(0)
     await endpoint.close()

@@ -62,6 +62,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         module, options = parsed(words)
         app = _checked_app(options)
+        # The commands that the output suggests must select the same home, so they get `--app` too.
         with suggest_app(app, _split(words)[1] or "", options.output):
             code = int(module.run(options))
         sys.stdout.flush()
@@ -153,6 +154,7 @@ def _command_module(command: str) -> ModuleType:
 
 
 def _report_error(error: MeshError, code: int, app: str | None = None) -> int:
+    """Print an error without invite secrets, adding `--app` to the commands that it suggests. Return `code`."""
     from meshnode.cli.output import printable
     from meshnode.util.log_events import redact_invites
 

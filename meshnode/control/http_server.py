@@ -96,6 +96,7 @@ class _Server(uvicorn.Server):
             await ChangeNotifier.wait(self._shutdown_requested, TICK_S)
 
     async def serve(self, sockets: list[socket.socket] | None = None) -> None:
+        """Run the server like uvicorn's `serve`, but without installing signal handlers."""
         self.config.load()
         self.lifespan = self.config.lifespan_class(self.config)
         await self.startup(sockets)

@@ -69,6 +69,7 @@ class ControlServer:
     async def __aenter__(self) -> ControlServer:
         await self._require_no_server()
         self._remove_address()  # a stale socket would hide a new port from clients
+        # File permissions protect a Unix socket. Any local user can reach a TCP port, so that needs a token.
         token = None if unix_socket_usable(self._home.socket_path) else secrets.token_urlsafe(32)
         listener = _unix_listener(self._home.socket_path) if token is None else loopback_listener()
         # The routes that the server handles itself. Only `meshnode up` lets a client stop the node.
@@ -91,6 +92,7 @@ class ControlServer:
         await self._entered.aclose()
 
     def _remove_address(self) -> None:
+        """Delete the files by which clients find the server: its socket, or its port and token."""
         for path in (self._home.socket_path, self._home.token_path):
             with suppress(OSError):
                 path.unlink(missing_ok=True)

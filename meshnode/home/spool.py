@@ -76,7 +76,7 @@ def _cipher_at(key: bytes, position: int) -> CipherContext:
         raise UsageError(f"spool_key must have {_KEY_BYTES} bytes")
     block, offset = divmod(position, _BLOCK_BYTES)
     cipher = Cipher(algorithms.AES(key), modes.CTR(block.to_bytes(_BLOCK_BYTES))).encryptor()
-    cipher.update(bytes(offset))
+    cipher.update(bytes(offset))  # skip the key stream up to the position within its block
     return cipher
 
 

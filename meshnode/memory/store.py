@@ -69,7 +69,7 @@ class MemoryStore:
         """Create the tables if necessary. With `table_class` `raw` or `private`, the node's policy limits them."""
         for table in TABLES:
             await node.add_table(table.name, KEY, table.columns, table_class=table_class)
-        await asyncio.to_thread(local_tables.install, node.home)
+        await asyncio.to_thread(local_tables.install, node.home)  # the unsynced tables that assign local IDs
         return cls(node, (await node.status()).site)
 
     async def put(self, *snapshots: Snapshot) -> None:

@@ -77,7 +77,7 @@ class Node(LocalNode):
         if not isinstance(home, Home):
             home = Home(default_home() if home is None else path_of(home, "home"))
         super().__init__(home, None, running=True)
-        self._services.preload()
+        self._services.preload()  # import them now, so that a first use does not stall the running node
         self._mesh = self._services.mesh
         self._options = wanted or OpenOptions(config)
         self._entered = False
@@ -223,6 +223,7 @@ class Node(LocalNode):
         await self._services.live_config.watch()
 
     def _handler(self, operation: Operation) -> Any:
+        """Return an operation's method. A rarely used service is imported on a thread at its first call."""
         return self._services.loading_handler(operation)
 
     async def _join(self) -> None:
@@ -299,10 +300,11 @@ class Node(LocalNode):
         name = self._mesh.settings.name
         await self.storage.transact(lambda context, tx: store_own_name(tx, context.membership, name))
         self._runtime.started_ms = wall_ms()
-        await self.storage.transact(ancestry_periods.announce)  # before the files' writes are signed
+        # Tell the members from when this site's events record what they replace, before the files' writes are signed.
+        await self.storage.transact(ancestry_periods.announce)
         self._mesh.folder_inbox = None  # unknown until the sync folder is read again
         await self._services.start_adoption()
-        self._services.definitions.attach()
+        self._services.definitions.attach()  # from now on, definitions are exchanged within transactions
         await self._services.definitions.update()
         if online:
             await self._connect()
@@ -381,8 +383,8 @@ class Node(LocalNode):
             try:
                 yield
             finally:
-                self._services.live_config.follow_store_move()
-                self._services.definitions.attach()
+                self._services.live_config.follow_store_move()  # the setting `database` may have changed
+                self._services.definitions.attach()  # a new store has no hook for table definitions yet
                 self._start_tasks()
                 if online:
                     await self._connect()

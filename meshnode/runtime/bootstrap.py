@@ -40,7 +40,7 @@ async def create_mesh(home: Home, *, name: str) -> MeshCreatedView:
 
 
 def _create_mesh(home: Home, name: str) -> MeshCreatedView:
-    home.begin()
+    home.begin()  # marks the home as unfinished until `_initialize_home` completes
     recovery = home.write_recovery_key(secrets.token_bytes(SEED_BYTES))
     key = home.write_site_key(secrets.token_bytes(SEED_BYTES))
     mesh_id = secrets.token_bytes(MESH_ID_BYTES)
@@ -109,6 +109,7 @@ def _initialize_home(
 ) -> int:
     """Create the database after `Home.begin`, populate it with `fill`, and finish the home. Return its port."""
     _remove_unfinished(home, key)
+    # Stored in both the database and the home, so that a copied database can be detected.
     incarnation = secrets.token_bytes(INCARNATION_BYTES)
     file = _new_database(home, key)
     database = file.writer()
@@ -126,7 +127,7 @@ def _initialize_home(
         database.close()
     port = choose_port(home)
     home.write_config(Config(name=name, port=port))
-    home.write_port(port)
+    home.write_port(port)  # needed if config.toml already existed without a port
     home.write_incarnation(incarnation)
     home.finish()
     return home.port

@@ -174,6 +174,7 @@ class Cluster(Generic[N]):
         raise UsageError("expected a node of this test mesh; after `restart`, use the node that it returned")
 
     def _open_folder(self) -> str:
+        """Return the temporary folder of the homes. Raises ClosedError unless the mesh is open."""
         if self._folder is None:
             raise ClosedError("the test mesh is not open: use it inside its `with` block")
         return self._folder.name

@@ -63,10 +63,10 @@ class Manager(Protocol):
         """Render the service file. Raises UsageError if the platform cannot express the service."""
 
     def read(self, text: bytes, *, usual: bool) -> Service | None:
-        """Parse a service file, or return None if meshnode did not write it."""
+        """Parse a service file, or return None if meshnode did not write it. `usual` marks the default home."""
 
     def start(self, service: Service, *, now: bool) -> Sequence[ServiceCommand]:
-        """Return the steps to run after writing the file."""
+        """Return the steps to run after writing the file. With `now`, they also start the service."""
 
     def stop(self, service: Service) -> Sequence[ServiceCommand]:
         """Return the steps to run before deleting the file."""

@@ -37,7 +37,7 @@ def step(context: Context, tx: Tx) -> bool:
             materializer.add_waiting(entry, table, due)
             materializer.write(context.env.wall_ms())
             return True
-    context.pending.waiting_rows = False
+    context.pending.waiting_rows = False  # the next transaction that changes a blob sets it again
     return False
 
 
@@ -55,7 +55,7 @@ def index_old_events(context: Context, tx: Tx) -> None:
     for position, site_no, table_no, state, event in event_log.with_references(tx):
         references.add(tx, position, site_no, table_no, event)
         if state == event_log.APPLIED:
-            waiting_rows.add(tx, table_no, event.key_bytes, [event.rank], None)
+            waiting_rows.add(tx, table_no, event.key_bytes, [event.rank], None)  # None: awaits no blob, so it is due
     # That release counted the reference cells as unknown columns.
     tx.execute("DELETE FROM meshnode_ignored WHERE column_name GLOB ?", (f"*{REFERENCE_SUFFIX}",))
     meta.remove(tx, _UNINDEXED)

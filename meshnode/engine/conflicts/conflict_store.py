@@ -80,6 +80,7 @@ class Conflict:
 
 def add(tx: Tx, conflict: Conflict) -> bool:
     """Insert a conflict. Return False, leaving it unchanged, if it already exists."""
+    # None if the value is too large or unavailable; `cells` then says which events have the values.
     our_value = _packed(conflict.ours)
     cursor = tx.execute(
         f"INSERT OR IGNORE INTO meshnode_conflicts ({_COLUMNS}) VALUES ({', '.join('?' * 18)})",  # noqa: S608

@@ -120,6 +120,7 @@ class Context:
             self.outcomes.uncommitted_verdicts.clear()
             self._members.rollback()
             raise
+        # Update the file of settings and schema from which a damaged database is rebuilt.
         if self._manifest is not None:
             self._manifest.committed(tx, self.clock.physical, self.schema.version)
 
@@ -137,7 +138,7 @@ class Context:
                     with self.transaction() as tx:
                         return work(tx)
                 except TransactionLostError as lost:
-                    self.pending.bar(lost)
+                    self.pending.bar(lost)  # the retry skips that row, or its table after too many rollbacks
         finally:
             self._restartable = False
             if not self.pending.is_rewriting:  # a rewrite restarts after a rollback, and would hit the same row again
@@ -167,7 +168,7 @@ class Context:
         """Prepare a transaction: reload the state after a failure, and handle a change to the SQLite schema."""
         if self._stale:
             self._load(tx)
-        tx.adopted = self.adopted
+        tx.adopted = self.adopted  # writes to these tables must be queued for their adopted files
         self.schema.check(tx)
         if self.schema.changed and self._restartable:  # the handler writes rows, so it needs a job that can be retried
             self.schema.changed = False

@@ -78,7 +78,7 @@ def settle(tx: Tx, stream: Stream, row: StagedRow, ack: Settlement) -> None:
     if progress is None:
         return
     if ack.rejected or ack.dropped:
-        progress = replace(progress, refused=True)
+        progress = replace(progress, refused=True)  # the peer's state is incomplete, so no history may be left out
     catch_ups.save_sending(tx, stream.peer, _progress_after(progress, row.items))
 
 
@@ -139,7 +139,7 @@ class CatchUp:
         tx = self._tx
         peer = self._stream.peer
         progress = catch_ups.sending(tx, peer)
-        if FEATURE_STATE not in self._peer_filter.features:
+        if FEATURE_STATE not in self._peer_filter.features:  # the peer does not support catch-ups, so abandon any
             if progress is not None:
                 catch_ups.save_sending(tx, peer, None)
             return plan
@@ -241,12 +241,13 @@ class CatchUp:
         """
         tx, context = self._tx, self._context
         for entry in context.tables.registered(tx) if self.omits_to else ():
+            # A table is sent if the policy allows more than 0 days of it, and the peer's scope includes it.
             is_sent = context.policy.days(entry.table_class) and self._peer_filter.scope.contains(
                 entry.schema, entry.name
             )
             if is_sent and entry.no is not None and entry.no not in self._plan.cut:
                 self._plan.cut.add(entry.no)
-                author_sums = announce_cut(context, tx, entry)
+                author_sums = announce_cut(context, tx, entry)  # checksums by author; empty if there are no events
                 cut = schema_records.cut_by(tx, context.site, entry.schema, entry.name)
                 if author_sums and (cut is None or cut.authors != author_sums):  # the new cut was not stored
                     self._update(omits=False)

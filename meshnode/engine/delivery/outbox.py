@@ -215,7 +215,7 @@ def queue_answer(context: Context, peer: bytes, path: str, request: Request, *, 
         if request.site is None:  # it asks for tables, rather than for one author's events
             ack_history.start_epoch(tx, stream, last, forget=True)  # earlier acks may span events that it lacks
         else:
-            resend_schema_records(tx, stream, request.site)
+            resend_schema_records(tx, stream, request.site)  # the peer dropped them if it did not know the site yet
         resend_queue.add_answer(tx, stream, request.id)
         return True
 
@@ -237,12 +237,13 @@ def _next_epoch(context: Context, tx: Tx, stream: Stream, before: Outbound | Non
     for each in staged:
         resend_queue.restore(tx, stream, each.items)
     if at == GENESIS:
-        restart_answers(context, tx, stream, before)
+        restart_answers(context, tx, stream, before)  # the peer may have lost what was sent for its open requests
     # The peer may have received the discarded frames, and conflict detection must allow for that.
     sent_to = max(before.cursor, *(each.cursor_after for each in staged), *_positions_sent_ahead(staged), 0)
     if staged or at == GENESIS:
         ack_history.start_epoch(tx, stream, sent_to, forget=at == GENESIS)
     outbound_stream.remove_staged(tx, stream)
+    # Without this, a peer that reports frames of the old epoch would make this node look restored.
     outbound_stream.remember_epoch(tx, stream, before.epoch, staged[-1].no if staged else before.settled_no)
     return _with_starting_point(outbound, before, at, context.env.wall_ms(), staged)
 
@@ -351,6 +352,7 @@ def _with_starting_point(
             replaces=(*before.replaces, *resume_points)[-REPLACED_KEPT:],
             offer_cursor=before.offer_cursor,
         )
+    # Restarting a stream that has delivered nothing is no replay, so it does not count towards the limit.
     had_progress = before.cursor or before.record_cursor or before.settled_no
     return replace(outbound, rewound_ms=now_ms if had_progress else before.rewound_ms)
 

@@ -89,6 +89,7 @@ def _pending_live_positions(context: Context, tx: Tx, after: int) -> list[int]:
 
 
 def _schema_filter(context: Context, tx: Tx, offered: PeerFilter) -> SchemaFilter:
+    """Return the filter for the schema records, such as table definitions, that this peer may receive."""
     # Without the feature, no schema record is sent.
     signers = context.membership.by_site if FEATURE_SCHEMA in offered.features else ()
     return SchemaFilter(tx, context.policy, offered.scope.contains, signers)
@@ -178,7 +179,7 @@ class FrameStager:
         steps = (self._resent_events, self._state, self._new_events, self._offers, self._end_history, self._answers)
         events_done = records_done and self._run_steps(room, *steps)
         self.caught_up = events_done and not (self._offer_scan_pending or self._backfill_pending)
-        if self._vector_clock is not None:
+        if self._vector_clock is not None:  # each frame of events has advanced this node's counter, so store it
             frontier.write_local(self._tx, self._vector_clock, self._context.site)
         return self._backfill_pending or not (self.caught_up or self._scan_awaits_ack())
 
@@ -379,6 +380,7 @@ class FrameStager:
         return not self._log_scan_pending
 
     def _scan_offers(self, planner: OfferPlanner) -> None:
+        """Run one bounded search for events to offer, and adopt the cursor that it has moved past the others."""
         self._offer_scan_pending = not planner.scan()
         self.offer_cursor = planner.cursor
 
@@ -418,6 +420,7 @@ class FrameStager:
             self._vector_clock = frontier.read(self._tx)
         clock = frontier.tick(self._vector_clock, self._context.site)
         if self.offer_cursor is not None:
+            # The peer learns the counters of these sites directly.
             connected = {self._stream.peer, *(self._linked or ())}
             clock = self._context.cache(PeerCaches)[self._stream.key].frontier_delta(
                 clock, self._context.site, connected

@@ -29,7 +29,7 @@ def after_purge(context: Context, tx: Tx) -> None:
     for entry in context.tables.known(tx):
         if entry.no is None or entry.no not in purged:
             continue
-        if gaps.has_sent_covering(tx, entry.no):
+        if gaps.has_sent_covering(tx, entry.no):  # a backfill left out superseded events, which may now be current
             resend_table(context, tx, entry.schema, entry.name)
         # Why this device may lack the replaced values.
         if cause := gaps.cause(tx, context.membership, context.site, [entry], purged[entry.no]):

@@ -25,6 +25,7 @@ def learn_published(context: Context, tx: Tx) -> None:
         return
     for site, definition in published:
         published_renames = [Rename(old, column.name) for column in definition.columns for old in column.former_names]
+        # Only an adopted table has `file`. `judge` returns why the signer could not write then, or None.
         if published_renames and definition.file is None and context.membership.judge(site, definition.issued) is None:
             entry = context.tables.entry(tx, definition.schema, definition.table)
             if entry.no is not None and entry.registered and entry.no not in context.adopted:
@@ -42,7 +43,7 @@ def add_new(context: Context, tx: Tx, table_no: int, found: list[Rename]) -> Non
             known.append(rename)
     if len(known) > count:
         renames.write(tx, table_no, known)
-        context.schema.definitions.pop(table_no, None)
+        context.schema.definitions.pop(table_no, None)  # the cached definition lacks the new aliases
 
 
 def follow_sql_rename(context: Context, tx: Tx, entry: TableEntry) -> None:

@@ -249,7 +249,7 @@ class Connection:
 
     def consumed(self, size: int) -> None:
         """Return `size` bytes of flow-control credit to the peer."""
-        if self.quic.receive_window.consume(size):
+        if self.quic.receive_window.consume(size):  # true once enough is freed to send a window update
             self._wake()
 
     @property
@@ -407,5 +407,6 @@ class Connection:
         self._owner.ended(self, ending)
 
     def _release(self) -> None:
+        """Cancel the connection's timer, and have the endpoint stop routing datagrams to it."""
         self._driver.stop()
         self._owner.release(self)

@@ -39,7 +39,7 @@ def write(tx: Tx, settings: BlobSettings) -> None:
     """Store the settings if they have changed."""
     if read(tx) != settings:
         meta.write(tx, _KEY, msgspec.json.encode(settings))
-        tx.blobs_touched = True
+        tx.blobs_touched = True  # the settings decide which blobs are downloaded
 
 
 def used_bytes(tx: Tx) -> int:

@@ -26,7 +26,7 @@ RECORD: Final = 1
 
 
 def add(tx: Tx, stream: Stream, kind: int, positions: Iterable[int], *, waiting: bool) -> None:
-    """Queue positions for resending: immediately, or from the next retry cycle if `waiting`."""
+    """Queue positions for resending: immediately, or from the next retry cycle if `waiting`. A due one stays due."""
     tx.executemany(
         "INSERT INTO meshnode_reoffers (site_no, path, kind, position, waiting) VALUES (?, ?, ?, ?, ?)"
         " ON CONFLICT DO UPDATE SET waiting = min(waiting, excluded.waiting)",

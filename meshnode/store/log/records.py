@@ -46,7 +46,7 @@ def allocate_position(tx: Tx) -> int:
 
 def insert(tx: Tx, record_id: bytes, signer: bytes, data: bytes, *, verified: bool) -> None:
     """Store a record at the next position. Positions are never reused."""
-    tx.manifest_touched = True
+    tx.manifest_touched = True  # the manifest, from which a damaged database is rebuilt, copies the records
     position = allocate_position(tx)
     tx.execute(
         "INSERT INTO meshnode_records (position, record_id, signer, verified, counts, record)"

@@ -69,6 +69,7 @@ def inspect(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> ReplicatedTable:
         columns={column.name: column for column in value_columns},
         rowid_key=_is_rowid_key(tx, entry),
         strict=strict,
+        # A marked name means an extra key column, which tells apart rows that got one id on different devices.
         has_token=entry.name != plain_name(entry.name),
         has_triggers=_has_triggers(tx, entry.text),
         key_names=frozenset(column.name for column in key),

@@ -59,7 +59,7 @@ def _print(report: CheckReport, *, repaired: bool) -> None:
     unchecked = f"; clocks, values and watermarks assumed correct: {report.given:,}" if report.given else ""
     events, rows = pluralize(report.events, "event"), pluralize(report.rows, "row")
     print(printable(f"{verdict}: {events}, {rows} of {pluralize(report.tables, 'table')}{unchecked}"))
-    if report.mendable and repaired:
+    if report.mendable and repaired:  # `mendable`: some remaining difference is of a kind that --repair fixes
         print("peers resend lost events while the node runs; then run `meshnode check` again", file=sys.stderr)
     elif report.mendable:
         print("run `meshnode check --repair` to repair from the log and fetch the rest from peers", file=sys.stderr)

@@ -142,6 +142,7 @@ async def _wait(operations: Operations, view: InviteView, *, as_json: bool) -> i
     """Wait until a device joins, asking for approval if the invite requires it."""
     seen = "open"
     while True:
+        # A long poll, which returns once the invite's state differs from `seen`.
         result = await operations.invited(view.id, seen=seen, timeout_s=_WAIT_S)
         is_new_request = result.state == "asks" and seen != "asks"  # a device awaits approval
         if is_new_request and result.who is not None:

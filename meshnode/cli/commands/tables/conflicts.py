@@ -178,12 +178,13 @@ def _print_list(options: argparse.Namespace) -> None:
 
 
 def _state(conflict: ConflictView) -> str:
-    """Return the suffix of a conflict's line: how it was closed, or that the writes may not be concurrent."""
+    """Return the suffix of a conflict's line: how it was closed, or that it is only a possible conflict."""
     if conflict.preferred:  # one device's version was chosen, in a table with an origin key
         side = conflict.ours if conflict.shown == "ours" else conflict.theirs
         return f" (preferred {side.name or side.site[:_SHORT]})"
     if conflict.status != "open":
         return f" ({conflict.status})"
+    # A conflict is only possible, not certain, when one author may have seen the other's write.
     return "" if conflict.certainty == "certain" else " (possible)"
 
 

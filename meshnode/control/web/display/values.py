@@ -48,7 +48,7 @@ def display_value(value: Any, inside: int = 0, most: int = CUT) -> DisplayValue:
         return _NULL
     if isinstance(value, bytes):
         return _bytes_shown(value, inside, most)
-    if isinstance(value, LargeValue):  # only in an event
+    if isinstance(value, LargeValue):  # an event has only the hash and size of a value that does not fit it
         return DisplayValue("unmaterialized", f"a large value of {size(value.blob.size)}")
     if isinstance(value, str) and (attachment := Attachment.parse(value)):
         href = address("/tables/attachment", attachment=value)
@@ -66,7 +66,7 @@ def _text_shown(value: str, inside: int, most: int) -> DisplayValue:
     """Format text as a preview of `most` characters, which expands to `inside` characters."""
     preview = "".join(value[:most].splitlines(keepends=True)[:LINES])
     if preview == value:
-        return DisplayValue("text", whole(value))
+        return DisplayValue("text", whole(value))  # `whole` escapes control characters but keeps line breaks
     more = whole(value, inside) if inside else ""
     text = whole(preview.rstrip("\r\n"))
     return DisplayValue("text", f"{text}…", count(len(value), "character"), more, len(value) <= inside)
