@@ -59,13 +59,24 @@ async def until(node: Node, holds: Callable[[], Awaitable[bool]], seconds: float
 
 
 async def linked(node: Node, *others: Node) -> None:
-    """Wait until the node is connected to all the others."""
+    """Wait until the node is connected to all the others, and no second connection is about to replace one."""
     wanted = {(await other.status()).site for other in others}
 
     async def holds() -> bool:
+        if any(_dials(node, other) + _dials(other, node) > 1 for other in others):
+            return False
         return wanted <= {peer.site for peer in await node.peers() if peer.linked}
 
     await until(node, holds)
+
+
+def _dials(dialer, target) -> int:
+    """Count the connections that one node has opened to another, or is opening. Those of subprocesses are unknown."""
+    own, other = (getattr(each, "_network", None) for each in (dialer, target))
+    if own is None or other is None:
+        return 0
+    connections = own._transports.authenticator._dials
+    return sum(not each.closing and each.remote_address.endswith(f":{other.port}") for each in connections)
 
 
 async def take(changes: AsyncIterator[ChangeView], count: int) -> list[ChangeView]:

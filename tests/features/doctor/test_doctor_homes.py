@@ -429,8 +429,7 @@ async def test_running_node_reports_connections_clocks_and_streams(tmp_path: Pat
     async with Node(homes[0], config=loopback(port=ports[0])) as a:
         async with Node(homes[1], config=loopback(ports[0], port=ports[1])) as b:
             await linked(b, a)
-            # Both nodes dial, so a second link may still replace the first, and the peer's table list follows later.
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(PATIENCE_S):  # the peer's table list arrives after the link is up
                 while (view := await b.doctor()).verdict != "pass":  # noqa: ASYNC110
                     await asyncio.sleep(0.05)
             assert view.running
