@@ -95,12 +95,16 @@ def _too_large() -> RefusedError:
 
 def _parsed(body: bytes) -> Any:
     """Parse a JSON body. Its items are counted first, because parsing many small ones takes much memory."""
+    text = body.decode(json.detect_encoding(body), "replace")
     try:
-        check_item_count(body.decode(json.detect_encoding(body), "replace"))
+        check_item_count(text)
     except UsageError as error:
         raise RefusedError(413, error) from error
+    # JSON allows lone surrogates, but they cannot be encoded as UTF-8.
+    may_have_surrogates = "\\ud" in text or "\\uD" in text
+    del text  # parsing decodes the body again
     raw = parse_json(body)
-    if b"\\ud" in body.lower():  # JSON allows lone surrogates, but they cannot be encoded as UTF-8
+    if may_have_surrogates:
         _check_surrogates(raw)
     return raw
 

@@ -82,6 +82,7 @@ BODIES = (
     (b"null", "object"),
     (b'"\\ud800"', "surrogate"),
     (b'{"table": "\\ud800"}', "surrogate"),
+    ('{"table": "\\ud800"}'.encode("utf-16"), "surrogate"),
     (b'{"table": "notes", "key": {"\\uDfff": 1}}', "surrogate"),
     (b'{"table": "notes", "table": "notes"}', "twice"),
     (b'{"table": "notes", "key": {"id": Infinity}}', "Infinity"),
