@@ -329,6 +329,7 @@ def _draft(
     try:
         ordered_key = None if row_key is None else _ordered(row_key)
         ordered = None if columns is None else _ordered(columns)
+        # A cell that already refers to a blob is sent under a suffixed column name, so the cells are sorted again.
         if ordered and any(map(reference_in, ordered.values())):
             ordered = _ordered(encode_references(ordered))
         key_bytes = _encode_key(ordered_key)

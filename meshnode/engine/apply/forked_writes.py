@@ -83,7 +83,7 @@ class _Fork:
 
     def _repeats_replaced_value(self, head: Write, column: str) -> bool:
         """Return whether this copy signed `head` as a lost value, and every other write of that value is replaced."""
-        # An ANNOTATION is a write that carries a lost value and changes no cell.
+        # An ANNOTATION changes no cell. It only carries ancestry or lost values.
         if head.kind is not Kind.ANNOTATION or head not in self._here.history(column):
             return False
         sources = [each for each in self._row.history(column) if each is not head and each.agrees_with(head, column)]

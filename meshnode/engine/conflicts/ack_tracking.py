@@ -38,7 +38,7 @@ def record_acks(
 ) -> list[AckRange]:
     """Store the evidence from these acks, oldest first. Return the ranges that have an ack clock.
 
-    A range says that the peer had these log positions by that clock. `before` is the stream before the acks.
+    A range says that the peer had our events at its positions by that clock. `before` is the stream before the acks.
 
     `idle` means that nothing else is in flight. If no resend is pending either, the peer also has every event before
     the recorded ranges. This fills in the history from before recording began or was reset.

@@ -136,7 +136,7 @@ def _tree_columns(table: AppTable) -> list[str]:
     """Return the columns by which a row refers to its parent in the same table."""
     declared = [each.columns[0] for each in table.references if each.parent == table.name and each.target.is_key]
     naming = TableName(table.name)
-    # Without a foreign key, go by the columns' names.
+    # Without a foreign key, go by name. Within its own table, only a name such as `parent_id` is a whole match.
     return declared or [name for name in table.columns if ColumnName(name).match(naming, is_own=True) is Match.WHOLE]
 
 

@@ -39,7 +39,10 @@ async def _join(web: Web, request: Request, form: Form) -> Response:
 
 
 async def _join_requests(web: Web, _query: Query) -> Context:
-    """Return the devices that await approval (`asking`), and whether this is the only authority (`lonely`)."""
+    """Return the devices that await approval (`asking`), and the node's warnings.
+
+    `lonely` says that this device is the only authority and has a member that it could promote.
+    """
     status = await web.reads.status()
     return {
         "asking": status.asking[:QUESTIONS],

@@ -179,6 +179,7 @@ def _find_renames(
             return is_gone and options.stated_renames[old] == table.name
         if by_rows:
             return is_gone and is_copy(table, no)
+        # A rename that a member has published needs no evidence from this file, which may still have the old table.
         return members_renames.get(table.name) == replicated or (is_gone and is_traced(table, old, replicated))
 
     # Try every pair by the stronger evidence first, and only then by comparing rows.
