@@ -33,7 +33,7 @@ def note_signed(context: Context, tx: Tx, clocks: Sequence[Hlc]) -> None:
     if context.cache(_PausesEnd).hlc <= previous < clocks[0] and not _is_long(Pause(previous, clocks[-1])):
         return  # the usual case: no restart, published pause or long idle time since the previous event
     period = periods(context, tx).latest.get(context.site)
-    if period is None:  # a site publishes pauses only once it has announced an ancestry period
+    if period is None:  # pauses start once the site has announced that its events record which writes they replace
         context.cache(_PausesEnd).hlc = ZERO
         return
     previous = max(previous, own_events.removed_up_to(tx))  # its latest event may have left the log
@@ -57,7 +57,8 @@ def _publish(context: Context, tx: Tx, clocks: Sequence[Hlc], added: Sequence[Pa
     candidates = list(added)
     for after, before in published:
         parts = _between([after, *(each for each in clocks if after < each < before), before])
-        candidates += [each for each in parts if each.before <= now]  # or a wrong clock has dated its end
+        # A pause that ends in the future was dated by a wrong clock.
+        candidates += [each for each in parts if each.before <= now]
     # Prefer long pauses, which can hold more lost events, and recent ones, whose events have had less time to return.
     candidates.sort(key=lambda each: each.length_ms / max(now.physical - each.after.physical, 1))
     kept = tuple(sorted(candidates[-PAUSES_PER_SITE:]))

@@ -226,7 +226,8 @@ class CatchUp:
         if author == self._stream.peer or position <= self._cursor_of(author):
             return False  # the peer wrote it, or was sent it before
         omits_history = self._progress is not None and self._progress.omits
-        # `_linked` has the sites that the peer is connected to.
+        # An author that is connected to the peer (`_linked`) can send it, unless history is to be left out: the peer
+        # must first acknowledge the state that replaces that history.
         if author not in self._linked or omits_history:
             return True
         # The author could send it, but an adopted file shows our state in one step, so that must have all its events.
@@ -271,7 +272,10 @@ class CatchUp:
 
     @property
     def omits_to(self) -> int:
-        """The log position up to which history is left out, or 0. Offers up to it must not outlast the catch-up."""
+        """The log position up to which history is left out, or 0.
+
+        The catch-up does not end until the relayed events up to this position have been offered to the peer.
+        """
         progress = self._progress
         if progress is None or progress.refused or self._peer_filter.history:
             return 0  # no catch-up, or the peer refused part of the state, or it wants history

@@ -4,7 +4,8 @@ An application gives each new database some rows of its own, such as a root fold
 Their keys are often random, so they would not clash with the mesh's, and every device would get both sets.
 
 A table's *top rows* are all of its rows, or in a tree those without a parent. Two rows are *twins* if they differ only
-in generated values, which are ids and times.
+in generated values, which are ids and times. In a *merge*, the file is known to be an unrelated database whose rows are
+to be added to the mesh's.
 """
 
 from __future__ import annotations
@@ -85,7 +86,7 @@ class RootRows:
         """
         if is_single and (is_time_or_random(keys[0]) or self._has_children(table)):
             found = f"each have one root row in table {table.name!r}"
-        elif are_seeds and not self._parents(table):
+        elif are_seeds and not self._parents(table):  # a row with a parent is no root
             found = f"have the same rows in table {table.name!r}"
         else:
             return

@@ -45,6 +45,7 @@ _Key = tuple[Any, ...]
 def check_movable(tx: Tx) -> None:
     """Raise RegistrationError if the store has a table that an adopted file cannot sync."""
     for entry, table in queries.registered_tables(tx):
+        # An origin key names the only device that may write a row, and plain SQL would not respect that.
         if isinstance(table, ReplicatedTable) and table.has_origin:
             raise RegistrationError(
                 f"the node's database cannot be adopted, because table {entry.text!r} has an origin key: keep the "
@@ -121,7 +122,10 @@ def _is_free(path: Path, old: Path, setting: str) -> bool:
 
 
 def remove_old_store(db: sqlite3.Connection, tables: Sequence[AppTable], state: FileState) -> None:
-    """Drop a store that is still in a file, keeping its unsigned writes as notes. Needs the write lock."""
+    """Drop a store that is still in a file. Needs the write lock.
+
+    Its queue of unsigned writes, `meshnode_captured`, moves to `meshnode_notes`, where triggers now record writes.
+    """
     if not app_file.has_table(db, "meshnode_log") or not app_file.has_table(db, "meshnode_meta"):
         return
     if state.existing is Existing.CURRENT:  # the store has just left this very file, so those writes are current

@@ -85,7 +85,8 @@ class Projection:
                 meta.write(tx, meta.SITE, bytes.fromhex(position.site))
                 meta.write(tx, _NAME, msgspec.json.encode(position))
         except BaseException:
-            # It may have advanced past rows whose removal was rolled back, so the snapshot must start again.
+            # The pruner removes the rows that a snapshot omits. It may have advanced past rows whose removal was rolled
+            # back, so the snapshot must start again.
             self._pruner = None
             raise
         self.at, self._stored, self._pruner = position, position, pruner

@@ -49,7 +49,9 @@ def reset_streams(context: Context, tx: Tx) -> None:
         ack_history.start_epoch(tx, stream, context.next_position - 1, forget=True)
     for stream in _damaged_streams(tx, RECEIVING, _can_receive):
         _discard(context, tx, stream, RECEIVING)
-        relay_positions.record(tx, 1, stream_of=None)  # our hello can no longer tell a restored peer what it lost
+        # Without the stream's state, a restored peer cannot tell which of its events it lost. So track all events as
+        # if they had arrived by bundle, outside any stream.
+        relay_positions.record(tx, 1, stream_of=None)
     for request_id, peer_no in _damaged_requests(tx):
         history_requests.remove_request(tx, request_id)
         # What the request asked for is unknown, so ask for everything.

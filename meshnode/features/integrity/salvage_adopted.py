@@ -100,7 +100,8 @@ def restore_old_queue(context: Context, tx: Tx, source: Salvage) -> None:
             source.damaged.add("meshnode_captured")
     tx.execute(f"DELETE FROM meshnode_captured WHERE {mistyped(tx, 'meshnode_captured')}")  # noqa: S608
     if not source.damaged.isdisjoint(("meshnode_log", "meshnode_rows")):
-        tx.execute("UPDATE meshnode_adopted SET looked = x''")  # marks the scan unfinished, to wait for a peer
+        # The store may lack rows. A non-null `looked` marks the first scan as unfinished, so the file waits for a peer.
+        tx.execute("UPDATE meshnode_adopted SET looked = x''")
 
 
 @contextmanager

@@ -108,6 +108,7 @@ def _is_unique_delete(tx: Tx, table: ReplicatedTable | None, key_bytes: bytes) -
         return False
     row_id, token = key
     sql = f"SELECT 1 FROM {table.quoted} WHERE {quote(table.key[0].name)} = ?"  # noqa: S608
+    # A token of 0 is not unique to this row, so its delete could hit a row of the other mesh.
     return bool(token) and tx.execute(sql, (row_id,)).fetchone() is None
 
 

@@ -110,7 +110,8 @@ class RowFilter:
     def __init__(self, filters: NeededByRow, key: bytes, state: RowState, waiting: Sequence[Event]) -> None:
         """Set up two filters: one for the row's present state, and one for its state once `waiting` is merged."""
         self._waiting_ranks = {event.rank for event in waiting}
-        # Heads are derived as events are merged, so until then any of several authors' events may be one.
+        # Heads are derived only as events are merged. Until then, waiting events may be heads if they have several
+        # authors, or if one has `ancestry`, the record of seen writes from which conflicts are derived.
         self._may_conflict = len({event.site for event in waiting}) > 1 or any(event.ancestry for event in waiting)
         self._merged = self._waiting = filters.for_row(key, state), state
         if waiting:

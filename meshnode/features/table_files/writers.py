@@ -39,6 +39,7 @@ def render_delimited(table: TableView, rows: Iterable[Sequence[Any]], format: st
     delimiter, columns = DELIMITERS[format], (*table.key, *table.columns)
     names = (column.name for column in columns)
     yield "\ufeff" if bom else ""
+    # MARK, an apostrophe, keeps a spreadsheet from running a column's name as a formula.
     yield delimiter.join(_quote(MARK + name if FORMULA.match(name) else name) for name in names) + "\r\n"
     in_key = [column in table.key for column in columns]
     for row in rows:

@@ -302,6 +302,7 @@ def _references(
         for target in parent.uniques:
             if target.columns and set(map(fold_case, target.columns)) == by_target.keys():
                 columns = tuple(by_target[fold_case(name)] for name in target.columns)
+                # A numeric parent column turns '7' into 7, so a child's value must be converted likewise to match.
                 integers = tuple(parent_columns[name].affinity in _NUMERIC for name in target.columns)
                 reference = Reference(columns, parent.name, target, key.on_delete, integers, key.is_alternative)
                 found.setdefault(reference.cell, reference)

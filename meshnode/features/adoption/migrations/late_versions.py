@@ -108,6 +108,7 @@ def _updated_in_turn(workspace: Workspace, table: BoundTable, key: bytes, column
     if len(writes) < 3:  # the original value and two conversions
         return False
     (first_rank, first_result), (_, second_result) = writes[-2:]
+    # An event records a conflict by carrying the losing value in a cell with this name.
     lost = lost_name(column)
     later = (each.columns or {} for each in events if each.rank > rank)
     if any(lost in cells and same_value(cells[lost], first_result) for cells in later):

@@ -101,7 +101,7 @@ def follow_late_renames(workspace: Workspace, state: FileState, file: AdoptedFil
 
 
 def include_added_tables(workspace: Workspace, options: FileOptions, present: Collection[str]) -> FileOptions:
-    """Return the primary file's options with the tables of `meshnode table add`, so that it shows them too.
+    """Add the tables of `meshnode table add` to the options of the *primary* file, the one that shows such tables.
 
     `present` has the names that the file already uses, in lower case.
     """
@@ -136,7 +136,7 @@ def _follow_ledgers(session: Session, db: sqlite3.Connection) -> None:
     def job(workspace: Workspace, state: FileState) -> None:
         file = session.read_file(workspace.tx)
         for no, binding in workspace.bindings.items():
-            # Taken for data at first, but a ledger.
+            # The table was chosen to sync, but has turned out to be a ledger.
             if binding.name in file.options.tables and binding.name not in updated.tables:
                 bindings.unbind(workspace.context, workspace.tx, no, unregister=True)
         adopted_files.save(workspace.tx, file.path, updated, state)
@@ -250,7 +250,8 @@ def _adopt_new_tables(
             # while another table is being matched.
             is_matching_others = any(each.scan is Scan.MATCH for each in bound.values())
             if not is_matching_others and state.existing is Existing.COPY:
-                # Its rows come from the migration, so they are dated before any edit that other devices made to them.
+                # The new table's rows come from the migration, so they are no COPY of the mesh's. Dating them at 1 ms
+                # puts them before any edit by another device.
                 state.existing, state.modified_ms = Existing.MERGE, 1
         options = wanted
     return options, refused

@@ -71,9 +71,13 @@ class Contest:
     `base.values` is the store's row as the file last saw it, so a cell in which `stored` differs from it is unseen, and
     a column that it lacks is new. In arguments, `value` is the file's, and `rank` identifies the write of the store's.
 
-    `unsigned` is the captured change. `_latest` has the columns with the merge rule `latest`, which never conflict.
-    Each of `losers.conflicts` is a column (None for the whole row), the file's value (None for a delete) and the
-    store's.
+    `stored.whole` says that the store's row exists, and is more than what an edit has left of a deleted row.
+
+    `unsigned` is the captured change. Its `written` columns are known edits, and it is `exact` if the `unproven` ones
+    changed with no sign of a user's writes.
+
+    `_latest` has the columns with the merge rule `latest`, which never conflict. Each of `losers.conflicts` is a column
+    (None for the whole row), the file's value (None for a delete) and the store's.
     """
 
     def __init__(
@@ -255,6 +259,7 @@ class Contest:
 
         An edit must then not bring the row back alone. Resolving its conflict restores the children too.
         """
+        # `claims` are the row's unique values, to which children refer. The two roles are the ends of a range.
         children = list(base_rows.linked_to_any(self._tx, self._row[0], self._base.claims, Role.CHILD, Role.CHILD))
         states = (row_states.get(self._tx, *child) for child in children if child != self._row)
         return any(state is not None and not state.exists for state in states)
@@ -267,7 +272,7 @@ class Contest:
         provenance, binding = self._provenance, self._binding
         order, is_new = provenance.order(rank), name not in self._base.values
         if order.is_ahead and rank == self._stored.state.tombstone:
-            # A cleared cell has no value to compare later, and the file's would then pass for its first.
+            # A delete cleared the cell. If postponed, the file's value would later look like the cell's first write.
             self.record(name, value, rank)
             return False
         if order.is_ahead:  # the values cannot be compared until this file has that version too
@@ -292,6 +297,7 @@ class Contest:
         # The store's value stays. The row's log will show whether ours is worth a conflict.
         if not self._ours_is_generated(unsigned, name, value):
             doubt = self._doubt(name, value, rank)._replace(sweep=self._sweep(unsigned, name))
+            # `contests` says that ours is still in the file, and may yet replace the store's.
             self._losers.doubts.append(doubt._replace(contests=True, before=self._base.values.get(name)))
         return False
 
@@ -326,7 +332,8 @@ class Contest:
         if not ours_is_filler and provenance.is_filler(name, rank, theirs):
             return True
         if ours_is_filler or same_value(value, self._binding.fillers.get(name, ...)):
-            if self._may_be_computed(name, rank):  # then ours holds an edit, and wins if no user can have typed theirs
+            if self._may_be_computed(name, rank):
+                # Ours may hold an edit, so it wins if theirs was captured with no sign of a user's writes.
                 self._record_unless_generated(name, value, rank)
                 return provenance.came_with_exact_migration(rank)
             if not ours_is_filler:  # it only equals this device's guess at the filler
@@ -362,7 +369,8 @@ class Contest:
         before, provenance = self._base.values, self._provenance
         if name not in before or not same_after_conversion(self._stored.values.get(name), before[name]):
             return False
-        # An equal value does not count if another device's migration produced it, or if it lacks an earlier rewrite.
+        # An equal value does not count if another device's migration produced it. Nor does it if an earlier migration
+        # has converted the column here but not at the value's author, for example from euros to cents.
         is_migrated = provenance.order(rank) is Order.SAME and rank[SITE_OF_RANK] != self._site
         return not is_migrated and not provenance.is_outdated(name, rank, already=True)
 
@@ -423,6 +431,7 @@ def contested_columns(workspace: Workspace, row: RowId, base: BaseRow, unsigned:
     if unsigned.action is not Action.UPDATE or any(event.columns is None for event in events):
         return unsigned.unproven  # an insert or a delete concerns every column
     written = {name for event in events for name in event.columns or ()}
+    # The migration may have computed a new column from a dropped one, to which a waiting event writes.
     source_changed = not written.isdisjoint(dropped_columns(workspace.tables[row[0]], base))
     binding = workspace.bindings[row[0]]
     return [

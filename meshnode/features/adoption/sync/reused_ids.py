@@ -19,7 +19,7 @@ from meshnode.store.tables import token_keys
 
 
 def may_be_new(workspace: Workspace, table: BoundTable, key: Values, note: Note) -> bool:
-    """Return whether a note shows an insert that may have found the id of the store's row `key` free."""
+    """Return whether a noted insert may have created a new row, rather than rewritten the store's row `key`."""
     born_ms = token_keys.born_ms(key[table.key_names[-1]])  # when the store's row was inserted
     if note.inserted_ms is None or note.inserted_ms == born_ms:
         return False  # there was no insert, or it created the store's row
@@ -28,7 +28,8 @@ def may_be_new(workspace: Workspace, table: BoundTable, key: Values, note: Note)
     events = [event for _, event in event_log.of_row(workspace.tx, table.no, table.encode_key(key))]
     if events and events[-1].columns is None:
         return True  # the store's row is deleted
-    # The file had the row if it predates adoption, or if this device wrote it before the insert.
+    # The id was not free if the file had the row. It did if the row predates adoption (`born_ms` is 0), or if an
+    # earlier note or an event shows that this device wrote it.
     was_written = note.first_ms != note.inserted_ms or any(each.site == workspace.context.site for each in events)
     return born_ms > 0 and not was_written
 

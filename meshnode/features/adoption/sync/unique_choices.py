@@ -140,6 +140,7 @@ def free_values(workspace: Workspace, row: RowId) -> Values:
         """Return whether the changed row is valid, and no other row has or wants its value in this index."""
         values = {**base.file_row, **cells, **change}
         claim = unique.claim_in(table.checks.claims(values))
+        # The HOLDER is the shown row with the claim. Each RIVAL is a hidden row that needs it.
         links = [] if claim is None else base_rows.linked(workspace.tx, table.no, claim, Role.HOLDER, Role.RIVAL)
         return all(each.row == row for each in links) and not table.checks.problem(values)
 
