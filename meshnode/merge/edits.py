@@ -88,10 +88,11 @@ class CellHistory:
         return parent_of
 
     def common_ancestor(self, one: Write, other: Write) -> Write | None:
-        """Return the latest logged value that both writes include. An earlier one without ancestry counts as such."""
+        """Return the latest logged value that both writes include."""
         in_one, in_other = one.included(self._column), other.included(self._column)
         for write in self._writes.values():
             is_earlier = write.rank < min(one.rank, other.rank)
+            # `claims` is a write's ancestry. Without it, assume that every later write has seen this one.
             if is_earlier and (write.claims is None or (write.rank in in_one and write.rank in in_other)):
                 return write
         return None

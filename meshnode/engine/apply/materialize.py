@@ -357,6 +357,8 @@ def _cleared(op: str, write: MergedRow, destination: ReplicatedTable) -> list[st
         return merge.state.cleared(destination.columns)
     if not merge.tombstone_moved:  # the batch has no newer delete
         return []
+    # `state.cleared` has every column without a write since the last delete. `merge.cleared` has only those that this
+    # batch's deletes cleared.
     cleared = merge.state.cleared(destination.columns)
     return cleared if merge.tombstone_before is None else [name for name in cleared if name in merge.cleared]
 

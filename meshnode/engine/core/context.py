@@ -191,6 +191,7 @@ class Context:
         self.pending.jobs.clear()
         self.adopted = pending_rows.adopted_tables(tx)
         self.pending.purge = bool(pending_purges.pending(tx))
+        # Rows that waited for a large value may be ready, so schedule a check if the store uses any.
         self.pending.waiting_rows = self.pending.waiting_rows or references.exist(tx) or waiting_rows.exist(tx)
         self.counters.load_sequences(tx)
         self.policy = policies.read(tx)

@@ -140,6 +140,7 @@ class OfferPlanner:
                 if not self._cache.has_id(short_id):  # otherwise the peer has offered it to us
                     site = self._context.sites.site_of(self._tx, event.site_no)
                     found.append(_Found(OfferedEvent(site, event.hlc, short_id), position))
+            # Stop when the offer is full, or this call has read enough. Skipped events add no bytes, so count them.
             if (
                 len(found) >= OFFER_EVENTS
                 or passed_bytes > offers.SCAN_BYTES
@@ -150,7 +151,7 @@ class OfferPlanner:
             # If nothing is left up to `due_to`, the cursor can pass any removed positions too.
             remaining = offers.relayed_after(self._tx, self.cursor, due_to, self._excluded_authors, self._allowed)
             if next(remaining, None) is None:
-                offers.check_removed(self._tx, self.cursor + 1, due_to)
+                offers.check_removed(self._tx, self.cursor + 1, due_to)  # raises if an event was lost instead
                 self.cursor = self._cache.cursor = max(self.cursor, due_to)
         if not self.has_due_events:  # find out which authors' events are still delayed
             self._cache.rescan(self.cursor)

@@ -89,6 +89,7 @@ def record_cut(context: Context, tx: Tx, signer: bytes, cut: HistoryCut) -> None
     )
     if incomplete:
         deleted_values.note_coming_gap(tx, entry)  # deletes that have already arrived are unaffected
+        # Events up to `until_ms` may be missing, but the rest give the right rows from `newest_ms` on.
         newest_ms = max(each.newest.physical for each in cut.authors)
         until_ms = min(cut.until_ms, max(each.newest.physical for each in incomplete))
         history_gaps.record(tx, entry, Gap(history_gaps.NOT_SENT, until_ms, newest_ms, signer, incomplete))

@@ -89,6 +89,7 @@ class Preparation:
             session.schema_version = app_file.schema_version(db)
             session.present = present = {fold_case(name) for _, name in catalog if isinstance(name, str)}
             to_create = session.update(lambda workspace, state: self._follow_store(workspace, state, present))
+            # `is_alone` says that this round waited for the application to close the file.
             if session.options.profile.access is Access.WHEN_CLOSED and not session.access.is_alone:
                 raise FileChangedError  # a profile has just arrived that forbids using the file while it is open
             if session.state.planned is not None:  # a checkout was interrupted
@@ -194,10 +195,12 @@ class Preparation:
                 f"its rows are not replaced until another device syncs {', '.join(map(repr, unshared))}, which would "
                 f"be left empty: adopt the database there, or run `meshnode adopt` with {flags('--local', unshared)}"
             )
-        waiting = [table for table in tables if self._awaits_content(db, table)]  # no early exit: each supplies content
+        # Check every table, because the check also copies large values from the file to the store.
+        waiting = [table for table in tables if self._awaits_content(db, table)]
         if waiting:
             return Wait.CONTENT
-        # The store was set back. Signing rows that only an absent member still has would duplicate them.
+        # The file may have synced rows that this store lacks, as after a restore. If only an absent member has them,
+        # signing them again would duplicate them.
         is_ahead = session.state.awaits_peer and session.state.was_ahead and session.state.existing is Existing.COPY
         if is_ahead and not session.host.caught_up(everyone=True) and self._unknown_rows.exist(db, tables):
             return Wait.MEMBERS
@@ -376,6 +379,7 @@ class Preparation:
         is_ahead_of_store = (
             stamp is not None and stamp.position.file_id == known.file_id and stamp.position.count > known.count
         )
+        # Whether an earlier matching is unfinished: one of the file's tables still has no base.
         matching = not is_ahead_of_store and any(
             each.scan is Scan.MATCH and ("table", each.name) in catalog for each in session.bindings.values()
         )
@@ -428,6 +432,7 @@ class Preparation:
         session = self._session
 
         def job(workspace: Workspace, state: FileState) -> list[BoundTable]:
+            # Report a table that was chosen to sync but cannot, once for each new reason.
             for name, reason in local.items():
                 if name in session.options.tables and state.local.get(name) != reason:
                     workspace.context.record_notice(
@@ -472,6 +477,7 @@ class Preparation:
             return True
         if self._just_raised_sequences:  # once is enough, or an application that picks its own ids would cause a loop
             return False
+        # A new or rebuilt table is due for a full scan, so only those tables are checked.
         scanned = {binding.name for binding in session.bindings.values() if binding.scan}
         return not all(
             session.blocks.owns(id_blocks.largest_id(db, each) + 1) for each in numbered if each.name in scanned

@@ -73,7 +73,7 @@ def restore(
         store = database_of(staged, key)  # before its setting changes
         events = _check(staged, store, progress)
         chosen = str(database_path(database) or "")
-        # A dry run shows what the command must do to succeed.
+        # If the real run would need `force`, a dry run shows its effect.
         replacing = force or (dry_run and bool(files_in_the_way(home, ())))
         placement = place(staged, store, home, setting, chosen, force=replacing)
         _resume(staged, store, key, archive.manifest.created_ms)

@@ -56,13 +56,15 @@ def frames_for(context: Context, tx: Tx, cursors: Mapping[bytes, tuple[int, int]
         clocks = [*(each.clock for each in _load(tx, peer)), *_lost_clocks(context, tx, peer, *acknowledged)]
         if clocks:
             entries.append(b"".join(clocks[-_KEPT:]))
+    # Probes have no frame of their own. They travel as requests under a reserved site id.
     return (BundleRequests(PROBE_SITE, tuple(entries[:REQUESTS_PER_PEER])),) if entries else ()
 
 
 def _lost_clocks(context: Context, tx: Tx, peer: bytes, cursor: int, record_cursor: int) -> Iterator[bytes]:
     """Yield the clocks of events in a peer's pauses, unless it has acknowledged a bundle that had these probes.
 
-    They must end even if the pause does not, because the peer may refuse the event, as it does below a horizon.
+    Without that limit a probe could repeat forever: a peer that refuses the event, as it does below a horizon, keeps
+    publishing the pause.
     """
     for _, hlc in pauses.with_lost_events(tx, context.sites, peer):
         # The (signer, schema, table) of each unacknowledged record.

@@ -351,9 +351,12 @@ def file_visible_side(tx: Tx, found: FileConflict) -> tuple[str, Any]:
         return "ours" if ours is detail.first else "theirs", None
     if detail.kind == file_conflicts.CYCLE:  # both moves have happened, so neither has won
         return "neither", None
-    if found.active or detail.kind != file_conflicts.VALUE:  # it hides the first side for as long as it is active
+    # The other kinds, except VALUE, concern a row that breaks a constraint. That row is the `first` side, and is not in
+    # effect while the conflict is `active`.
+    if found.active or detail.kind != file_conflicts.VALUE:
         shown = detail.second if found.active else detail.first
         return "ours" if ours is shown else "theirs", None
+    # Without a column, each side is a whole row, or None for a delete.
     is_delete_of_own_row = detail.column is None and ours.value is None and ours.site == theirs.site
     if is_delete_of_own_row:
         # With one author, `prefer` picks the side that is not shown. So the row counts as shown even after an edit.

@@ -6,7 +6,7 @@ resets its backoff.
 
 When two members see each other, the larger site id *yields*: it waits a moment for the other to dial. With more members
 than `max_links`, a node prefers its neighbours on the *ring* of sorted site ids. A target's `name` is its site id or
-static address.
+static address. Its addresses are `seen` (announced now), `fixed` (configured), or those that `worked` before.
 """
 
 from __future__ import annotations

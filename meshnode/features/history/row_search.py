@@ -143,6 +143,7 @@ def _fill_copy(copy: Tx, history: TableHistory, cutoff: Cutoff) -> int:
             continue
         uncertain_rows += not certain
         if state.exists:
+            # A renamed column that no event has written shows the value under its former name.
             from_former_names = {
                 name: value for name, value in unwritten.renamed(values).items() if name not in state.columns
             }

@@ -159,8 +159,9 @@ class _TableChecker:
             self._report_row(key_bytes, f"it has {pluralize(events, 'event')} and no clocks")
 
     def _events(self, key_bytes: bytes) -> Iterator[Event]:
-        """Yield a row's applied events from the horizon on, except those whose key is outdated or another device's."""
+        """Yield a row's applied events from the horizon on."""
         for event in self._applied.of_row(self._table.no, key_bytes):
+            # `takes` rejects an event with a former primary key, or for a row that only another device may write.
             if event.hlc >= self._entry.horizon and self._table.takes(event):
                 yield event
 

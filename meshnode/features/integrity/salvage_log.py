@@ -57,6 +57,7 @@ class LogSalvage:
     def _restore_row_states(self) -> None:
         """Replace the replayed clocks by the stored ones, which also cover evicted and lost events."""
         for row, stored in self._rows():
+            # A live row that is missing from its SQL table (`shown` is None) was lost if that table is damaged.
             has_lost_values = row.state.exists and row.shown is None and row.entry.text in self._source.damaged
             if not has_lost_values:  # otherwise its clocks would make the refetched events look already applied
                 row_states.save(self._tx, [stored])

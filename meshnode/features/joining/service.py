@@ -200,11 +200,14 @@ class JoinService:
         runtime, backups = self._runtime, list[str]()
 
         def move() -> DatabaseFile:
+            # Tables whose ids SQLite assigns are read from their file again, and matched with the new mesh's rows.
             rematched = adopted.tables_with_ids(self._adoption.sessions)
             backups.append(
                 merge_home(runtime.home, key, mesh, rematched, self._progress, leave_content=confirmed.leave_content)
             )
-            if name:  # `home.config` must not pick up changes that await a restart, such as another database
+            if name:
+                # Edit only the file. `Home.change_setting` would also load changes that await a restart, such as
+                # another database.
                 change_settings(runtime.home.config_path, {"name": name})
             return runtime.storage.file
 

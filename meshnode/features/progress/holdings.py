@@ -91,7 +91,7 @@ def _received_watermarks(tx: Tx) -> dict[tuple[int, int], Hlc]:
     (`has_rejections`), only the applied watermark is certain.
     """
     groups = watermarks.read_all(tx)
-    # Rejected events of untracked tables could belong to any of their author's groups.
+    # Past the limit on an author's groups, rejections are pooled under UNTRACKED. They could belong to any group.
     over_quota = {group.site_no for group in groups if group.table_no == watermarks.UNTRACKED and group.has_rejections}
     received = {}
     for group in groups:
@@ -111,6 +111,7 @@ def _is_thinned(tx: Tx) -> bool:
     ).fetchone()
     policy_changed = policies.generation(tx) > 1  # opting in to a table fetches its state without its history
     reasons = (removed_ranges.EVICTED, removed_ranges.FORGOTTEN, removed_ranges.COMPACTED)
-    # A relay that is connected to everyone signs no new reports, so its own do not say that it has compacted.
+    # This node declined history, or a member may have dropped events before passing them on. That member's report may
+    # not say so, because a node that is connected to everyone signs no new reports.
     left_out = gaps.has_declined_history(tx) or history_gaps.any_not_sent(tx)
     return skipped is not None or policy_changed or left_out or removed_ranges.any_of(tx, reasons)

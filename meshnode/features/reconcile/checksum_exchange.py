@@ -123,6 +123,7 @@ class ChecksumExchange:
     async def _own_checksums(self, driver: SessionDriver, request: ChecksumsRequest) -> ChecksumsResponse:
         """Bring the adopted files up to date, and return our checksums. They are `settled` if no change is pending."""
         peer_scope, home = driver.offered.scope, self._runtime.home.path
+        # `flush` returns the files that it could not bring up to date.
         stale_paths = await self._runtime.files.flush()
         await self._recompute_checksums(driver, request.rescan)
         is_rewriting = self._storage.engine.context.pending.is_rewriting

@@ -65,6 +65,7 @@ async def _listen_quic(transports: Transports, settings: NetworkSettings) -> str
 
     Peers learn the port from announcements and dials.
     """
+    # Both forms mean all interfaces, IPv4 included.
     host = "" if settings.config.listen == "::" else settings.config.listen
     try:
         await transports.listen_quic(host, settings.config.port)

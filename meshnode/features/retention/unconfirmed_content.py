@@ -54,6 +54,7 @@ class UnconfirmedContent:
         for site, (site_no, may_send) in self._members.items():
             write = last_writes.get(site)
             for position, event in events:
+                # Only an event that refers to a blob matters, and only if the member may lack that blob.
                 if not event.referring or event.site == site or not holders.lacks_any(self._tx, site_no, position):
                     continue
                 later = [write] if write is not None and write.rank > event.rank else []

@@ -62,6 +62,7 @@ def note_removed(tx: Tx, readings: Sequence[Hlc]) -> None:
     """Remember own events that leave the log, since a void must also cover the copies in peers and bundles.
 
     For each leap of the clock, this keeps the lowest physical time and the highest counter that were removed after it.
+    A void needs those two, because it covers a range of times up to a highest counter.
     """
     if not readings:
         return

@@ -114,7 +114,8 @@ def with_new_ledgers(
 def may_be_ledger(db: sqlite3.Connection, table: str) -> bool:
     """Return whether a table looks like the ledger of a tool that is not recognized.
 
-    The user must decide. A member with an earlier release syncs such a table, and would never reach this version.
+    The user must decide. A member with an earlier release syncs such a table as data. If it counted as a ledger here,
+    this file would have a version that the member's file never reaches.
     """
     name = fold_case(table)
     if name in _OTHER_TOOLS:

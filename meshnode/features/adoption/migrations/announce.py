@@ -106,7 +106,9 @@ def _definition(
 ) -> TableDefinition:
     """Describe a table for the members: its columns and constraints, and what migrations have done to it.
 
-    `answers` has what the user has said about the tables that columns refer to without a foreign key.
+    `answers` has what the user has said about the tables that columns refer to without a foreign key. `binding` has the
+    effects of migrations: renamed columns, the values that new ones were filled with, and the versions that changed
+    their values.
     """
     app = table.app
     # The token is an extra key column that tells apart two devices' rows with the same automatic id.

@@ -91,6 +91,7 @@ class _History:
         harmless = all(
             self.is_harmless(name, value, is_deleted=column is None) for name, value in doubt.changed.items()
         )
+        # `contests` says that ours is in the file, so that it can still replace theirs.
         if column is None or not doubt.contests:  # the winner is settled; only the conflict is in question
             return _Decision(wins=False, is_conflict=not harmless)
         if self.replaces_copy(doubt):  # theirs is an outdated copy from before a rename
@@ -107,8 +108,8 @@ class _History:
         migrated = [each.value for each in self._writes(column) if self._provenance.came_with_migration(each.rank)]
         before_rename = [each.value for each in self._former_writes(column)]
         if not is_deleted:
-            # The last one may be an edit that a write under the new name has missed. The engine does not find that
-            # conflict, although it does find one with a delete. It may repeat an earlier value.
+            # The last value under the old name may be an edit that a write under the new name has missed. The engine
+            # finds such a conflict only with a delete, so that value is not harmless, even if it also occurred earlier.
             before_rename = [each for each in before_rename if not same_value(each, before_rename[-1])]
         return _is_among(value, (*migrated, *before_rename))
 
@@ -120,9 +121,10 @@ class _History:
         return is_copy and (same_value(doubt.ours.value, old[-1]) or not _is_among(doubt.ours.value, old))
 
     def replaces_rewrite(self, doubt: Doubt) -> bool:
-        """Return whether another migration turned the same value into something else, so this one seems typed.
+        """Return whether ours seems typed by a user, and theirs written by a migration.
 
-        `doubt.before` is the value that this device's file had before its migration.
+        A migration gives equal results for equal inputs. So if both files had `doubt.before` in the cell, and the other
+        device's migration turned it into theirs, the migration cannot explain ours.
         """
         column, rank = doubt.column or "", doubt.theirs.rank
         inputs = [value for earlier, value in self._writes(column) if earlier < rank]

@@ -109,6 +109,7 @@ class Migration:
         until_ms = max(workspace.now_ms, clock.physical + 1) if migrated or created else 0
         for table in self._with_new_columns:
             evidence.record_fillers(workspace, table, until_ms)
+        # The period is not exact if it includes earlier changesets, which a user may have written.
         change = VersionChange(session.file_no, version, after, migrated, until_ms, self.exact and after == clock)
         announce.announce_version(workspace, replace(change, created=created, dropped=dropped))
         declare_merge_rules(workspace, session.options, state)
@@ -126,6 +127,7 @@ class Migration:
             return (), ()
         announced = workspace.mesh.versions.created_in(workspace.context.site, session.file_no)
         dropped = tuple(sorted(announced.intersection(state.table_names).difference(self._table_names)))
+        # Without `whole`, the tables that the application adds do not sync.
         if self.changes_version or not (options.whole and options.check_versions):
             return (), dropped  # rows wait for the new version instead, or the user has opted out of waiting
         if options.table_class not in (None, TableClass.SHARED):
@@ -145,7 +147,7 @@ class Migration:
         # Base rows still have the values from before the migration.
         page = session.run(lambda workspace: base_rows.page(workspace.tx, table.no, b"", renames.SAMPLE_ROWS))
         sample = [base.file_row for _, base in page if not base.hidden]
-        stated = bindings.stated_columns(session.options, table.app.name)
+        stated = bindings.stated_columns(session.options, table.app.name)  # the renames that the user has stated
         renamed = renames.find_columns(self._db, table, binding, sample, stated)
         known = session.run(lambda each: {name: each.provenance(table).fillers(name) for name in binding.added})
         fillers = {

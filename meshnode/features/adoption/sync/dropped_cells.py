@@ -47,7 +47,10 @@ def unseen(
 def seen_clocks(
     workspace: Workspace, table: BoundTable, stored: StoreRow, old: BaseRow | None, values: Values
 ) -> dict[str, bytes]:
-    """Return `seen_dropped` for the base that follows `old` and has these values."""
+    """Return the clock of the write that the file has seen in each dropped or renamed column, for the row's next base.
+
+    A *base* records how the file has a row. `old` is the previous one, and the next has `values`.
+    """
     columns = _columns(workspace, table, stored)
     if not columns:
         return {}

@@ -68,6 +68,7 @@ def hidden_neighbors(workspace: Workspace, rows: Iterable[RowId]) -> list[RowId]
         if table.has_blocks and file_conflicts.any_active(tx):
             ids = (key_of(key).get(table.key_names[0]) for key in keys)
             nearby = sorted({each for row_id in ids if isinstance(row_id, int) for each in _neighbors(row_id)})
+            # A claim encodes a unique value, here an id. Its rivals are the hidden rows that need that value.
             claims = [claim for each in nearby if (claim := table.app.uniques[0].claim([each]))]
             rivals = list(base_rows.linked_to_any(tx, table_no, claims, Role.RIVAL, Role.RIVAL))
             hidden += [row for row in rivals if _has_undecided_clash(workspace, row)]

@@ -172,6 +172,7 @@ class Matcher:
             for name in self._ambiguous[key].columns
             if written_ms(stored.newest([name])) <= cutoff_ms and not _has_had(events, name, base.file_row.get(name))
         ]
+        # A cell is `reverted` if the application has set it back to an earlier value after seeing a later one.
         # A foreign key is never taken as reverted, because a checkout may have cleared or redirected it.
         foreign_keys = {name for each in self._table.app.references for name in each.columns}
         reverted = []
@@ -315,6 +316,7 @@ class Matcher:
                 base.unsigned = Unsigned(Action.INSERT, list(table.app.columns))
         elif self._state.existing is Existing.CURRENT:  # the file has shown all that the store has
             base.values, base.unsigned = stored.values, Unsigned(Action.UPDATE, changed)
+            # `kept` has the values that only the file has, which are now just the changed ones.
             base.kept = {name: base.kept.get(name) for name in changed}
         elif self._was_hidden_at_release(row):  # the file lacked the row, so the application has inserted it
             base.unsigned = Unsigned(Action.INSERT, list(table.app.columns))
@@ -366,6 +368,7 @@ class Matcher:
         table = self._table
         overwritten = list(table.app.columns)  # all of them, if the store's row is deleted
         if stored.whole:  # a column that the mesh has never filled takes the file's value
+            # An insert omits its nulls, so an unwritten column counts as filled if an author of the row has it.
             filled = {*stored.state.columns, *workspace.provenance(table).left_null(stored.state, overwritten)}
             changed = differing(own, stored.values, [name for name in overwritten if name in filled])
             overwritten = differing(own, {**table.checks.defaults, **stored.values}, changed)
@@ -579,6 +582,7 @@ class Matcher:
             match = self._most_alike(workspace, own, candidates)
             if not (table.app.renumbers_key and note and self._keep_apart(workspace, own, match, note)):
                 return match
+        # The key identifies no stored row. The row is new, unless a merge finds it by a UNIQUE value.
         hashed = _content_token({**own, **{each.cell: parent for each, parent in parents.items()}})
         matched = self._by_unique_value(workspace, own) if is_merge else None
         return matched or {**key, token: self._new_token(workspace, key, hashed, inserted_ms)}
@@ -586,7 +590,7 @@ class Matcher:
     def _synced_without_token(self, workspace: Workspace) -> bool:
         """Return whether the file synced this table without tokens until its release.
 
-        That is a separate replicated table, so the file has seen none of the store's rows.
+        That is a separate replicated table, whose name lacks the token suffix. So the file has seen none of this one.
         """
         table, site = self._table, workspace.context.site
         plain, keyed = (
@@ -665,6 +669,7 @@ class Matcher:
         """
         table, tx = self._table, workspace.tx
         if not self._indexes:  # the store's table has no unique indexes; `finish` drops these again
+            # The first of `uniques` is the key. `columns` is None for a partial or expression index.
             self._indexes = [
                 each for each in table.app.uniques[1:] if each.columns is not None and each not in table.app.renumbers
             ]
