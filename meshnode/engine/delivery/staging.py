@@ -81,7 +81,8 @@ def _pending_live_positions(context: Context, tx: Tx, after: int) -> list[int]:
         versions = schema_records.version_changes(tx)
     except CorruptStateError:  # the events still go out, in order
         return []
-    # A migration's results stay behind the edits that they convert, or a peer could replace them as holding no edit.
+    # Events up to the last migration are never sent live. If its results overtook the edits that they convert, a peer
+    # would conclude that they contain no edit, and could silently replace them.
     migrations = (each for site, each in versions if site == context.site and each.migrated)
     migrated_ms = max((each.until_ms for each in migrations), default=0)
     newest = offers.newest_of(tx, site_no, after, LIVE_WAITING + 1, after_ms=migrated_ms)
@@ -340,6 +341,7 @@ class FrameStager:
 
     def _end_history(self) -> bool:
         """Stage the frame that ends a catch-up, once no offer or backfill can add to its history."""
+        # History up to the position `omits_to` is skipped only during the catch-up, so the offers must pass it first.
         offers_left = self.offer_cursor is not None and self.offer_cursor < self._catch_up.omits_to
         is_pending = offers_left or self._offer_in_flight or self._offer_scan_pending or self._backfill_pending
         if self._catch_up.sends_history and not is_pending:
@@ -376,6 +378,7 @@ class FrameStager:
             frame = Offer(epoch=self._epoch, no=self._no + 1, events=pack(offered_events))
             self._store_frame(Items(outbound_stream.OFFERED, tuple(positions)), encode_frame(frame))
             self._offer_in_flight = True
+        # `take` reads a bounded part of the log. If that had nothing to offer, continue in the next transaction.
         self._log_scan_pending = not positions and planner.has_due_events
         return not self._log_scan_pending
 

@@ -45,6 +45,7 @@ class RootChanges:
         session.update(lambda _workspace, _state: None)  # finishes a postponed capture
         try:
             with session.verified(db, write=True):
+                # The file's triggers add a note for each write. `state.note` is the last one that was captured.
                 if app_file.last_note(db) != session.state.note and not is_scan_due:
                     return  # capture the new writes under the old roots first; a scan would read them anyway
                 # Writing with a wrong collation would corrupt an index.

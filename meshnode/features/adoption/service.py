@@ -228,6 +228,7 @@ class AdoptionService:
             return
         deadline = time.monotonic() + FLUSH_S
         for follower in list(self._followers.values()):
+            # Without `thorough`, a round skips the store's side if the store seems unchanged.
             await follower.settle(deadline, thorough=False)
 
     async def follow(self) -> None:

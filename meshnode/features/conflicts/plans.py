@@ -163,6 +163,7 @@ class Plan:
         workspace, row = self._scope.workspace, self._present(row)
         if workspace is None or row not in self.changes or self.changes[row][-1].columns is None:
             return []
+        # A claim is a row's encoded value in a unique index, and its HOLDER is the shown row that has that value.
         claims = workspace.tables[row[0]].checks.claims(self._planned_values(workspace, row))
         holders = (link.row for claim in claims for link in base_rows.linked(self._tx, row[0], claim, Role.HOLDER))
         return [each for each in dict.fromkeys(holders) if each != row]
@@ -234,11 +235,13 @@ class Plan:
                 choose_origin(context, tx, entry.row, choice.site)
             else:  # recorded by an adopted file; the engine may list the same conflict
                 settled_ids[entry.row] |= repeated_conflicts.repeated_by(tx, record)
+                # A hidden row is the first side, so any choice but the second side asks for it to be shown.
                 file_resolution.close(tx, record, wants_row=choice is not entry.sides[1])
         return settled_ids, confirmations
 
     def _add_moved_edits(self, workspace: Workspace, duplicates: set[RowId]) -> None:
         """Add the changes for the picks between an edit and a key change. Those of one row are made together."""
+        # A key change replicates as a delete and an insert, so such an edit conflicts with a delete.
         by_row = defaultdict(list)
         for pick in self._picks:
             if pick.entry.kind is Kind.DELETE and pick.entry.is_undecided:

@@ -123,6 +123,7 @@ class RevertPlan:
 
     def _grouped_steps(self, states: Iterable[tuple[bytes, RowState]]) -> Iterator[list[RevertStep]]:
         """Group the steps by the key that the user sees. If one is skipped, its whole group is."""
+        # An adopted table can reuse an id, so several stored rows may differ only in a hidden key column.
         for _, group in groupby(self._steps(states), lambda step: step.view.key):
             steps = list(group)
             skip = next((step for step in steps if step.view.action == "skip"), None)
@@ -285,6 +286,7 @@ class RevertPlan:
     def _migrated_ms(self) -> int:
         """The time at which the latest data migration was first run on any device, or -1 if there was none."""
         changes = [each.body for each in schema_records.version_changes(self.history.tx) if each.body.migrated]
+        # `after` is a device's clock just before its first event at the new version.
         firsts = (min(other.after for other in changes if other.version == each.version) for each in changes)
         return max((clock.physical for clock in firsts), default=-1)
 

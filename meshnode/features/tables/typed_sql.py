@@ -53,7 +53,7 @@ def view_for_query(tx: Tx, table: queries.Table, row_type: RowType[Any], sql: st
 
 
 def alias_columns(table: ReplicatedTable, expressions: dict[str, str], wanted: Collection[str]) -> list[str]:
-    """Return the result columns that show renamed columns under the `wanted` ones of their other names."""
+    """Return a `column AS alias` term for each name in `wanted` that is another name of a renamed column."""
     return [
         f"{expressions.get(name, quote(name))} AS {quote(alias)}"
         for alias, name in table.aliases.items()

@@ -130,7 +130,7 @@ def _loses_value(edit: Edit) -> bool:
     if old and new:
         # `claimed` are the columns of the table's unique indexes.
         return bool(differing(old, new, [*table.key_names, *table.claimed]))
-    return edit.deleted or edit.may_have_moved
+    return edit.deleted or edit.may_have_moved  # the latter: it is gone, and may have got another key
 
 
 def _links(db: sqlite3.Connection, synced: Sequence[AppTable], profile: Profile) -> list[_Link]:

@@ -115,7 +115,8 @@ class Conversions:
         """Return whether the log may lack a write between these two, because some device has left it out."""
         if history_gaps.is_arriving(self._workspace.tx):
             return True  # a catch-up sends superseded writes last
-        # A cut matters if it came after both, and covers the earlier one.
+        # A *cut* is a member's statement that it may leave out events up to `until_ms`. It matters if it was issued
+        # after both writes, and covers the earlier one.
         cuts = self._workspace.cuts_with_missing_events(self._table)
         return any(cut.issued >= hlc_of_rank(before) and cut.until_ms >= written_ms(after) for cut in cuts)
 

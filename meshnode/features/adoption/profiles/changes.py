@@ -56,7 +56,7 @@ def declare_merge_rules(workspace: Workspace, options: FileOptions, state: FileS
 
     Their revision comes from the profile. Every device then declares the same, and a rule set later by hand wins.
     """
-    # The highest revision wins, so a profile that was only recognized gets the lowest.
+    # The highest revision wins, so a profile that the node chose by recognizing the application gets the lowest.
     revision = options.chosen.at_ms if options.chosen.by_user else 1
     for no, table in workspace.tables.items():
         rules = {name: rule.value for name, rule in options.profile.table(table.app.name).merge.items()}

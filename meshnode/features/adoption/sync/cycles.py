@@ -56,7 +56,8 @@ class FileCycles:
         for table in self._workspace.tables.values():
             for reference in _self_references(table):
                 changes = dict(page.changes_to_known_rows(table.no))
-                # A FOUND row was in the file when that was matched. `queue_found` passes its cycles on to a checkout.
+                # A FOUND row was already in the file when the file was matched with the store, so its moves are
+                # unknown. `queue_found` has a checkout examine its cycles.
                 found = {key for key, each in changes.items() if each.action is Action.FOUND}
                 moved = (key for key, each in changes.items() if not set(reference.columns).isdisjoint(each.written))
                 for cycle in _cycles(_Parents(self._workspace, table, reference, {}).of, sorted({*found, *moved})):
@@ -93,7 +94,7 @@ def record(workspace: Workspace, before: Bases, after: Bases) -> None:
                 undo = [_former_parent(workspace, table, reference, *each) for each in sides]
                 with_undo = replace(detail, undo=undo)
                 current.add(file_conflicts.add(tx, (table.no, key), with_undo, workspace.now_ms, *ranks))
-        # A new one may have been closed before, while one of its rows was hidden.
+        # Close the conflicts whose cycle has ended, and reopen any that was closed while one of its rows was hidden.
         for conflict_id in sorted(current ^ {each.id for each in undecided}):
             file_conflicts.set_status(tx, conflict_id, Status.OPEN if conflict_id in current else Status.RESOLVED)
 
@@ -139,6 +140,7 @@ def _is_deliberate(workspace: Workspace, reference: Reference, moves: Collection
         if any(claims.get(name, claims[None]).is_deliberate for name in reference.columns):
             return True
     last = max(moves)
+    # `start` is None if the author was not signing ancestry then, so a missing flag proves nothing.
     return False if last in cells and periods(workspace.context, workspace.tx).start(last) is not None else None
 
 
@@ -239,6 +241,7 @@ def _former_parent(workspace: Workspace, table: BoundTable, reference: Reference
     gaps = [gap for gap in history_gaps.of_table(tx, entry) if gap.reason != history_gaps.OLD_PEER]
     is_closed = cache(partial(history_gaps.is_closed, tx, entry))
     for cells, written_ms, replaced_ms in reversed(_earlier_parents(workspace, table, reference, key, move)):
+        # A gap covers events up to `until_ms`, but does not affect the row's values from `exact_from_ms` on.
         if any(written_ms <= gap.until_ms and replaced_ms <= gap.exact_from_ms and not is_closed(gap) for gap in gaps):
             break  # a missing event may have given it another parent in between
         parent = parents.holder(reference.target.claim(reference.parent_values(cells)))

@@ -56,7 +56,8 @@ def repeat(workspace: Workspace, row: RowId) -> dict[RowId, list[LocalChange]]:
     # This device's own delete of the row, as opposed to a move.
     delete = next((each for each in new_keys if each.site == context.site and not new_keys[each]), None)
     changes = move.repeat_edits() if delete is None else move.repeat_delete(delete)
-    return {row: changes, (table.no, key): []} if changes else {}  # the empty entry has the new key decided again
+    # The empty entry makes the caller decide again how the file shows the row under the new key.
+    return {row: changes, (table.no, key): []} if changes else {}
 
 
 def _list_missed_deletes(workspace: Workspace, row: RowId, deletes: list[Write]) -> None:
@@ -162,5 +163,6 @@ class _Move:
             each.id for each in found if each.column is None and {each.ours.rank, each.theirs.rank} & ranks
         )
         others = (name for name, rank in self._old.state.columns.items() if rank not in ranks)
+        # `stale` lists the unseen columns. DELETED says that this device saw the row as deleted instead.
         view = View(stale=dict.fromkeys(others, DELETED), settles=settled)
         return replace(self._table.change(self._old.values, None), view=view)

@@ -63,7 +63,7 @@ class FileView:
         self._row = row
         self._stored = stored
         self._shown = shown
-        self._seen_dropped = seen_dropped or {}  # as in `BaseRow`
+        self._seen_dropped = seen_dropped or {}  # by dropped column, the clock of the write that the file had in it
         self._changes = changes
         self._deletes = any(each.columns is None for each in changes)
         self._unseen = dict(self._unseen_by_delete() if self._deletes else self._cleared_unseen())  # ranks by column
@@ -109,6 +109,7 @@ class FileView:
             view = replace(self._view(self._unseen), edits=edited, uncertain=uncertain)
             key = self._table.change(self._stored.values, None).key  # other keys are those of hidden duplicates
             changes = [replace(each, view=view) if each.key == key else each for each in changes]
+            # A merge rule treats an unwritten cell as empty, so first write the default that the user edited.
             changes = [part for each in changes for part in starting_from(each, self._edited_defaults(each, edited))]
         return [*changes, self._carrier()] if self._lost else changes
 
@@ -121,7 +122,10 @@ class FileView:
         return replace(change, view=View(stale=stale), lost=self._lost)
 
     def _remainder(self) -> dict[str, Rank]:
-        """Return the writes that outlived this device's delete. Its upsert would make them pass for a whole row."""
+        """Return the ranks, by column, of the writes that outlived this device's delete and left a partial row.
+
+        An upsert by this device would make that *remainder* look like a whole, reinserted row.
+        """
         stored, tombstone = self._stored, self._stored.state.tombstone or b""
         # A `whole` row is live and has all its columns, so it is no remainder.
         if stored.whole or self._changes or tombstone[SITE_OF_RANK] != self._workspace.context.site:
@@ -218,7 +222,10 @@ class FileView:
         return may_write(context) and derives_conflict_with(context, self._workspace.tx, rank)
 
     def _is_unlogged(self, column: str, value: Any) -> bool:
-        """Return whether no event has this value in the column. One that the log has too may merely be outdated."""
+        """Return whether a non-null value is in none of the column's events, which suggests that it is an edit.
+
+        A value that the log also has may merely be an outdated one that the file still shows.
+        """
         logged = ((each.columns or {}).get(column) for each in self._history)
         return value is not None and not any(same_value(value, each) for each in logged)
 
@@ -292,6 +299,7 @@ class FileView:
         provenance, edits = workspace.provenance(table), {}
         for name, (rank, value) in last_writes.items():
             is_default = same_value(value, defaults[name])
+            # Estimate the row's insert from its first logged event and its oldest cell, which `newest([])` returns.
             is_inserted = written_ms(rank) <= written_ms(min(events[0].rank, self._stored.newest([])))
             if (is_inserted and (is_default or value is None)) or (is_default and provenance.came_with_migration(rank)):
                 continue  # the cell's initial value
