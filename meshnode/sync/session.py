@@ -466,7 +466,7 @@ class SyncSession:
         effects.extend(self._send_requests(self._requested))
         effects.extend(self.requests(self._state.requests, now_ms))
         if self._uses_offers:
-            # The smaller site id offers sooner.
+            # The smaller site id offers sooner, so that the two sides do not offer each other the same events.
             self._started_sender().enable_offers(first=self._greeting.site < self.peer)
         live = FEATURE_LIVE in self._features
         effects.extend(self._started_sender().hello_received(hello.inbound, now_ms, live=live))

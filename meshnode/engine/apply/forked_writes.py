@@ -61,7 +61,7 @@ class _Fork:
         self._there = RowHeads(each for each in row.writes if each.rank in returned)
 
     def hidden_writes(self, column: str) -> Iterator[Write]:
-        """Yield the writes to a column that are not listed only because the other copy falsely includes them."""
+        """Yield each copy's writes to a column that would be conflicts, had the other not falsely included them."""
         for write in self._there.heads(column):
             if write.rank in self._new and self._first_to_hide(write, self._here, column):
                 yield write
@@ -101,6 +101,7 @@ class _Fork:
         edits = (each for each in self._here.writes if each.kind is Kind.UPSERT)
         if not any(_includes_as_own(each, delete, column) for each in edits):
             return None
+        # Leaving out the other copy's writes gives the value that this copy showed.
         shown = RowHeads(each for each in self._row.history(column) if each.rank not in self._returned).winner(column)
         return shown if shown is not None and shown.cells.get(column) is not None else None
 
@@ -131,7 +132,10 @@ class _Fork:
 
 
 def _stands_for(other: Write, write: Write, column: str) -> bool:
-    """Return whether `other` leaves nothing of a write to list. Only values can tell, since its claims may be false."""
+    """Return whether `write` needs no conflict with `other`, because the column would lose no value.
+
+    Values are compared, because after a fork `other` may claim to include a write that it has never seen.
+    """
     if other is write or column not in write.cells:
         return True
     # Two equal increments both count.
@@ -141,6 +145,7 @@ def _stands_for(other: Write, write: Write, column: str) -> bool:
 def _is_increment(write: Write, column: str) -> bool:
     """Return whether a write is a user's edit of a number under a merge rule, rather than the result of a merge."""
     claim = write.claim(column)
+    # A claim is the write's ancestry in one column. It has `parents` only if that column has a merge rule.
     is_edit = claim is not None and claim.parents is not None and not claim.is_write_back
     return is_edit and isinstance(write.cells[column], int | float)
 
@@ -162,9 +167,10 @@ def keep_hidden_values(context: Context, tx: Tx, first: int) -> None:
     returned, removed_up_to = ReturnedPositions(tx), own_events.removed_up_to(tx)
     published = pauses.of_site(tx, context.site)
     new_by_row: dict[tuple[int, bytes], dict[Rank, Pause | None]] = {}
-    start = first  # ranges also cover other sites' events, so that they merge
+    start = first  # each range also spans other sites' events, so that consecutive ranges join into one
     for position, table_no, event in events:
-        # Among the removed events, only a pause tells a lost one from one that this store has had before.
+        # Up to `removed_up_to`, this copy may have signed the event and removed it since. It is known to be the other
+        # copy's only if it is dated within a pause.
         pause = pauses.containing(published, event.hlc) if event.hlc <= removed_up_to else None
         if pause is not None or event.hlc > removed_up_to:
             new_by_row.setdefault((table_no, event.key_bytes), {})[event.rank] = pause
@@ -215,6 +221,7 @@ def _changes_for_row(
     for name in columns:
         for write in fork.hidden_writes(name):
             parent = lookup_values(tx, context.sites, {parent_name([name]): write.rank})  # only a foreign key has one
+            # The change sets no cell. With UNSEEN, the lost value replaces none of the cell's other writes.
             yield LocalChange(
                 entry.schema,
                 entry.name,

@@ -251,6 +251,7 @@ def rename_column(tx: Tx, entry: TableEntry, old: str, new: str) -> None:
         if conflict.column is None and (ours, theirs) == (conflict.ours, conflict.theirs) and old not in conflict.cells:
             continue  # a conflict with a delete, in which this column plays no part
         column = None if conflict.column is None else new
+        # Use the same ranks as the old ID did. They are unknown only if the record is damaged.
         ranks = conflict.identifying_ranks(entry) or (ours.rank, theirs.rank)
         new_id = derive_id(entry.schema, entry.name, conflict.key_bytes, column, *ranks)
         cells = _packed_cells(with_current_names(conflict.cells, {old: new}))

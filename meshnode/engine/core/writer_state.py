@@ -85,7 +85,7 @@ class NewestClocks:
         return self._newest[site_no]
 
     def observe(self, site_no: int, hlc: Hlc) -> None:
-        """Record an event that this transaction appends to the log."""
+        """Record an event that this transaction appends to the log. `get` must have loaded the site's clock first."""
         before = self._newest.get(site_no)
         if before is None or hlc > before:
             self._newest[site_no] = hlc

@@ -110,7 +110,9 @@ def advance(
             outbound = stager.with_cursors(outbound)  # only filtered events were passed, so no ack is needed
         if _is_worth_writing(before, outbound, at_once=more or stager.passed_known_event):
             outbound_stream.write_outbound(tx, stream, outbound)
-        delayed, seen_to = stager.delayed_authors, stager.seen_to  # before other jobs join this transaction
+        # These are the authors whose offers wait, and the log position that was scanned for offers. Read them now,
+        # because other jobs may join this transaction and extend the log.
+        delayed, seen_to = stager.delayed_authors, stager.seen_to
         claims = (
             claimable(context, tx, offered, delayed) if watermarks and stager.may_report and fault is None else None
         )
@@ -210,6 +212,7 @@ def queue_answer(context: Context, peer: bytes, path: str, request: Request, *, 
         last = context.next_position - 1
         names = request.schema or WILDCARD, request.table or WILDCARD
         wanted = BackfillSelector(*names, request.site or b"", covering=bool(request.covering), own=True)
+        # `passed` says how far the stream has sent this node's events and other sites'. It sends later ones itself.
         relayed_to = last if offers else passed.others
         backfills.add(tx, stream, wanted, passed=passed.own, passed_others=relayed_to, last=last)
         if request.site is None:  # it asks for tables, rather than for one author's events
@@ -292,6 +295,7 @@ def _settle(
         confirm_possible(context, tx, stream, acked)
     last = matched[-1][0]
     outbound_stream.remove_staged(tx, stream, last.no)
+    # `replaces` lets the peer continue from an earlier epoch. An ack in this epoch makes that unnecessary.
     return replace(outbound.after([last]), settled_no=last.no, settled_digest=last.digest, replaces=())
 
 

@@ -72,6 +72,7 @@ def record(context: Context, tx: Tx, entry: TableEntry, rename: Rename) -> None:
     shape, progress = shapes.read(tx, table_no)
     if shape is not None:
         columns = {new if name == old else name: declared for name, declared in shape.columns.items()}
+        # An alias maps a name in events to its column. `new` is now the column's own name, so it needs none.
         aliases = tuple((name, new if column == old else column) for name, column in shape.aliases if name != new)
         shapes.write_shape(tx, table_no, shape._replace(columns=columns, aliases=aliases))
     # `names` is None if the update covers every column.

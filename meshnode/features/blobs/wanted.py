@@ -123,6 +123,7 @@ def unfinished_reason(tx: Tx) -> str:
 
 def count_awaited(tx: Tx) -> int:
     """Count the needed blobs. If all have arrived but a row has yet to be updated with one, return 1."""
+    # Progress reports publish this count, and 0 would tell the members that this device's rows are complete.
     return len(needed_blobs(tx)) or int(references.exist(tx) and _rows_due(tx))
 
 

@@ -46,6 +46,7 @@ def write_choice(workspace: Workspace, entry: Entry, choice: Side | Values, move
         cells = chosen_cells(workspace.context, workspace.tx, entry.record, choice)
     else:
         cells = {entry.column: choice.value} if isinstance(choice, Side) else choice
-    # A decision is published in an event of the old key, and a lone delete would hide the key change.
+    # The decision must travel in an event of the old key, so that key is deleted again. `mark` pairs the delete with
+    # the write, so that other devices still see a key change.
     delete = workspace.tables[moved[0]].change(queries.key_of(entry.row[1]), None)
     return key_changes.mark(workspace, moved, delete, write_version(workspace, moved, cells))

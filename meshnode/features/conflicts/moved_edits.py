@@ -89,6 +89,7 @@ def _has_inserted_separately(heads: RowHeads, site: bytes, move: Write) -> bool:
     for write in own:
         for name in write.cells:
             has_seen_other = any(each.site != site and each.rank in write.included(name) for each in upserts)
+            # If either side has seen a write of the other, they were writing to one row.
             if has_seen_other or write.rank in move.included(name):
                 return False
     # An edit of an unset column includes nothing either, but it shares no column with the row's first write.
@@ -125,6 +126,7 @@ class MovedRow:
     def _load(self, ranks: Mapping[str, Rank]) -> Values:
         """Return the edits' values, with the cells that identify their parents. Raises UsageError."""
         tx, references = self._workspace.tx, self._table.app.references
+        # A foreign key's `cell` identifies the parent. Read it from the edit's event, or clear it if that has none.
         parents = {each.cell: ranks[name] for each in references for name in each.columns if name in ranks}
         cells = large_values.load_available(tx, lookup_values(tx, self._workspace.context.sites, {**ranks, **parents}))
         if ranks.keys() - cells.keys():

@@ -96,7 +96,8 @@ class WriteBacks:
         """Merge rows as they are queued, until cancelled."""
         storage = self._runtime.storage
         while True:
-            seen = await storage.write(lambda engine: engine.context.pending.merges)  # so those changes are committed
+            # Read the count of queue changes on the writer thread, so that all the counted ones are committed.
+            seen = await storage.write(lambda engine: engine.context.pending.merges)
             try:
                 await self.finish()
                 is_empty = not await storage.read(merge_queue.count)
@@ -205,6 +206,7 @@ def _add_cell(tx: Tx, plan: _Plan, cell: _Cell) -> None:
     plan.cells.append(cell)
     sides = (cell.winner, *cell.losers.values())
     plan.editors.update(clock[SITE_OF_RANK] for each in sides for clock in each.latest_edits(cell.name))
+    # Merging reads the winner's value, and the values before and after each edit that the winner lacks.
     values, merged = [cell.winner.cells[cell.name]], cell.winner.included(cell.name)
     for loser in cell.losers.values():
         values += [value for edit in cell.history.missing_edits(loser, merged) or () for value in edit]
@@ -261,6 +263,7 @@ def _check_file_accepts(tx: Tx, files: Files, table_no: int, change: LocalChange
     The store's own table lacks those constraints. A delete needs no check.
     """
     if change.columns and (row := queries.Table(tx, change.schema, change.table).get(change.key)):
+        # Cells that a delete has cleared are left out, so that the check uses the file's defaults for them.
         written = {name: value for name, value in row.columns.items() if name not in row.cleared}
         if files.refuses_edit(table_no, {**change.key, **written}, change.columns):
             raise UsageError("the merged row breaks a constraint of its file")

@@ -69,6 +69,7 @@ class WatermarkChecker:
         site, schema, table = name
         claims = f"it claims {clock_text(group.applied)}"
         faults = []
+        # `reached` is where the watermark would be if nothing stalled it, so it is an upper bound.
         if group.applied > group.reached:
             faults.append(f"{claims}, but nothing beyond {clock_text(group.reached)} was reached")
         if site == self._own and group.applied > self._clock:

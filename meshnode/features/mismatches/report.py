@@ -82,6 +82,7 @@ def _own_tables(mesh: MeshSnapshot, published: Tables) -> tuple[Tables, set[str]
     tables = {name: each for name, each in published.items() if each.removed}
     unusable, adopted = set(), pending_rows.adopted_tables(mesh.tx)
     for entry, table in queries.registered_tables(mesh.tx):
+        # A definition has `file` only if it was published for a table of an adopted file.
         in_file = published.get(entry.text)
         if not isinstance(table, ReplicatedTable):
             unusable.add(entry.text)

@@ -568,6 +568,7 @@ class Network:
             link = await self._transports.dial(address, alpn=ALPN_SYNC, expect_site=expect_site, on_proven=on_proven)
         except TransportError as error:
             peer = error.site or expect_site
+            # RETIRED may mean either side. Unless the peer is the retired one, it claims that this device is.
             if error.code is CloseCode.RETIRED and peer is not None and self._membership.retired(peer) is None:
                 self._on_retirement_claim(peer)  # a refusal during the handshake carries no proof
             raise

@@ -133,6 +133,7 @@ class TableService:
         def change(context: Context, tx: Tx) -> None:
             before = catalog.version_now(tx)
             set_indexes(tx, context.env.sqlite, name, indexes)
+            # `seen` is the schema as last checked. If it predates `before`, another change still needs a rescan.
             if catalog.version_now(tx) != before and (seen := catalog.read_seen(tx)) and seen.version == before:
                 catalog.write_seen(tx, catalog.read_now(tx))  # no table has changed, so none needs a rescan
 
@@ -181,6 +182,7 @@ class TableService:
         # With a `base`, the row that the caller had read, only the columns that differ from it are written.
         if base is not None:
             return await self.write_rows([untyped_write(table, Intent.PUT, key, columns, base)])
+        # If the row was deleted, `marking_inserts` makes peers take this for a new row, not an edit of the old one.
         return await self._put_rows(table, [RowChange(key=key, columns=columns)], marking_inserts)
 
     async def remove(self, table: str, key: Values) -> Receipt:

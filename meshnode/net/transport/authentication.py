@@ -146,6 +146,7 @@ class Authenticator:
             self._refuse_self(connection, peer)
         else:
             admission = self._classify(peer.site, peer.public_key, alpn, connection.opened_by_us)
+            # A retired device that dials in to sync is accepted, so that it can be sent the proof of its retirement.
             if admission is Admission.RETIRED and (alpn in PAIRING_ALPNS or connection.opened_by_us):
                 self._refuse(connection, peer, CloseCode.RETIRED, _RETIRED)
             elif admission is Admission.REFUSED:

@@ -96,8 +96,8 @@ def _replacement(db: sqlite3.Connection, edit: Edit) -> Values | None:
     """Return the row that inherits the unsynced columns of one that an edit deletes from the file, or None."""
     if edit.after:
         return edit.after if edit.moves else None  # it is deleted and inserted again, or else only updated
-    # A table's only row holds settings, and stays the same row when the mesh's replaces that of a new file.
-    # Otherwise it is the `successor`, the row that takes over this one's references, if any.
+    # A table with one row is taken to hold settings. If that row is deleted, as in a new file, the mesh's row with the
+    # same key inherits from it. Otherwise the `successor` does, which takes over this row's references.
     second_row = f"SELECT 1 FROM {edit.table.quoted} LIMIT 1 OFFSET 1"  # noqa: S608
     return edit.before if edit.deleted and not db.execute(second_row).fetchall() else edit.successor
 
@@ -174,6 +174,7 @@ def _put_first(db: sqlite3.Connection, edit: Edit, rowid: int) -> None:
 def _restore_local(db: sqlite3.Connection, edit: Edit) -> None:
     """Undo what triggers have done to the local values of a row that they took for a new one."""
     table, local = edit.table, edit.local or {}
+    # `read_local` finds the row by the key in `before`, and the row now has the key in `after`.
     current = read_local(db, edit._replace(before=edit.after), table.local)
     if names := differing(current, local, current.keys() & local.keys()):
         _assign(db, table, edit.after or {}, {name: local[name] for name in names})

@@ -138,6 +138,7 @@ def record_fillers(workspace: Workspace, table: BoundTable, until_ms: int) -> No
             is_edited = not {*change.written, *change.unproven}.issubset(binding.added)
             rows[is_edited] += 1
             filled.update((is_edited, name) for name, value in fillers.items() if same_value(file_row.get(name), value))
+    # Use the counts of the unedited rows if there are any. A single row cannot show that a value is a filler.
     all_edited = not rows[False]
     found = {name: (until_ms, rows.total() > 1 and filled[all_edited, name] == rows[all_edited]) for name in fillers}
     bindings.save(workspace.tx, table.no, workspace.file_no, replace(binding, filled={**binding.filled, **found}))

@@ -108,7 +108,7 @@ class RuntimeTables:
         """
         session, patterns = self._session, self._session.options.profile.create
         if patterns or session.state.runtime_tables or self._of_members:
-            # A renamed table comes from a migration, and a `created` one from the node itself.
+            # Skip tables that a migration renamed or `table add` created: neither is a runtime table.
             names = {each.app.name for each in session.tables} - {*session.options.renamed, *session.options.created}
             self._objects = peer_sql.read_objects(db, [name for name in names if peer_sql.matches(patterns, name)])
             session.update(self._identify)

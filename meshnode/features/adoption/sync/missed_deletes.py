@@ -30,7 +30,8 @@ def note_gap(tables: Iterable[str], synced_ms: int, workspace: Workspace, state:
     """Remember that deletes in these tables may have been missed since the checkout at `synced_ms`."""
     known = state.gap or CaptureGap([], 0, 0)
     names = sorted({*tables, *known.tables})
-    hidden = frozenset() if state.released_position is None else known.hidden  # they are as of the release
+    # A released file cannot have deleted the rows that were hidden at its release.
+    hidden = frozenset() if state.released_position is None else known.hidden
     state.gap = CaptureGap(names, max(synced_ms, known.synced_ms), workspace.now_ms, hidden=hidden)
 
 

@@ -144,6 +144,7 @@ class _Series:
         """
         token = self._token
         # In a clash over an id the lower token wins, so a younger row would only lose the number again.
+        # A number that is not an id has no token to compare, so it is passed on only if no other row wants it.
         can_keep = all(token and earlier.base.values[token] < each.base.values[token] for each in losers)
         return can_keep and holder.key not in self._pinned and earlier.claimed_ms <= holder.claimed_ms
 
@@ -168,6 +169,7 @@ class _Series:
             return _Claimant(number, token_keys.born_ms(base.values[self._token]), key, author, base)
         if (stored := store_rows.load(self._tx, self._table, key)) is None:  # not signed yet
             return _Claimant(number, 0, key, b"", base)
+        # If the rule lists no columns, use all those that a unique index reads.
         rank = stored.newest(self._rule.names or self._table.app.claimed)
         return _Claimant(number, store_rows.written_ms(rank), key, rank[SITE_OF_RANK], base)
 

@@ -339,6 +339,7 @@ class _Attempt:
                 # Keys that refer to each other can pass values round for ever.
                 if is_orphan or mapped in self._mappings[row]:
                     row.hidden = Hidden.ORPHAN
+                    # After a clash, the row may be an orphan only because that clash hid its parent.
                     row.is_disturbed |= self._has_clashed
                     parents.append(row)
                     continue
