@@ -161,7 +161,9 @@ class RowHeads:
             if write.rank not in included:
                 yield write
             elif write.kind is Kind.DELETE and write.carrier is None and write.claims is not None:
-                continue  # its carrier may have been compacted, and the default would include too much
+                # Its carrier may have been compacted. The claim that it has without one covers all of its author's
+                # earlier writes in that period (profile §27.2), which may be too much.
+                continue
             if write.claims is None or write is history[-1]:
                 return  # a write without ancestry includes all earlier ones
             included |= write.included(column)
@@ -261,9 +263,12 @@ class RowHeads:
     def _is_delete_unseen(self, column: str) -> bool:
         """Return whether the row has a delete that no write to this column includes.
 
-        Normally only the last delete counts. But bringing a row back begins with a delete too, so an earlier one counts
-        if a user chose it over the row. It also does if a later delete includes it in general but not in this column,
-        which is how a repair that brings back a deleted parent keeps the conflict listed.
+        Normally only the last delete counts. But bringing a row back begins with a delete too, so an earlier one also
+        counts in two cases:
+
+        - A user chose it over the row (`is_deliberate`).
+        - A later delete includes it in its general claim (under None), but not in this column. A repair that brings
+          back a deleted parent does this to keep the conflict listed.
         """
         return any(
             each is self._deletes[0] or each.claims[None].is_deliberate or each not in self.heads(None)

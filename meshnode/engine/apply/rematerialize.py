@@ -132,7 +132,7 @@ class Rematerializer:
             shown = self.shown(update.key)
             merge = self._row_to_write(update, shown)
             if merge is not None:
-                # The writer rewrites a previously withheld row in full, so present every row as one.
+                # The writer rewrites a previously withheld row in full, so pretend that every row was withheld.
                 reason_before = _REBUILT if update.reason is None else update.reason
                 lost = self._null_lost_columns(update, merge)
                 writes.append(MergedRow(update.key_bytes, update.key, merge, reason_before, lost=lost))
@@ -228,6 +228,7 @@ class Rematerializer:
                     # A NOT NULL column that was never written or cleared by a delete holds its default.
                     fits = is_default or name not in ranks_before
                 else:  # keep a value that the application put in a column with no events
+                    # The cell should be NULL if it holds the SQL default, or the value of an event that no longer wins.
                     fits = value is None or not (is_default or name in ranks_before)
                 if not fits:
                     return False

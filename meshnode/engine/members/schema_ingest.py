@@ -24,7 +24,8 @@ def add_schema_records_untrusted(
 ) -> tuple[int, int]:
     """Store the valid records that are new. Return how many were stored and how many were dropped.
 
-    None is rejected for a retry. An unknown signer's records come again with the request for its events.
+    The peer is never asked to retry a record. An unknown signer's records are dropped, and arrive again when this node
+    requests that signer's events.
     """
     added = dropped = 0
     for data in records:

@@ -21,8 +21,8 @@ A file starts as unknown when it is adopted, and again when it is restored or re
 in any state, with the reason in `FileState.problem`. It has no rounds after `lifecycle.release`.
 
 A *note* is a trigger's record of a write. A *checkout* writes the store's changes to the file, and gives both a new
-*position*. The *base* is the store's record of the file's rows. A *forgotten* row is one that must be erased
-everywhere. A *changeset* is the events of one transaction. A *run-time table* is one that the application creates
+*position*. The *base* is the store's record of the file's rows. A *forgotten* row is one that must be erased from
+this device. A *changeset* is the events of one transaction. A *run-time table* is one that the application creates
 during use.
 """
 
@@ -181,12 +181,13 @@ class WorkingCopy:
         """Run one round on the open file, in the order of the table above."""
         session = self.session
         define_collations(db, session.options.profile.collations)
-        # If so, only the application's writes can be new, and the preparation is skipped.
+        # With an unchanged store and the same file, only the application's writes can be new, so skip the preparation.
         only_writes = store_unchanged and session.inode == session.state.inode  # the snapshot checks the rest
         if not only_writes:
             self._preparation.run(db, self._sign_all)
             self._roots.follow(db)
-        is_new = session.state.existing is Existing.NEW  # its position must move on, to show that it was replaced
+        # NEW means that the mesh's rows replace the file's. The file then needs a new position, to record that.
+        is_new = session.state.existing is Existing.NEW
         version, was_behind = session.state.version, session.is_behind
         with self._snapshot(db):
             newest = app_file.last_note(db)
@@ -206,7 +207,8 @@ class WorkingCopy:
             self._sign_all()
             session.run(lambda workspace: announce.end_migration(workspace, workspace.now_ms + 1))
         if is_migrated and was_behind:
-            # Rows are about to stop waiting, but the tool may still be at work, as Django is with its permissions.
+            # Rows that waited for this migration can now be written, but the migration tool may not have finished.
+            # Django, for example, inserts its permissions afterwards.
             session.wait_until_quiet(db, RECENT_MS / 1000)
             return Step(more=True)
         if session.schema_generation != session.state.schema_generation:  # a member has published a schema change
@@ -233,7 +235,7 @@ class WorkingCopy:
         plan = self._check_out(db, force=force, only_writes=only_writes)
         if session.state.erase and not (plan.more or plan.delayed):
             self._erase(db)  # only after the last checkout, when the forgotten rows have left the file
-        if plan.delayed:
+        if plan.delayed:  # some rows wait for the rest of their changeset
             return Step.waiting(Wait.CHANGESET, more=plan.more)
         drop_postponed = False
         if not plan.more:  # a table that another member dropped can go only after its rows have
@@ -332,7 +334,10 @@ class WorkingCopy:
         return self._may_have_unsigned
 
     def _sign_page(self, workspace: Workspace) -> Signed:
-        """Sign a page of rows. After the last page, record its clock and time: it may turn out to be a migration's."""
+        """Sign a page of rows, and after the last page record when it was signed.
+
+        If the file's version changes soon afterwards, these writes may be part of that migration.
+        """
         clock, signed = workspace.context.clock, signing.sign(workspace)
         if signed.events and not signed.more:
             self.session.signed.append((clock, workspace.context.env.wall_ms()))
@@ -478,7 +483,8 @@ class WorkingCopy:
             state.erase = False
             erasure_store.record_erasure(workspace.tx, erasure_store.REWRITE)
 
-        with app_file.open_file(self._path) as other:  # `db` has no triggers, and VACUUM must copy them
+        # VACUUM must copy all triggers, but a checkout gives `db` a private schema that lacks some of them.
+        with app_file.open_file(self._path) as other:
             # Do not rewrite the file if the node's stand-ins for the application's collations sort differently.
             index_order.check(other, self.session.options.profile.collations)
             try:

@@ -109,9 +109,9 @@ class UnwrittenCells:
             elif not column.not_null:
                 defaults[name] = None
         for each in self._file_columns:
-            # A filler is the value that a migration gave every existing row, so it overrides the default. Older nodes
-            # left nulls out of an insert, so the default applies only under NOT NULL or in a table with tokens, which
-            # they never wrote.
+            # A filler is the value that a migration gave every existing row, so it overrides the default.
+            # Otherwise an unwritten cell normally means null, because older nodes left nulls out of an insert. That
+            # cannot be so under NOT NULL, or in a table with a token in its key, which those nodes never wrote.
             uses_default = each.filler is None and (each.not_null or table.has_token)
             value = each.default if uses_default else each.filler
             if value is None and each.not_null:

@@ -119,6 +119,7 @@ class Rebuilder:
     def _restore_meta(self, tx: Tx, incarnation: bytes) -> None:
         """Restore the mesh id, site, clock and policy. Raises StoreError if the mesh can no longer be identified."""
         stored: dict[str, Any] = {}
+        # `verified` includes rows from orphaned pages, which may be another table's. Only known names are used below.
         for row in self._source.rows(tx, "meshnode_meta", verified=True):
             stored.setdefault(row["name"], row.get("value"))
         for name, in_manifest in ((meta.MESH_ID, self._manifest.mesh_id), (meta.FOUNDER, self._manifest.founder)):
@@ -188,6 +189,7 @@ class Rebuilder:
 
     def _restore_records(self, context: Context, tx: Tx) -> None:
         """Verify and store the membership and schema records. Raises StoreError if they do not name this device."""
+        # `verified` includes rows from orphaned pages. `add_records` checks their signatures.
         stored = (row.get("record") for row in self._source.rows(tx, "meshnode_records", verified=True))
         schema = (row.get("record") for row in self._source.rows(tx, "meshnode_schema_records", verified=True))
         records = [data for data in chain(self._manifest.records, stored, schema) if type(data) is bytes]

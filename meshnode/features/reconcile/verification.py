@@ -179,7 +179,7 @@ async def _repair(storage: Storage, initiator: ComparisonInitiator, outcome: Out
             for each in expected_from_peer
         )
         in_flight = tx.execute("SELECT 1 FROM meshnode_staged WHERE site_no = ? AND path = ? LIMIT 1", stream.key)
-        # An event to resend is first in the resend queue, whose length is [0], and then in flight.
+        # An event waits in the resend queue, and is then in flight until acknowledged. Item 0 is the queue's length.
         return reoffers_of(tx, stream)[0] == 0 and in_flight.fetchone() is None and all(arrived)
 
     loop = asyncio.get_running_loop()

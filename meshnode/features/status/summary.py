@@ -106,11 +106,12 @@ def _data_problems(status: Status) -> Iterator[Problem]:
         name = PurePath(file.database).name
         if file.state == states.PAUSED:
             yield Problem("database paused", f"{name} is paused: {file.problem}")
-        for line in file.versions_here:
+        for line in file.versions_here:  # differences in application versions that this device can fix
             yield Problem(states.VERSIONS_DIFFER, f"{name}: {line}.")
     for table, why in status.unusable.items():
         yield Problem("table cannot sync", f"Table {table} cannot sync: {why}")
-    not_adopted = {table for database in status.available for table in database.tables}  # by the user's choice
+    # `available` lists other members' databases that the user has not adopted here, so their tables are no problem.
+    not_adopted = {table for database in status.available for table in database.tables}
     for table, held in status.waiting.items():
         if table not in status.unusable and table not in not_adopted:
             yield Problem("table missing", f"{pluralize(held, 'event')} held for missing table {table}.")

@@ -125,6 +125,7 @@ def write_rows(context: Context, tx: Tx, writes: Sequence[RequestedWrite]) -> li
     plan = _Plan(context, tx)
     changes = [change for each in writes for change in plan.changes(each)]
     # Two edits of a cell with a merge rule are combined into the later one, which can leave the earlier one empty.
+    # A change without a `view` is not such an edit. It stays even without columns, as a delete must.
     changes = [each for each in changes if each.columns or each.view is None]
     events = write_changes(context, tx, changes, changeset=True) if changes else []
     # Record conflicts with the values that were overwritten unseen. That needs the new events, so it comes last.
@@ -303,7 +304,8 @@ class _Plan:
             )
         # This makes the write wait for the merge, so that the caller reads back both its edit and the missed one.
         self._context.pending.stale_edits += not rule_columns.isdisjoint(stale)
-        # The base shows only the winners, so the edit ends no conflict.
+        # The `view` says what the caller had seen. A base shows only the winners, so the edit ends no conflict.
+        # `edits=None` marks every column as a user's edit.
         change = replace(change, columns=columns, view=View(stale, edits=None))
         return _with_defaults(change, table.destination, before.row, write)
 

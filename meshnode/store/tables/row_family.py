@@ -100,7 +100,10 @@ class RowFamily:
         return list(found)[1:]
 
     def repeated_deletes(self, row: RowId, delete: Rank) -> list[Rank]:
-        """Return a delete and its author's directly preceding ones. Signing a lost value deletes a row again."""
+        """Return a delete and its author's directly preceding ones.
+
+        An author deletes a deleted row again when it signs a value that lost to the delete (profile §27.1).
+        """
         earlier = (event for _, event in reversed(event_log.of_row(self._tx, *row)) if event.rank < delete)
         repeated = takewhile(lambda event: event.columns is None and event.site == delete[SITE_OF_RANK], earlier)
         return [delete, *(event.rank for event in repeated)]

@@ -88,6 +88,7 @@ def move(db: sqlite3.Connection, roots: Roots, synced: Sequence[AppTable]) -> No
             ((encoding,),) = db.execute("PRAGMA encoding").fetchall()
             db.create_function("meshnode_moved", 2, partial(_moved, old, root, encoding))
             app = by_name.get(table)  # None if the table does not sync
+            # `count_rows` counts a repeated key once, so the count drops if two paths become one key.
             distinct_keys = app and app_file.count_rows(db, app)
             try:
                 _update(db, table, column)

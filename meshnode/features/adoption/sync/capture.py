@@ -183,8 +183,9 @@ class Capture:
         """
         table, binding = self._table, self._binding
         changed = differing(values, before.file_row, table.app.columns)
-        # `mapped` has the ids that a checkout wrote in another form, which an edit replaces. An edit also ends the
-        # row's exemption from an `undeclared` unique rule on that column, one that the file has no index for.
+        # `mapped` has the ids that differ between the file and the mesh. Editing a column drops its entry.
+        # `undeclared` are the profile's unique rules that no index enforces. A row can be exempt from one until a
+        # column of that rule is edited.
         after = replace(
             before,
             kept={**before.kept, **{name: values[name] for name in changed}},
@@ -268,6 +269,7 @@ class Capture:
             or (values[name] is None and name in defaults)  # they would show the default
             or (name in changed and not same_value(values[name], implied.get(name)))
         ]
+        # Any new column may have been filled by a migration. If the snapshot has one, it may explain the others too.
         return (old, new) if self._migration is None else ([], [*old, *new])
 
     def _save(self, row: RowId, before: BaseRow | None, after: BaseRow, at_ms: int) -> None:

@@ -94,7 +94,8 @@ def shared_cells(table: AppTable, duplicate: BaseRow, written: Values) -> Values
     """Return the part of a write to a shown row that its hidden duplicate needs, in order to remain a duplicate."""
     if not duplicate.merged:  # without a `merge` rule, the two must stay equal in every column
         return written
-    # Under a rule, only the unique columns count, with the internal cells for their parents and exemptions.
+    # Under a rule, only the unique (`claimed`) columns count. So do two kinds of internal cell: those that identify
+    # these columns' parent rows, and those that exempt the row from a unique rule of the profile.
     parents = (each.cell for each in table.references if not table.claimed.isdisjoint(each.columns))
     names = {*table.claimed, *parents, *(each.cell for each in table.undeclared)}
     return {name: value for name, value in written.items() if name in names}
@@ -316,7 +317,7 @@ class RowMerge:
         """Return the value that the shown row should get in a column, or CONFLICT if the user must choose."""
         hidden, shown = self._hidden, self._shown
         hidden_value, shown_value = hidden.base.mesh_row.get(name), shown.base.mesh_row.get(name)
-        if len(group := self._group(name)) > 1:  # a group is never merged, but may succeed the shown row's version
+        if len(group := self._group(name)) > 1:  # a group never merges, but replaces a version that it came from
             return hidden_value if hidden.has_had_version(shown, group) else CONFLICT
         rule = self._rules.get(name)
         if rule is MergeRule.LATEST or name not in shown.stored.values:
