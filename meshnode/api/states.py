@@ -63,7 +63,7 @@ def _remaining_work(peer: PeerView) -> str:
     if peer.blobs_behind:
         blobs = "large value or attachment" if peer.blobs_behind == 1 else "large values or attachments"
         parts.append(f"{peer.blobs_behind:,} {blobs} {outgoing}")
-    # `ahead` only shows that the peer has newer events. It gives their number (`incoming`) in a large transfer.
+    # `ahead` says that the peer has newer events. Their number, `incoming`, is known only in a large transfer.
     if peer.incoming or peer.ahead:
         parts.append(f"{pluralize(peer.incoming, 'event') if peer.incoming else 'changes'} to receive")
     return ", ".join(parts) or ("has not confirmed that it sent everything" if peer.awaits_backlog else "")

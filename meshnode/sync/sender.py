@@ -249,12 +249,12 @@ class Sender:
         """Send again from `expected` if that is staged; otherwise begin a new epoch (profile §8)."""
         if nak.epoch != self._epoch or self._opening is not None or self._stopped:
             return  # the nak is about an epoch that has been or will be replaced
-        if nak.expected <= self._settled_no:  # the peer has lost acknowledged frames, or with 0 the whole epoch
+        if nak.expected <= self._settled_no:  # the peer has lost acknowledged frames; 0 means the whole epoch
             self._schedule_epoch("genesis", now_ms)
         elif nak.expected <= self._known_no:
             if self._resend_from is None or nak.expected < self._resend_from:
                 self._resend_from = nak.expected
-        else:
+        else:  # the peer expects a frame that is not staged
             self._schedule_epoch("settled", now_ms)
 
     def request_untrusted(self, request: Request) -> bool:
@@ -423,7 +423,7 @@ class Sender:
         That epoch can be used as it is, whereas another restart would have to wait for the rate limit.
         """
         unknown_to_peer = self._peer_position is None or self._peer_position.epoch != self._epoch
-        # Only an epoch that starts at the settled cursor `_replaces` earlier ones.
+        # `_replaces` is empty for an epoch that starts at genesis.
         unused = self._settled_no == 0 and not self._replaces
         return unknown_to_peer and unused and rewind_wait_ms(self._rewound_ms, now_ms) > 0
 

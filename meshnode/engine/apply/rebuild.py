@@ -220,6 +220,7 @@ def frozen_state(state: RowState, horizon: Hlc, membership: Membership) -> RowSt
 
     def stays(rank: Rank) -> bool:
         hlc = hlc_of_rank(rank)
+        # `judge` returns None if the signer was allowed to write at that time.
         return hlc < horizon and membership.judge(rank[SITE_OF_RANK], hlc) is None
 
     return partial_state(state, stays)

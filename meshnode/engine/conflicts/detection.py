@@ -48,6 +48,7 @@ class ConflictDetector:
     """Collects a batch's candidate rows. `finish` examines them once the batch is in the log."""
 
     def __init__(self, context: Context, tx: Tx, *, local: bool, captured: bool = False) -> None:
+        """Start a batch. It is `captured` if it comes from an application's writes to an adopted file."""
         self._context = context
         self._tx = tx
         self._local = local  # whether the batch was written on this device
@@ -68,7 +69,8 @@ class ConflictDetector:
         if self._local or not _has_rank_of(before, self._own):
             return False  # a new conflict needs a remote event, and a write of ours in the row
         ranks = before.ranks().union(dict(ranked))
-        return None in map(self._periods.start, ranks)  # an event without a period has no ancestry
+        # `start` is None for an event signed at a time when its author recorded no ancestry.
+        return None in map(self._periods.start, ranks)
 
     @cached_property
     def _periods(self) -> Periods:

@@ -76,7 +76,7 @@ class BatchCache(Cache):
             return content
         events = offers.events_after(tx, position, peer_no, allowed, last, most, author_no=author_no)
         content = BatchContent(events, last)
-        # A batch *expires* once it holds an event that is older than the policy lets this node send.
+        # `expires` means that the policy limits the age of some of these events, so a cached batch could become stale.
         if events.positions and not allowed.expires and not tx.log_touched:
             self._keep(key, content)
         return content

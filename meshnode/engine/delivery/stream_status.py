@@ -115,7 +115,7 @@ def _dry_run(tx: Tx, stream: Stream, outbound: Outbound, staged: Sequence[Staged
     offers.records_after(tx, after_staged.record_cursor)
     offers.records_at(tx, resend_queue.due(tx, stream, resend_queue.RECORD, BATCH_EVENTS))
     offers.events_at(tx, resend_queue.due(tx, stream, resend_queue.EVENT, BATCH_EVENTS), allowed)
-    # With offers, own and relayed events are read separately, each from its own cursor.
+    # If the stream offers other sites' events before sending them, those and our own have separate cursors.
     own_no = own_number(tx) if after_staged.offers else None
     offers.events_after(tx, after_staged.cursors.own, stream.no, allowed, last, author_no=own_no)
     if own_no is not None:

@@ -164,5 +164,6 @@ def _logged(context: Context, tx: Tx, limit: Hlc) -> Iterator[OwnWrite]:
 def _writable_since(membership: Membership, site: bytes, limit: Hlc) -> Hlc:
     """Return the latest clock up to `limit` at which the site was admitted or regained write access, or else ZERO."""
     member = membership.by_site[site]
+    # `spans` are the periods in which the site may write. A start of None is unbounded.
     starts = [member.admitted_at, *(start for start, _ in member.spans() if start is not None)]
     return max((start for start in starts if start <= limit), default=ZERO)

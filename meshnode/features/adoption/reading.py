@@ -90,9 +90,10 @@ class FileReader:
                 state.missing = Missing.ASK  # the user's answer about missing rows applies only once
                 bindings.finish_scans(workspace.tx, session.file_no, scans)
             state.note, state.recount = newest, recount
-            if Scan.MATCH in scans.values():  # the answers about the existing rows have been used
+            if Scan.MATCH in scans.values():  # matching is done, so reset the answers and facts that guided it
                 if state.existing in (Existing.MERGE, Existing.NEW):
-                    state.gap = None  # such a file never had the mesh's rows
+                    # A gap is a time in which deletes went uncaptured. This file had none of the mesh's rows to delete.
+                    state.gap = None
                 state.existing, state.awaits_peer, state.pristine = Existing.COPY, False, False
                 state.note_before_match = state.released_position = None
                 state.was_ahead = False
@@ -271,12 +272,13 @@ class FileReader:
         `root_id` is the id of a root row that both sides have and that must not be renumbered, or None.
         """
         session, db = self._session, self._db
-        stamp = app_file.read_stamp(db)
+        stamp = app_file.read_stamp(db)  # has the time of the last checkout; None if the file lacks the node's tables
         largest = 0
         if table.has_blocks and app_file.has_rows(db, table.app):
             in_store = session.run(lambda workspace: table.largest_id(workspace.tx))
             largest = max(id_blocks.largest_id(db, table.app), in_store)
-        # Rows that need another id get it from this device's next id block, as the application still uses this one.
+        # A block is a range of ids reserved for this device. Rows that need another id get it from the next block,
+        # because the application still uses the current one.
         new_ids = filter(session.blocks.owns, count(session.blocks.next_block(largest + 1)))
         last = session.state.note_before_match  # the number and time of the last note captured under the old base
         captured = last[0] if last and app_file.last_note(db, last[0]) == last else 0  # a copy may reuse the number
@@ -291,7 +293,8 @@ class FileReader:
             yield from notes.values()  # the deleted rows
 
         self._read_with(matcher, table, rows())
-        # A delete cannot be signed while the store lacks its row. The gap makes it a conflict once that row arrives.
+        # A delete cannot be signed while the store lacks its row. Record that deletes may have been missed, so that
+        # it becomes a conflict once that row arrives.
         if matcher.lacks_deleted_row and stamp is not None:
             session.update(partial(missed_deletes.note_gap, [table.app.name], stamp.at_ms))
         # Ask the user if a renumbered id is also in a table's name, or in a column that may be an undeclared reference.

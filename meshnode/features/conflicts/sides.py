@@ -65,7 +65,8 @@ def candidates(causes: Causes, group: Group) -> list[Candidate]:
             by_identity.setdefault(identity, Candidate(entry, side, loaded[at], at == shown))
     ordered = sorted(by_identity.values(), key=lambda each: each.side.rank)
     if group.lead.kind is Kind.CELL and isinstance(group.lead.record, Conflict):
-        ordered.sort(key=lambda each: each.shown)  # a value that a restore lost is older than the event that carries it
+        # Put the shown value last. A value that a restore lost can rank higher, because a later event carries it.
+        ordered.sort(key=lambda each: each.shown)
     totals, seen = Counter(each.side.site for each in ordered), Counter[bytes]()
     for each in ordered:
         site = each.side.site
@@ -80,7 +81,8 @@ def _shown_index(causes: Causes, entry: Entry, loaded: Sequence[Side]) -> int | 
     record = entry.record
     if entry.kind is Kind.ORIGIN:
         return None if record.status is Status.OPEN else 0  # the chosen origin is stored first
-    if not isinstance(record, Conflict) and record.active:  # the file hides the first side
+    # A file's conflict is `active` while its first side is still hidden or invalid.
+    if not isinstance(record, Conflict) and record.active:
         return 1
     if entry.kind is not Kind.CELL:
         return None
@@ -157,6 +159,7 @@ def _format_delete_sides(causes: Causes, group: Group) -> list[CardSide]:
         now = causes.values(entry.row)
         # The write has no cells if its content is missing; the current values then stand in.
         cells = {**now, **(write.value if isinstance(write.value, dict) else {})}
+        # The row before this write, as it would be without its last delete.
         before = whole_rows.undeleted(
             each for each in whole_rows.history(causes.tx, *entry.row) if each.rank < write.rank
         )

@@ -171,6 +171,7 @@ class PairingMode:
         endpoint, self._endpoint = self._endpoint, None
         if endpoint is None:
             return
+        # Port 0 withdraws the announcement.
         self._network.announce_nearby(0)
         self._update_view(state=state, reason=reason, code="")
         self._closing = asyncio.get_running_loop().create_task(endpoint.close())

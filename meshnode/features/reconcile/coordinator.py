@@ -83,6 +83,7 @@ class ComparisonCoordinator:
     async def compare_rows(self, driver: SessionDriver) -> RowComparison:
         """Compare checksums with a peer once, and take the next step in repairing a difference."""
         try:
+            # First fetch the deleted rows that conflicts need. True means that this changed something or is unfinished.
             if await self._deleted_rows.fetch(driver):
                 return RowComparison(pending="the values of deleted rows in conflicts are being fetched")
         except MeshError as error:

@@ -143,7 +143,7 @@ class DeletedRowExchange:
         while todo and len(sites) <= FRONTIER_SITES:  # the most sites that a request can list
             page = _first_page(todo)
             answers = await self._exchange(driver, DeletedRequest(secrets.token_bytes(REQUEST_ID_BYTES), page, sites))
-            answered = list(zip(page, answers, strict=False))  # a full response covers only the first rows
+            answered = list(zip(page, answers, strict=False))  # a response may have room for only the first rows
             if not answered:
                 return False
             unfinished = await self._storage.transact(partial(_store_answers, driver.peer, answered), driver.peer)

@@ -72,6 +72,7 @@ def pending(
 ) -> list[tuple[TableEntry, Sweep]]:
     """Return the unfinished evictions. `unconfirmed` finds a table's first event that some member may lack."""
     with context.transaction() as tx:
+        # By table number, the `everything` flag that the eviction was started with.
         unfinished = pending_evictions.pending(tx)
         return [
             (entry, _eviction_sweep(context, entry, unconfirmed(tx, entry), everything=unfinished[entry.no]))

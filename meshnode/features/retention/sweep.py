@@ -244,8 +244,7 @@ class Sweep:
             return set()
         events = [each for _, each in event_log.of_row(tx, table.no, key) if each.columns]
         edits = [each for each in events if each.hlc >= since and merged & table.accepted(each.columns or {}).keys()]
-        # An edit's ancestry has one claim per column, whose `parents` are the clocks of the writes that it started
-        # from.
+        # Ancestry has one claim per column. Its `parents` are the clocks of the writes that the edit started from.
         claims = (claim for each in edits if each.ancestry for claim in decode_untrusted(each.ancestry).values())
         parents = {clock for claim in claims for clock in claim.parents or ()}
         return {each.rank for each in edits} | {each.rank for each in events if each.rank[:CLOCK_BYTES] in parents}
@@ -317,6 +316,7 @@ class Sweep:
         gaps = [each.gap for each in removals.values()]
         for reason in {gap.reason for gap in gaps}:
             alike = [gap for gap in gaps if gap.reason == reason]
+            # Events up to `until_ms` may be missing. The rest still give the right rows from `exact_from_ms` on.
             until_ms = max(gap.until_ms for gap in alike)
             exact_from_ms = max(gap.exact_from_ms for gap in alike)
             history_gaps.record(tx, entry, Gap(reason, until_ms, exact_from_ms, expected=self._expected))

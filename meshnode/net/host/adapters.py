@@ -58,7 +58,7 @@ def _device(path: Path, depth: int) -> Device:
 
 
 def _lower_devices(path: Path) -> list[str]:
-    """Return the names of an interface's lower devices."""
+    """Return the devices that an interface is built on, such as a bridge's ports or a VLAN's network card."""
     try:
         return sorted(each.name.removeprefix("lower_") for each in path.iterdir() if each.name.startswith("lower_"))[
             :PORTS

@@ -148,7 +148,8 @@ class LinkRegistry:
         evicted = link_to_evict(self._own_site, self._live, link.site, self._limit)
         if evicted is None:
             return True
-        may_evict = self._config.yields  # then a full node is normal, and needs no notice
+        # A node that `yields` gives its slots to closer members, so being full is normal and needs no notice.
+        may_evict = self._config.yields
         if may_evict and evicted != link.site:
             self._evict(evicted, "the connection slot is needed for a member with a closer site id")
             return True

@@ -139,10 +139,10 @@ def save(tx: Tx, groups: Iterable[Group]) -> None:
 
 
 def is_stalled(tx: Tx, group: Group) -> bool:
-    """Return whether the group has held events, or may have rejections recorded under UNTRACKED.
+    """Return whether the watermark must wait for held events, or for rejections recorded under UNTRACKED.
 
-    That pseudo table collects the rejections of a site's groups beyond the limit, which get no row. A group with a
-    nonzero watermark has its own row.
+    Only a limited number of a site's groups get a row. The rejections of the others share the pseudo table UNTRACKED.
+    A group with a nonzero watermark has its own row, so those rejections cannot be its own.
     """
     if held.has_held(tx, group.site_no, group.table_no):
         return True

@@ -113,7 +113,7 @@ def replay_later(tx: Tx, table_no: int, top: int) -> None:
 def compare_later(tx: Tx, table_no: int, top: int) -> None:
     """Schedule a row comparison for an unusable table, whose changes go unnoticed until it is usable again.
 
-    `top` is the end of the log. A rebuild in progress keeps its own position there, but visits the rows again.
+    `top` is the end of the log. A rebuild in progress keeps its own log position, and restarts at the first row.
     """
     stored, progress = read(tx, table_no)
     if stored is not None:  # without a stored shape, there is nothing to compare with

@@ -95,7 +95,7 @@ def transaction(db: sqlite3.Connection, *, write: bool = False) -> Iterator[None
     if write:
         allow_schema_edits(sqlite3, db)  # adding or removing AUTOINCREMENT edits `sqlite_master`
         db.execute("PRAGMA synchronous = EXTRA")  # FULL is not durable with a rollback journal
-        db.execute("PRAGMA secure_delete = ON")
+        db.execute("PRAGMA secure_delete = ON")  # a row that `forget` erases must not stay in free pages
     db.execute("BEGIN IMMEDIATE" if write else "BEGIN")
     try:
         yield

@@ -23,6 +23,7 @@ def find(db: sqlite3.Connection, table: AppTable, after: int | None = None) -> t
         return None
     terms, condition = table.key_index  # repeating the condition lets SQLite use the node's partial index
     if after is None:
+        # `uniques[0]` is the key. GROUP BY treats nulls as equal, but they do not repeat a key.
         not_null = " AND ".join(f"{term} NOT NULL" for term in table.uniques[0].terms)
         sql = (
             f"SELECT {terms} FROM {table.quoted} WHERE {condition} AND {not_null} GROUP BY {terms} HAVING count(*) > 1"  # noqa: S608

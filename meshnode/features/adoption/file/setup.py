@@ -135,6 +135,7 @@ def install(
     if lacking := list(filter(lacks_autoincrement, numbered)):
         db.execute("CREATE TABLE meshnode_sequence (no INTEGER PRIMARY KEY AUTOINCREMENT)")  # creates sqlite_sequence
         db.execute("DROP TABLE meshnode_sequence")
+        # ALTER TABLE cannot add AUTOINCREMENT, so edit the stored definitions.
         with _editing_schema(db):
             for table in lacking:
                 at = sql_text.autoincrement_offset(table.sql)

@@ -153,7 +153,8 @@ def check_moved_ids(state: FileState, table: str, moved: Iterable[object]) -> No
     is_first_capture = state.table_names is None
     if state.existing is not Existing.MERGE or not is_first_capture:
         return
-    # A table with one origin was created only here, and has not been joined with a member's.
+    # `objects` is empty if the file lacks the table. `origins` has an id for each creation of it, so a table with only
+    # one has not been joined with a member's.
     created_here = (name for name, each in state.runtime_tables.items() if each.objects and len(each.origins) == 1)
     named = identifiers_in(table, created_here)
     if found := sorted(named[str(each)] for each in moved if str(each) in named):

@@ -114,6 +114,7 @@ def _evidence_bits(rows: _Rows, former: str, name: str, default: Any) -> float:
     """
     counts: Mapping[Any, int] = Counter(new[name] for _, new in rows)
     commonest = max(counts, key=counts.__getitem__)
+    # A migration may have filled the new column with one constant, so matches of that value prove nothing.
     possible_fillers = (default, commonest) if counts[commonest] > 1 else (default,)
     pairs = [(old[former], new[name]) for old, new in rows if old.get(former) is not None]
     informative = [(old, new) for old, new in pairs if not (same_value(old, new) and new in possible_fillers)]

@@ -240,7 +240,10 @@ def _is_used(context: Context, tx: Tx, entry: TableEntry) -> bool:
 
 
 def is_copy(tx: Tx, entry: TableEntry) -> bool:
-    """Return whether a table of the store was created from the definition of another member's file."""
+    """Return whether a table of the store is defined by a member's adopted file.
+
+    This device's own file counts too, so callers first rule out the tables that are adopted here.
+    """
     # An unregistered table has not been created in the store.
     definitions = (each for _, each in schema_records.definitions(tx)) if entry.registered else ()
     return any((each.schema, each.table) == (entry.schema, entry.name) and each.file for each in definitions)

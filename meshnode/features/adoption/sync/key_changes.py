@@ -168,6 +168,7 @@ def _new_key(workspace: Workspace, table: BoundTable, key: bytes, tombstone: Ran
             return Fate.DELETED if new_key == key else new_key
     # A missing mark proves a plain delete only if its author writes marks, and the events are still in the log.
     definition = workspace.mesh.table(table.schema, table.name).by_site.get(tombstone[SITE_OF_RANK])
+    # `file` is None if the author has not adopted the table. Its deletes then count as plain ones.
     marks_changes = definition is not None and (definition.file is None or definition.file.marks_key_changes)
     return Fate.DELETED if before is not None and marks_changes else Fate.UNKNOWN
 

@@ -65,6 +65,7 @@ class Replacer:
         """Return a row's replicated key, and whether the store has the same values under it."""
         tx, table = workspace.tx, self._table
         keys = [mesh_key(workspace, table, values)]
+        # The key ends with a token that tells apart rows with the same id, and the file does not have it.
         if table.has_own_token:  # try each stored row with this id, and fall back on a key that none has
             keys = [*table.keys_like(tx, keys[0]), {**keys[0], table.key_names[-1]: _NO_SUCH_ROW}]
         for key in keys:

@@ -239,7 +239,7 @@ class _RowSigner:
         workspace, table = self._workspace, self._table
         entry = workspace.context.tables.entry(workspace.tx, table.schema, table.name)
         if entry.forgotten and held.is_forgotten(workspace.tx, *self._row):  # erased for good, so nothing is signed
-            if unsigned.action is Action.INSERT:
+            if unsigned.action is Action.INSERT:  # the outcome's base stays None, so the row is not tracked
                 workspace.notice(limits.UNSYNCABLE, table, "a forgotten row was written again and is not replicated")
             elif unsigned.action is not Action.DELETE:
                 self._outcome.base = replace(self._base, unsigned=None)  # the next checkout removes it
@@ -377,6 +377,7 @@ class _RowSigner:
         rules = self._table.app.undeclared  # those that no index enforces
         if rules and not payload:  # it may be queued only because a rule is new, which other rows may break too
             return False
+        # `rule.cell` exempts a row from a rule that the application itself has broken.
         is_exempt = rules and any(after.values.get(rule.cell) for rule in rules)
         return not is_exempt and current_rows.is_undisturbed(after, parents)
 
@@ -397,6 +398,7 @@ class _RowSigner:
             return False
         for reference, parent in parents.items():
             cells.update(self._parent_cells(reference, parent, {**own, **cells}, known=None))
+        # A value may be too large or otherwise unfit for one event.
         if not limits.are_ordinary(cells.values(), len(self._row[1])):
             return False
         outcome.changes.append(table.change(own, cells))
@@ -449,7 +451,9 @@ class _RowSigner:
                 payload[name] = value
             elif self._cell_wins(unsigned, stored, name, value):
                 payload[name] = value
-        for name in unsigned.reverted:  # a found null never wins, but this one has replaced a value
+        # `reverted` has the cells of a found row in which the file replaced a value that it had shown.
+        # A found null never wins, so one in such a cell is recorded as a conflict.
+        for name in unsigned.reverted:
             is_cleared = name in syncable and own.get(name) is None and stored.values.get(name) is not None
             if is_cleared and name not in payload:
                 self._contest(stored).record(name, None, stored.newest([name]))
@@ -469,7 +473,8 @@ class _RowSigner:
         if rival_rank is None and not is_edit and unsigned.action is Action.FOUND:
             rival_rank = stored.state.tombstone  # the value may be an old one, which a delete has cleared since
         if rival_rank is not None:
-            # A found row's base lacks the cells that its file has not shown, which must not pass for seen nulls.
+            # A found row's base lacks the cells that its file has not shown. A missing cell compares equal to a null
+            # in the store, so `cell_wins` would miss the conflict with that null.
             is_unseen = unsigned.action is Action.FOUND and name not in self._base.values
             if is_edit and is_unseen and stored.values.get(name) is None:
                 self._contest(stored).record(name, value, rival_rank)
@@ -554,7 +559,8 @@ class _RowSigner:
         workspace, binding = self._workspace, self._workspace.bindings[self._table.no]
         rules = workspace.merge_rules(self._table) if unsigned.action is Action.UPDATE else {}
         for name in (each for each in unsigned.unproven if rules.get(each) is MergeRule.SUM):
-            if name in self._base.values:  # only a migration that updated the whole column explains the change
+            if name in self._base.values:
+                # `swept_by` has the migrations that updated the whole column. Any other change may be a user's.
                 is_uncertain = workspace.version is None or workspace.version.id not in binding.swept_by.get(name, ())
             else:  # a new or renamed column, whose value here happens to equal another device's later edit
                 rank = stored.state.columns.get(name)
