@@ -82,7 +82,8 @@ class Membership(msgspec.Struct, frozen=True):
     def unsendable(self, now_ms: int, *, knows_voids: bool) -> frozenset[bytes]:
         """Return the ids of the records that a peer would reject or misread (profile §16).
 
-        A peer without feature `void` would apply cancelled records. Any other rejects them while they are future-dated.
+        A peer without feature `void` would apply cancelled records. A peer with that feature rejects them only while
+        they are future-dated.
         """
         # `void_ids` are the voids themselves. `voided` maps the records that they cancel to their issue times.
         if not knows_voids:

@@ -165,7 +165,8 @@ class AncestryWriter:
         view = change.view or self._default_view
         columns = change.columns or {}
         sums = (name for name, rule in table.merge_rules.items() if rule is MergeRule.SUM and columns.get(name))
-        # `edits` is None if a user set every column, as through the API. Otherwise the view names these sums.
+        # `edits` is None if a user set every column, as through the API. Otherwise `uncertain` lists the sums that an
+        # insert or a migration has set.
         return [name for name in sums if view.edits is None or name in view.uncertain]
 
     def _is_only_author(self, table: ReplicatedTable) -> bool:
@@ -276,7 +277,7 @@ class AncestryWriter:
     ) -> dict[str | None, Claim]:
         """Return what a change includes in each column that it writes, and in those whose conflicts it ends."""
         heads = self._heads(row, written, whole=change.columns is None or bool(view.stale))
-        # A delete replaces every column.
+        # A change without columns is a delete, which replaces every column.
         replaced: list[str | None] = [None, *heads.columns, *written] if change.columns is None else [*written]
         seen = self._seen_in_conflicts(row, heads, view, replaced)
         for column in replaced:
@@ -355,6 +356,7 @@ class AncestryWriter:
             conflict_id = id_of(row.entry, row.key, clash)
             is_touched = clash.column in (None, *replaced)
             is_named = conflict_id in view.settles or conflict_id in view.merges
+            # An ordinary write does not end a conflict in a column with a merge rule (profile §27.3).
             is_shown = view.sees_conflicts and clash.column not in row.table.merge_rules
             if not (is_named or (is_touched and (is_shown or conflict_id in dismissed))):
                 continue

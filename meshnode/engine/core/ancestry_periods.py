@@ -117,7 +117,7 @@ def by_own_range(
     def run_key(change: tuple[int, T]) -> int:
         nonlocal latest_ms
         latest_ms = max(latest_ms, change[0])  # the clock never goes back
-        return min(latest_ms, lost_ms or 0)
+        return min(latest_ms, lost_ms or 0)  # all changes after the lost events share one key
 
     runs = [iter(changes)] if lost_ms is None else (run for _, run in groupby(changes, run_key))
     for run in runs:
@@ -140,7 +140,7 @@ def _own_range(context: Context, tx: Tx, at_ms: int, lost_ms: int | None) -> Own
         Hlc(first_hlc.physical, first_hlc.logical - 1) if first_hlc.logical else Hlc(first_hlc.physical - 1, U64_MAX)
     )
     if lost_ms is not None and first_hlc.physical < lost_ms:
-        # `waits_for` lists the members on an old release.
+        # Events have no ancestry while `waits_for` lists members on an old release.
         return None if period.waits_for else OwnRange(reading(just_before), is_period=False)
     if lost_ms is not None:  # this is the first write dated after the lost events
         meta.remove(tx, meta.LOST_UNTIL)

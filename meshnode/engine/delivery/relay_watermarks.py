@@ -107,8 +107,9 @@ def own_newest(context: Context, tx: Tx) -> Hlc:
 def _group(context: Context, tx: Tx, claim: WatermarkEntry, scope: Scope) -> Group | None:
     """Return the group for a peer's watermark, or None if the watermark must be ignored.
 
-    No group is created for a table that was never registered, so a peer cannot fill the disk with invented names. One
-    that was has a stored shape. It may be registered again before the peer repeats the watermark.
+    No group is created for a table that was never registered, so a peer cannot fill the disk with invented names.
+    A table that was registered and then removed, as its stored shape shows, does get a group: it may be registered
+    again before the peer repeats the watermark.
     """
     if context.membership.key_of(claim.site) is None or not scope.contains(claim.schema, claim.table):
         return None

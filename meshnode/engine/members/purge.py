@@ -178,7 +178,8 @@ class _Purge:
                 # Events that their author cancelled as wrongly dated are not counted in `removed`.
                 only_voided = not removed and site in self._context.membership.voids
                 if not only_voided:
-                    replay_bounds.record(tx, number, self._context.clock)  # if they return, they are not new
+                    # If the purged events arrive again, conflict detection must not treat them as new.
+                    replay_bounds.record(tx, number, self._context.clock)
             if removed:
                 sample = f"reverted revoked writes: {pluralize(removed, 'event')}"
                 self._context.record_notice(tx, "taken-back", site, sample)

@@ -55,7 +55,8 @@ def register(context: Context, tx: Tx, spec: TableSpec, *, linked: Collection[by
     """
     check_spec(spec)
     entry = context.tables.named(tx, spec.schema, spec.name)
-    if not entry.registered:  # `named` may have found the marked name of an adopted table; use the exact one
+    # `named` also tries the internal name under which an adopted table replicates. A new table needs the exact name.
+    if not entry.registered:
         entry = context.tables.entry(tx, spec.schema, spec.name)
     if spec.key and not table_exists(tx, spec.text):
         tx.execute(create_sql(spec))

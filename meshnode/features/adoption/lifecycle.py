@@ -148,7 +148,7 @@ def has_table(path: Path, name: str) -> bool:
 
 
 def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request, *, is_store: bool) -> Proposal:
-    """Work out what to sync, changing nothing. Raises RegistrationError if a table that was named cannot.
+    """Work out what to sync, changing nothing. Raises RegistrationError if a named table cannot sync.
 
     `known` is the record of an earlier adoption at this path. `is_store` says that it is the node's own database.
 
@@ -172,6 +172,7 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
     def check_against_store(context: Context, tx: Tx) -> Proposal:
         matched = _matched_tables(tx, active)
         _check_local(request.local, matched, known={*names, *local, *mesh_schema(context, tx).table_names()})
+        # The options keep the journal mode that the file had before it was adopted.
         journal = before.journal_mode if active else file.journal
         options = replace(_with_tables(before, request, names, local), journal_mode=journal)
         if active is not None:
@@ -187,6 +188,7 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
         if request.profile is not None:
             _check_tokens(tables, entries)
 
+        # A `pristine` file has never been adopted.
         state = active.state if active else FileState(pristine=not setup.has_traces(file.catalog))
         if added or not tables:  # an empty file gets its tables later
             _expect_matching(context, tx, state, path, [entries[name] for name in added])
@@ -436,6 +438,7 @@ def _check_change(tx: Tx, file: AdoptedFile, after: FileOptions, local: Mapping[
     """
     reason = changes.refusal(file.options, after, bindings.read_bindings(tx, file.no).values())
     if file.options.chosen != after.chosen:  # the profile has changed
+        # `file.state.local` has the tables that already do not sync.
         stopped = (name for name in after.tables if name in local and name not in file.state.local)
         reason = reason or next((f"table {name!r} would stop syncing, because {local[name]}" for name in stopped), "")
     if reason:
@@ -480,6 +483,7 @@ def _check_clashes(
     clashes = {table.name: bindings.clash(context, tx, file_no, options, table) for table in tables}
     for name in local:  # the primary file would show the node's table under that name
         entry = context.tables.entry(tx, "main", name)
+        # The node's own tables are those that come neither from an adopted file here nor from another member's.
         if entry.registered and entry.no not in context.adopted and not bindings.is_copy(tx, entry):
             raise RegistrationError(
                 f"nothing was adopted: the node has a table {name!r} too; adopt the file's as well, or rename one"
@@ -491,7 +495,7 @@ def _check_clashes(
 
 
 def _old_store_mesh(db: sqlite3.Connection, path: Path) -> bytes | None:
-    """Return the mesh of the store that a file contains, as one adopted up to format 7 does, or None."""
+    """Return the mesh id of the store inside a file, or None. Up to format 7, an adopted file contained the store."""
     tx = Tx(db, no_fault)
     if not migrations.is_present(tx):
         return None
@@ -517,19 +521,23 @@ def _note_origin(state: FileState, released: AdoptedFile | None, file: _FileFact
         state.existing, state.awaits_peer = Existing.COPY, True
         state.was_ahead = file.stamp_mesh == mesh_id  # it has synced elsewhere, and may have rows that we lack
     elif released is not None and file.has_mark:
-        state.existing = Existing.EDITED
+        state.existing = Existing.EDITED  # any writes since its release were not captured
         state.released_ms, state.released_position = released.state.released_ms, released.state.released_position
         state.gap = released.state.gap
-    elif released is not None:
+    elif released is not None:  # a file was released at this path, but this may be another one
         state.existing = Existing.UNIDENTIFIED
 
 
 def _record_answers(state: FileState, request: Request, *, has_unmatched: bool) -> None:
-    """Record the user's answers. One about existing rows must not linger until the application adds a table."""
+    """Record the user's answers.
+
+    An answer about existing rows is kept only if some are unmatched, or it would apply to a table that is added later.
+    """
     state.missing = request.missing or state.missing  # whether to delete or restore rows that a table rebuild left out
     if state.question is Question.TABLE:  # `--table` then says that two devices' tables with one name are the same
         state.same_tables = [*state.same_tables, *request.tables]
     if request.existing is not None and has_unmatched:
+        # The answer overrides what was inferred: that the file is unused, or that it may be ahead of this store.
         state.existing, state.existing_if_used, state.was_ahead = request.existing, None, False
         state.pristine &= request.existing != Existing.EDITED  # an edited file has been adopted before
 
@@ -545,6 +553,7 @@ def _describe_changes(
     without_triggers = [table for table in tables if not setup.is_watched(catalog, table)]
     no_autoincrement = [table.name for table in numbered if setup.lacks_autoincrement(table)]
     renumbered = [table for table in numbered if table in without_triggers]
+    # A key is loose if no UNIQUE index covers it.
     unindexed = [table.name for table in without_triggers if table.has_loose_key]
     recorded = {root for table in tables for root in table.paths.roots.values()}
     named = {root for table in tables for root in profile.table(table.name).paths.values()}

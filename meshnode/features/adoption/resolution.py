@@ -115,6 +115,7 @@ def keep_former_values(workspace: Workspace, row: RowId, chosen: Rank, cells: Va
         # A former name that the table uses again belongs to another column.
         if former in table.app.columns or former not in cells:
             continue
+        # Find the column's value after the choice. The old value carries over only if this file follows the rename.
         shown = cells.get(name, cells[former] if name in followed else current.get(name))
         if not (same_value(shown, cells[former]) or _was_carried_over(workspace.tx, row, name, former, cells[former])):
             old, new = Version(chosen, cells[former]), Version(chosen, shown)

@@ -187,7 +187,7 @@ class Causes:
         return [Entry.of(each) for each in found if each.status is Status.OPEN and each.id not in repeated]
 
     def _group(self, members: dict[bytes, Entry]) -> Group:
-        """Order the conflicts of one cause, starting with those about the row in which it lies."""
+        """Order the conflicts of one cause, starting with those about its root row."""
         first = next(iter(members.values()))
         root = self._root(first)
         if first.kind is Kind.ORPHAN and first.is_undecided and (hiding := self._hiding_conflict(root)):
@@ -283,6 +283,7 @@ class Causes:
         """Say where one side of a cycle has moved its row: `“Work” into “Home”`."""
         row = entry.row if side is entry.sides[0] else entry.rival
         cells = side.value if isinstance(side.value, dict) else {}
+        # A side's cells are its row's key and the foreign key that it changed.
         foreign_key = cells.keys() - queries.key_of(row[1]).keys()
         parents = (name for column, name in self.parent_names(row, cells).items() if column in foreign_key)
         return f"{self.name(row)} into {next(parents, 'another row')}"
@@ -330,6 +331,7 @@ class Causes:
             case Kind.DUPLICATE:
                 text = f"{second} and {first} each added {self.phrase(row)}, and the two were merged"
             case Kind.INVALID:
+                # The text is "hidden: PROBLEM" or "not shown: PROBLEM".
                 problem = entry.detail.text.partition(": ")[2]
                 text = f"{first} wrote a version of {self.phrase(row)} that the database refuses ({problem})"
             case Kind.CYCLE:

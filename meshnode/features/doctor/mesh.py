@@ -77,7 +77,7 @@ def _own_clock_problems(facts: ClockFacts, reported: Sequence[PeerView]) -> Iter
     linked = [peer for peer in reported if peer.linked]
     skewed = [peer for peer in linked if abs(peer.clock_offset_ms or 0) >= CLOCK_OFFSET_NOTICE_MS]
     if len(skewed) < len(linked) - len(skewed):  # most connected peers agree with the local clock
-        if ahead > SKEW_MS:
+        if ahead > SKEW_MS:  # peers accept a smaller lead
             found = f"this device's clock agrees with its peers, but its writes are dated {ahead / 1000:.0f} s ahead"
             todo = (
                 "leave the system clock as it is and run `meshnode clock --repair`; otherwise peers reject them until "

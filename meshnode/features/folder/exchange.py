@@ -140,8 +140,9 @@ class PeerExchange:
 
     async def _write_bundle(self, state: FolderState, due: Outstanding) -> None:
         """Write a new bundle for the peer, and remove the previous one. Blobs go in their own files."""
-        number = max(state.written + 1, state.read_by_peer + 1, wall_ms())  # the clock survives a restore
-        # Blobs can stay unconfirmed on both sides, so a mere reply does not ask about them again.
+        # A restore rewinds the stored numbers, so the clock keeps them increasing.
+        number = max(state.written + 1, state.read_by_peer + 1, wall_ms())
+        # Blobs can stay unconfirmed on both sides. If each reply asked about them again, the replies would never end.
         is_mere_reply = state.owes_reply and state.summary == due.summary
         with closing(await in_thread(partial(self.outbox.create, bundle_name(number)))) as file:
             # The prefix says whether we want a reply, and which of the peer's bundles we have read.

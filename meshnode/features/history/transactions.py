@@ -89,7 +89,7 @@ def find(tx: Tx, transaction_id: str) -> LoggedTransaction:
 
 
 def newest_first(tx: Tx, before: LoggedTransaction | None) -> Iterator[LoggedTransaction]:
-    """Yield the transactions of all devices that ended before another."""
+    """Yield all devices' transactions, or only those that ended earlier than `before`."""
 
     def of_site(site: bytes) -> Iterator[LoggedTransaction]:
         entries = _walk(tx, site, LAST if before is None else Hlc(before.end.physical + 1, 0), backward=True)

@@ -101,7 +101,8 @@ def _keep_conflict_values(context: Context, tx: Tx) -> None:
 def _forget_mesh(context: Context, tx: Tx) -> None:
     """Delete the old mesh's log, membership and delivery state. Rows and conflicts stay."""
     outbound_stream.forget_all(tx)
-    # The events of conflicts stay behind, so those can no longer be derived or merged.
+    # Without their events, conflicts can no longer be derived from ancestry or merged. So the unlisted ones, which are
+    # stored as 'agreed', are opened for the user.
     tx.execute("UPDATE meshnode_conflicts SET derived = 0, status = replace(status, 'agreed', 'open') WHERE derived")
     changes.inline_all(tx)  # the change feed must not point to the events deleted below
     for name in _MESH_TABLES:

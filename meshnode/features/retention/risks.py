@@ -84,7 +84,8 @@ def members_to_fetch_from(mesh: MeshSnapshot) -> list[str]:
     """Return the names of the members that may have events which a restored or rebuilt store has yet to get back."""
     if meta.read(mesh.tx, RESUMED) is None:  # not restored or rebuilt
         return []
-    # Until a peer has returned this site's events, `ahead` is unknown or as old as the backup, so all members count.
+    # A restored store asks its peers for its own events. Until one of them has answered, whether a member is `ahead`
+    # is unknown or as old as the backup, so all members count.
     pending = ((peer_no, read_request(body)) for _, peer_no, body in history_requests.requests(mesh.tx))
     unanswered = {peer_no for peer_no, request in pending if request is not None and request.site == mesh.own}
     has_met_any = not unanswered.issuperset(history_requests.peers_that_sent(mesh.tx))

@@ -42,7 +42,8 @@ class AdoptedRows:
 
     def without_unchanged(self, changes: Iterable[LocalChange]) -> Iterator[LocalChange]:
         """Yield the changes without the cells that have their exported value, and skip those with no cell left."""
-        written = defaultdict[bytes, set[str]](set)  # the columns by key, because a repeated key's later values win
+        # The columns written so far, by key. A later row with that key must overwrite them, even with exported values.
+        written = defaultdict[bytes, set[str]](set)
         for change in changes:
             if not (rows := self._history.rows.get_all(change.key)):
                 yield change
@@ -54,7 +55,8 @@ class AdoptedRows:
             names = written[rows[0].key_bytes]
             names |= self._differing(row, cells)
             if changed := {name: value for name, value in cells.items() if name in names}:
-                yield change if row.incomplete else replace(change, columns=changed)  # it needs every cell to be shown
+                # A partly deleted row is shown again only if every cell is written.
+                yield change if row.incomplete else replace(change, columns=changed)
 
     def _differing(self, row: RowView, cells: Mapping[str, Cell]) -> set[str]:
         """Return the columns in which the cells differ from a row's export, including any that the table lacks."""
@@ -67,6 +69,7 @@ class AdoptedRows:
         stored = history.rows.get(row.key)
         if stored is None or without_internal(stored.columns) != row.columns:
             return {}  # a past version, or another row with its id
+        # The base row is the file's row as of its last sync.
         base = base_rows.get(history.tx, (history.table.no, stored.key_bytes))
         if base is None:
             return {}

@@ -196,6 +196,7 @@ class LiveQuery:
 
     def poll_and_close(self) -> list[Any] | None:
         """Run `poll`, then close an adopted file, because some files are synced only while nothing has them open."""
+        # The stamp has the inode, size and modification time of the database, and those of its WAL or None.
         stamp = database_stamp(self._file.path)
         has_wal = stamp[1] is not None  # a commit in a WAL can become visible without changing the stamp
         if stamp == self._stamp_when_closed and not has_wal:

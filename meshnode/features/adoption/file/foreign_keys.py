@@ -53,7 +53,7 @@ def of_table(db: sqlite3.Connection, table: str, profile: Profile) -> list[Forei
 
 
 def _is_corrected(db: sqlite3.Connection, key: ForeignKey, stated: list[ForeignKey]) -> bool:
-    """Return whether the profile contradicts a declared key. One that is never enforced may be wrong."""
+    """Return whether the profile contradicts a declared key, which may be wrong if it is never enforced."""
     parents = {fold_case(each.parent) for each in stated if each.columns == key.columns}
     if fold_case(key.parent) not in parents:
         return bool(parents)

@@ -22,6 +22,7 @@ def tables_using(db: sqlite3.Connection, stand_ins: Mapping[str, Collation]) -> 
     """Map each table that has an index with one of these collations to that collation's name."""
     if not stand_ins:
         return {}
+    # `rootpage` is 0 for a virtual table, and `key` is 0 for an index's auxiliary columns.
     found = db.execute(
         "SELECT t.name, upper(coll) FROM main.sqlite_master AS t, pragma_index_list(t.name, 'main') AS i,"
         " pragma_index_xinfo(i.name, 'main') WHERE t.type = 'table' AND t.rootpage AND key"

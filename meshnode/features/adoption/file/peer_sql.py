@@ -60,7 +60,7 @@ def private_names(db: sqlite3.Connection, synced: Collection[str]) -> set[str]:
 def create(
     db: sqlite3.Connection, table: str, objects: Iterable[SchemaObject], patterns: Collection[str], private: set[str]
 ) -> None:
-    """Create those of a table's objects that the file lacks, or none. Needs the write lock. Raises RefusedError.
+    """Atomically create those of a table's objects that the file lacks. Needs the write lock. Raises RefusedError.
 
     `patterns` are the table names that the user has accepted. No trigger or view may name a `private` (unsynced) table.
     """
@@ -146,8 +146,10 @@ def _authorize(table: str, name: str, action: int, first: str | None, second: st
     database.
     """
     is_allowed = {
+        # SQLite creates `sqlite_sequence` along with the first AUTOINCREMENT table.
         sqlite3.SQLITE_CREATE_TABLE: first == table == name or first == "sqlite_sequence",
-        sqlite3.SQLITE_CREATE_INDEX: second == table and name in (first, table),  # a table's own for UNIQUE
+        # Creating the table also creates the indexes of its UNIQUE constraints.
+        sqlite3.SQLITE_CREATE_INDEX: second == table and name in (first, table),
         sqlite3.SQLITE_CREATE_TRIGGER: (first, second) == (name, table) and name != table,
         sqlite3.SQLITE_CREATE_VIEW: first == name != table,
         sqlite3.SQLITE_REINDEX: first == name,

@@ -17,7 +17,7 @@ from meshnode.store.tables.definition import quote
 
 
 def with_rules(tables: Mapping[str, AppTable], profile: Profile) -> dict[str, AppTable]:
-    """Return the tables, which already have their references, with their rules."""
+    """Return the tables with the profile's `unique` rules attached. Their references must already be set."""
     references = [each for table in tables.values() for each in table.references]
     ruled = {
         name: _with_stated(table, profile.table(name), (each.target for each in references if each.parent == name))

@@ -113,6 +113,7 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits
         awaited=tables.awaited,
         moved=repairs.moved,
     )
+    # Keep the earlier base rows, in case the file fails to commit.
     undo = ((row, affected.before[row]) for row in edits.rows)
     tx.executemany(
         "INSERT INTO meshnode_undo VALUES (?, ?, ?)", [(*row, base and base_rows.pack(base)) for row, base in undo]
@@ -210,7 +211,7 @@ def describe(workspace: Workspace, row: RowId, base: BaseRow, missing: list[Refe
     stored = store_rows.load(workspace.tx, table, row[1])
     if stored is None or base.hidden is Hidden.DELETED:
         return None
-    if not (base.hidden or base.problem):  # the row is shown, but without an edit from an older version
+    if not (base.hidden or base.problem):  # shown, but without an edit by an older version of the application
         name = base.outdated[0]
         theirs = Version(stored.newest([name]), stored.values.get(name))
         return Detail(file_conflicts.VALUE, theirs, Version.local(site, 0, base.values[name]), name, _OUTDATED)
@@ -250,6 +251,7 @@ def _hidden_side(workspace: Workspace, row: RowId, base: BaseRow, stored: StoreR
 
 
 def _is_other_large_value(logged: object, value: object) -> bool:
+    """Return whether `logged` refers to a large value whose content is not `value`."""
     return type(logged) is LargeValue and not (isinstance(value, str | bytes) and LargeValue.of(value) == logged)
 
 

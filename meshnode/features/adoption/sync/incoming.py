@@ -50,11 +50,13 @@ class Incoming:
                     self.unmigrated.add(table_no)
                     if base is None:
                         continue
+                    # An UNFIT row is deleted, partly deleted or invalid.
                     if too_new is None or base.hidden in UNFIT or not stored.whole:  # no part of it can be updated
                         changes[table_no, key] = Change(base, base)  # but its rivals or parents may have changed
                         continue
                     stored = stored.with_earlier(too_new, base.values)
-                if base is None or base.unsigned is None:  # otherwise signing queues it again
+                # Skip a row with a local change that is not signed yet. Signing it queues the row again.
+                if base is None or base.unsigned is None:
                     new = self._from_store((table_no, key), base, stored)
                     if new and base and base.hidden:  # keep its unsynced columns for when it is shown again
                         new.local = base.local
@@ -95,7 +97,8 @@ class Incoming:
             values = {**values, **renamed, **{name: old.values[name] for name in outdated}}
         file_only = _still_kept(old, values)
         for name, default in workspace.implied_defaults(table).items():
-            # Releases from before tokens left nulls out of their events, so a null that the file shows may be real.
+            # A cell without an event gets its default, unless the file already shows it as null in a table without a
+            # key token. Releases that predate tokens left nulls out of their events, so that null may be real.
             if name not in values and not (is_shown and name not in old.mesh_row and not table.token):
                 file_only.setdefault(name, default)
         file_only.update(self._fillers(table, {**values, **file_only}))

@@ -72,7 +72,7 @@ def payloads(columns: Mapping[str, Any], key_bytes: int) -> Iterator[Values]:
         if _is_reference(value, cost + key_bytes):
             part[name] = value
         else:
-            inline.append((name, value, cost + 8))
+            inline.append((name, value, cost + 8))  # with room for the two CBOR headers
     while len(part) > PAYLOAD_COLUMNS:
         yield {name: part.pop(name) for name in list(part)[:PAYLOAD_COLUMNS]}
     size = key_bytes + len(part) * _REFERENCE_COST

@@ -63,7 +63,8 @@ def _key_spellings(table: BoundTable, row: FileRow) -> list[Values]:
 def _respell(workspace: Workspace, table: BoundTable, row: FileRow, versions: Iterator[Values]) -> FileRow:
     """Spell a row's paths as the first of its synced `versions` does, or else as its parents do.
 
-    Under the root /music, the file's /music/a.mp3 reads as a.mp3. If the mesh has it as /music/a.mp3, that is kept.
+    Under the root /music, the file's /music/a.mp3 reads as <music>/a.mp3. If the mesh has the absolute path instead,
+    that spelling is kept.
     """
     app, path_columns = table.app, table.app.paths.roots.keys()
     read = row.values or app.named(row.key)  # a deleted row has only its key

@@ -130,6 +130,7 @@ class Repairs:
         for table_no, keys in by_table(row for row in gone if row not in self._repaired).items():
             with_concurrent_writes = row_heads.load(workspace.tx, table_no, keys)
             for key in keys if may_write(workspace.context) else ():
+                # If a rule can renumber the table's keys, every deleted row is checked for a move.
                 if key in with_concurrent_writes or workspace.tables[table_no].app.has_moving_key:
                     changes.update(missed_writes.repeat(workspace, (table_no, key)))
         self._repaired.update(row for row in changes if changes[row])  # the new keys have empty entries
@@ -140,6 +141,7 @@ class Repairs:
         workspace = self._workspace
         wanted = dict[RowId, Values]()
         notices = dict[RowId, str]()
+        # `unmet` lists a row's references that have no parent.
         renamed = self._renamed(verdicts) if any(each.unmet for each in verdicts.values()) else {}
         for row, (base, unmet) in verdicts.items():
             for reference in unmet:
@@ -218,6 +220,7 @@ class Repairs:
             old = self._before[row]
             # Count only edits: the file showed the mesh's own value, and the new version is valid.
             if old and not (old.hidden or old.mapped or new.hidden in UNFIT):
+                # A claim is an encoded unique value. `aliases` are the claims before references were remapped.
                 for claim in set(old.claims) - {*new.claims, *new.aliases}:
                     renamed[row[0], claim] = new.mesh_row
         return renamed
@@ -266,6 +269,7 @@ class Repairs:
         workspace, table = self._workspace, self._workspace.tables[row[0]]
         stored = store_rows.load(workspace.tx, table, row[1])
         # If the checks pass, a trigger has refused the row, which no repair can change.
+        # `base.kept` has the values that only the file has, such as defaults.
         if stored is None or row in self._made_valid or not table.checks.problem({**stored.values, **base.kept}):
             return
         if base.hidden is Hidden.INVALID:  # this file has no valid version, but the other author's may still show one
@@ -278,7 +282,8 @@ class Repairs:
         if stored.newest(cells)[SITE_OF_RANK] == workspace.context.site and self._can_repair(row, None):
             changes = [table.change(base.values, part) for part in limits.payloads(cells, len(row[1]))]
             view = FileView(workspace, row, stored, base.values, changes)
-            # A cell that a delete has cleared has no value to lose, and the view makes it conflict with that delete.
+            # Each replaced value becomes a conflict. Cells that a delete has cleared need none here if every device
+            # will derive a conflict with that delete by itself (`is_shared`).
             delete = stored.state.tombstone
             is_shared = delete is not None and derives_conflict_with(workspace.context, workspace.tx, delete)
             cleared = stored.state.cleared(cells) if is_shared else []
@@ -505,6 +510,7 @@ def restore_row(
     logged = {**whole_rows.undeleted(events), **stored.values}
     require_migrated(workspace, table, {name: event.rank for event in events for name in event.columns or ()})
     renamed = workspace.known_renames(table)
+    # `carried` has the values that the store holds only under a column's former name.
     carried = store_rows.carry_over(tx, table, stored, renamed)
     values = {**(base.values if base else {}), **logged, **carried, **(edit or {})}
     for name, former in renamed.items():
@@ -515,6 +521,7 @@ def restore_row(
     lacks_columns = not has_whole_base and bool(table.app.columns.keys() - values.keys())
     entry = workspace.context.tables.numbered(tx, table.no)
     tombstone = stored.state.tombstone
+    # A gap in this device's history may have lost some of the deleted row's values.
     deleted_values = DeletedValues(tx, entry, log_sums(workspace.context, tx))
     if tombstone is not None and not deleted_values.are_known(key, tombstone, lacks_columns=lacks_columns):
         raise MissingValuesError(
