@@ -215,6 +215,7 @@ class Derivation:
             column = claimed_column(self._table, conflict)
             sides = (conflict.ours.rank, conflict.theirs.rank)
             claims = filter(None, (write.claim(column) for write in heads.heads(column)))
+            # `others` has the writes that a claim names explicitly, beyond its author's own run.
             is_resolved = any(all(rank in claim.others for rank in sides) for claim in claims)
             # If both sides have ancestry, the conflict is derived, and `_update_ledger` ends it.
             if is_resolved and any(self._periods.start(rank) is None for rank in sides):

@@ -144,7 +144,9 @@ def _receive(
             for frame in run:
                 _commit_other(job, frame)
     watermarks_advanced = bool(claims) and apply_relay_watermarks_untrusted(context, tx, stream, claims, job.scope)
-    for request in job.answered.values():  # after the claims, since the session may have to ask once more
+    # Once a peer has returned our own events, its watermarks for this site are accepted. That must not apply to the
+    # claims above, which may be newer than its answer: the session then asks once more.
+    for request in job.answered.values():
         note_answered(context, stream, request)
     return CommitResult(
         epoch,
@@ -220,7 +222,7 @@ def _commit_batches(
         context.cache(PeerCaches)[job.stream.key].positions.add(first_position, context.next_position - 1)
         # Relayed events are later offered to their own author, in case it has lost them in a restore.
         relay_positions.record(job.tx, first_position, stream_of=job.stream.no)
-        # If this device's own lost events have returned, keep the values that it has since overwritten unseen.
+        # These may include our own events, lost in a restore. If we have overwritten one since, keep it as a conflict.
         keep_hidden_values(context, job.tx, first_position)
     verdicts = iter(results)
     vector_clock: dict[bytes, int] = {}

@@ -126,7 +126,7 @@ def _schedule_update(
     whole, replay = (progress.whole, progress.replay) if progress is not None else (False, False)
     if stored is not None and (new_aliases := dict(set(shape.aliases) - set(stored.aliases))):
         shapes.forget_ignored(tx, destination.no, list(new_aliases))
-        replay = True  # events under these names may have been ignored
+        replay = True  # an alias is another name of a renamed column, and values under it may have been ignored
     if progress is not None and to_refill is not None:  # merge with the pending update's remaining columns
         to_refill = None if progress.names is None else sorted({*to_refill, *progress.names} & shape.columns.keys())
     if stored != shape:

@@ -60,15 +60,17 @@ def all_repeated(tx: Tx) -> frozenset[bytes]:
 def _find_repeated(tx: Tx) -> set[bytes]:
     """Return the IDs for `all_repeated`: copies in duplicate rows, and clashes that both ledgers have."""
     repeated = set[bytes]()
-    # In the rows that have a conflict in both ledgers, the repeat is a hidden duplicate's conflict, or else the
-    # engine's if the file's has all its values, or else the file's.
+    # `each` is a file's conflict, in a row that also has one of the engine's.
     for each in file_conflicts.active_beside_derived(tx):
         if each.detail.kind == file_conflicts.DUPLICATE and each.detail.rival is not None:
+            # The row is a hidden duplicate, so its conflicts may be copies of the shown row's.
             for shown in conflict_store.derived(tx, each.row[0], each.detail.rival):
                 repeated.update(copy.id for copy in copies_in(tx, each.row, shown))
         elif of_engine := repeated_by(tx, each):
+            # The file's conflict has all the values, so the engine's are the repeats.
             repeated |= of_engine
         elif each.is_incomplete_row and each.status is Status.OPEN and _is_part_of_edit(tx, each.row):
+            # The engine's conflict has all the values, so the file's is the repeat.
             repeated.add(each.id)
     # A deleted row has no `duplicate` conflict to find it by, so look for rows that share a plain key.
     deleted = {row: (row[0], before_token(row[1])) for row in conflict_store.rows_against_deletes(tx)}
@@ -119,12 +121,12 @@ def repeated_by(tx: Tx, conflict: FileConflict) -> set[bytes]:
     Both describe the same two writes, so only the file's is listed, and resolving it ends the others.
     """
     detail = conflict.detail
-    if conflict.active and detail.column is not None:
+    if conflict.active and detail.column is not None:  # an edit that the file does not show
         others = _open_derived(tx, conflict.row, detail.column)
         return {each.id for each in others if _is_between(tx, each, detail.first.value, detail.second.value)}
     if not conflict.is_incomplete_row:
         return set()
-    # An edit is a duplicate only if it outlived the delete, and the file's conflict shows all its values.
+    # The engine's conflict is a repeat only if its edit outlived the delete, and the file's shows all its values.
     state = row_states.get(tx, *conflict.row)
     shown = {name: value for name, value in detail.first.value.items() if state and name in state.columns}
     edits = _edits_against_deletes(tx, conflict.row)

@@ -131,6 +131,7 @@ class Rows:
         for each in incoming:
             state, _ = states.get(each.key_bytes, (None, None))
             before = None if state is None or not state.exists else self._table.get(each.change.key)
+            # A deleted row that the copy has never had is written too, so that it gets a tombstone.
             if state is not None and _same(before, each.row):
                 continue
             updates.append(each)

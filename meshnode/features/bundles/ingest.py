@@ -182,7 +182,7 @@ def commit_frame(
         received = inbound.read_inbound(tx, stream)
         if received is None or received.epoch != epoch or (settle and received.next != frame.no):
             raise BusyError("another bundle from the same device was imported meanwhile; import this one again")
-        # A release that records ancestry announces that before its events, so assume an older one until it has.
+        # A peer that sends events without having announced that it records ancestry counts as an old release.
         if checked:
             note_old_member(context, tx, peer)
         outcome = _commit(context, tx, stream, frame, checked)
@@ -212,7 +212,7 @@ def _commit(
         )
         # Events from a bundle are later offered to their own author, in case it has lost them in a restore.
         relay_positions.record(tx, first, stream_of=None)
-        # If this device's own lost events have returned, keep the values that it has since overwritten unseen.
+        # These may include our own events, lost in a restore. If we have overwritten one since, keep it as a conflict.
         keep_hidden_values(context, tx, first)
         # The peer's new events could mask a rollback of its store, so ask whether it still has its previous newest.
         if newest is not None and newest != event_log.newest(tx, stream.no):
@@ -271,7 +271,7 @@ def apply_watermarks_untrusted(context: Context, peer: bytes, reported: Sequence
         if len(claims) < len(reported):
             future = pluralize(len(reported) - len(claims), "watermark")
             context.record_notice(tx, "skew", peer, f"its bundle has {future} in the future")
-        # The peer has later events by this device than its own log has, as after a restore.
+        # The peer has events by this device that are newer than any in our log, as after a restore here.
         if own_ahead_untrusted(context, tx, claims) is not None:
             request_lost_events(context, tx, stream)
         return apply_relay_watermarks_untrusted(context, tx, stream, claims, context.policy.scope)

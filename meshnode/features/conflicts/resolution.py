@@ -43,8 +43,10 @@ Choice: TypeAlias = Side | dict[str, Cell]
 def confirmation(context: Context, tx: Tx, row: RowId, column: str | None) -> list[LocalChange]:
     """Return a write without effect, which tells other devices of a decision to leave a cell or a row as it is.
 
-    A different decision elsewhere conflicts with it. For that, it carries a cell's value as one that never wins. For a
-    row, it writes the key or repeats the delete. The list is empty if this device may not write, or has no ancestry.
+    A different decision elsewhere must conflict with this write. So for a cell, it carries the current value as `lost`,
+    which never wins. For a row, it writes only the key, or repeats the delete.
+
+    The list is empty if this device may not write, or writes no ancestry.
     """
     if not (may_write(context) and writes_ancestry(context, tx)):
         return []
@@ -62,6 +64,7 @@ def _current_cells(context: Context, tx: Tx, state: RowState, column: str) -> di
     """
     ranks = {name: state.columns[name] for name in (column, parent_name([column])) if name in state.columns}
     cells = large_values.load_available(tx, lookup_values(tx, context.sites, ranks))
+    # The value's event or content may be gone, or a name may be too long for the suffixes of a large lost value.
     return dict(cells) if column in cells and all(fits_reference(lost_name(name)) for name in cells) else {}
 
 

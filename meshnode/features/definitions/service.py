@@ -136,7 +136,7 @@ def _publish_tables(context: Context, tx: Tx, sources: Sources, known: dict[int,
         if table is None:
             continue
         if table.no in context.adopted:
-            # Adoption describes the table, but its class can change in between.
+            # Adoption publishes this definition. Publishing it again picks up a change of the table's class.
             latest = schema_records.definition_by(tx, context.site, entry.schema, entry.name)
             if latest is not None:
                 publish(context, tx, latest)

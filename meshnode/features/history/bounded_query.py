@@ -88,6 +88,7 @@ async def _run_here(files: Sequence[DatabaseFile], sql: str, params: Params, lim
 
 
 def _run_in_child(files: Sequence[DatabaseFile], sql: str, params: Params, limits: QueryLimits) -> Iterator[Result]:
+    """Yield the whole result as one item, because a `Job` must produce an iterable."""
     with closing(LiveQuery(files, sql, params, dict, None, limits)) as query:
         rows = query.poll() or []
     yield query.columns, rows

@@ -138,6 +138,7 @@ class _RowRepair(Rebuild):
             # The author is unknown, the time is in the future, or the author was not allowed to write then.
             if site_no is None or hlc > context.clock or context.membership.judge(site, hlc) is not None:
                 return False  # no such event can have been applied here
+            # Keep only the clocks that replaying the log would not restore.
             return hlc < horizon or not event_log.contains(tx, site_no, hlc, event_id)
 
         return partial_state(state, stays)

@@ -67,7 +67,7 @@ class ReportReader:
         ahead = len(set(report.records) - set(here.records))
         watermarks, full_tables = {}, set()
         for key in here.groups.keys() | their_groups.keys():
-            site, tag = key
+            site, tag = key  # a report names each table by a hash, its tag
             empty = GroupProgress(site, tag)
             ours = here.groups.get(key, empty)
             theirs = their_groups.get(key, empty)

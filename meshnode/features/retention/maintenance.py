@@ -141,6 +141,7 @@ async def evict(
         warning = risks.eviction_warning(mesh, entry.text, sites) if sites else ""
         return [mesh.name_of(site) for site in sites], warning, risks.first_unconfirmed(mesh, entry)
 
+    # Rows deleted here at or after `unconfirmed` may need their last values, in case a member has edited them.
     lacking, warning, unconfirmed = await storage.read(assess)
     size_before = await asyncio.to_thread(disk_space.size_on_disk, storage.file.path)
     sweep = await storage.write(

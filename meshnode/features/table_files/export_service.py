@@ -45,6 +45,7 @@ class ExportService:
         output = await asyncio.to_thread(lambda: OutputFile(Path(file).absolute(), force=force))
         try:
             view = TableExport(table=table, file=str(output.path), format=format)
+            # Excel needs the byte order mark to recognize UTF-8.
             async with aclosing(self._chunks(table, format, None, bom=True)) as chunks:
                 async for chunk in chunks:
                     await asyncio.to_thread(output.write, chunk.text.encode())

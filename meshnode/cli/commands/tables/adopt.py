@@ -233,6 +233,7 @@ async def _adopt(node: Operations, options: argparse.Namespace, references: dict
         )
     )
     try:
+        # `advance` takes the bar's position, its length, and the number of signed rows to display.
         with progress(os.path.basename(path), "rows signed") as advance:
             total = 0
             while sys.stderr.isatty():

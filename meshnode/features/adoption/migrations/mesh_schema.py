@@ -86,7 +86,10 @@ class MeshTable:
         return None if file is None else self._versions.period(site, file, hlc_of_rank(rank))
 
     def created_with(self, rank: Rank) -> set[str]:
-        """Return the tables that were created in the capture that produced an event, if its author still has them."""
+        """Return the tables that were created in the capture that produced an event, if its author still has them.
+
+        A *capture* is one reading of a file's changes. The version change that starts a period lists its new tables.
+        """
         period = self.period(rank)
         if period is None or hlc_of_rank(rank).physical > period.change.until_ms:
             return set()  # the event is not part of the capture that announced the version change

@@ -83,6 +83,6 @@ def add(
             problem = f"another rename to {quoted(new)} was stated"
         if problem:
             raise UsageError(f"invalid rename {quoted(f'{old}={new}')}: {problem}")
-    # A table that has been renamed already leaves the list under its old name.
+    # If the migration has already renamed a table, remove its old name from the tables to sync.
     gone = {old for old, new in renames.items() if new in known.in_file and old not in known.in_file}
     return replace(options, stated_renames=stated, tables=[name for name in options.tables if name not in gone])

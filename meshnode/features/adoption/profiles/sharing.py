@@ -88,7 +88,7 @@ def follow_members(workspace: Workspace, file: AdoptedFile) -> None:
     if members.best == own:
         return
     bound = bindings.read_bindings(workspace.tx, file.no)
-    # The tables that have synced rows.
+    # The tables that have synced rows. With MATCH, a table's rows have yet to be matched with the store's.
     in_use = [each for no, each in bound.items() if each.scan is not Scan.MATCH and _has_base(workspace, no)]
     if members.best and members.best.by_user and (own is None or _precedence(members.best) > _precedence(own)):
         chosen = _decode(members.best)

@@ -37,7 +37,7 @@ class FileEdits:
     ) -> None:
         self._workspace, self._after = workspace, after
         self._shown = {row: (_if_shown(before[row]), _if_shown(after[row])) for row in after}  # old and new
-        place = {no: at for at, no in enumerate(workspace.tables)}
+        place = {no: at for at, no in enumerate(workspace.tables)}  # parents first
         self._edited = sorted(filter(self._needs_edit, after), key=lambda row: place[row[0]])
         # The tables that gain a row. Only there can a removed row have changed its key.
         self._tables_with_inserts = {row[0] for row, base in after.items() if base is not None and before[row] is None}
@@ -49,6 +49,7 @@ class FileEdits:
             self._identity(row, base): base.local for row, base in before.items() if base and base.local
         }
         self._reattachments = [each for row in displaced if (each := self._reattach_children(row, before[row]))]
+        # The caller saves these rows for undo, which is needed only if the file is going to be written.
         self.rows = [*dict.fromkeys([*self._edited, *displaced])] if self._edited or self._reattachments else []
         self._fates = {row: self._trace(row) for row in self._edited if after[row] is None}
 
@@ -56,8 +57,8 @@ class FileEdits:
         """Return the edits, parents first."""
         pairs = {row: self._shown[row] for row in self._edited}
         rekeyed_by_app = self._join_key_changes(pairs)
-        # A row that takes a unique value from another which stays in the file must be written after it.
-        # A row's `claims` are its encoded unique values.
+        # A row that takes a unique value from another which stays in the file must be written after it. So, like a
+        # remapped row, it is deleted and inserted again (`Edit.moves`). A row's `claims` are its encoded unique values.
         all_pairs = {**self._shown, **pairs}
         in_use = {(row[0], claim) for row, (old, new) in all_pairs.items() if old and new for claim in old.claims}
         edits = []
@@ -100,6 +101,7 @@ class FileEdits:
         parked = self._with_parking_id(row, new) if identity in self._displaced else None
         saved = self._local_values.get(identity, {})
         local = {name: saved[name] for name in table.local if name in saved}
+        # `is_remapped` keeps an ON UPDATE action from clearing the references of the parked children.
         return Edit(row, table, None, new.file_row, predecessor=parked, is_remapped=True, local=local)
 
     def _reattach_children(self, row: RowId, old: BaseRow | None) -> Edit | None:

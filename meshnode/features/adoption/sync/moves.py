@@ -58,7 +58,7 @@ def move_if_safe(workspace: Workspace, wanted: Mapping[RowId, Values]) -> dict[R
     while True:
         mover = _Mover(workspace, {row: cells for row, cells in wanted.items() if row not in refused})
         changes = mover.changes()
-        # Both are wanted moves: `causes` leads from a child back to the move that it follows.
+        # A conflict at a child's old key fails the wanted move that caused the child to move. The rest are retried.
         failed = {*mover.problems, *(mover.causes[row] for row in old_keys(changes) if _has_conflict(workspace, row))}
         if not failed:
             return changes
@@ -165,6 +165,7 @@ def _has_conflict(workspace: Workspace, row: RowId) -> bool:
     """Return whether the user has yet to decide about one of a row's values, or has decided to leave it hidden."""
     if any(each.status is Status.OPEN for each in conflict_store.watched(workspace.tx, *row)):
         return True
+    # A duplicate leaves nothing to decide: an equal or merged row stands for it.
     found = (each for each in file_conflicts.of_row(workspace.tx, row) if each.detail.kind != Hidden.DUPLICATE)
     for conflict in found:
         is_open, hides_row = conflict.status is Status.OPEN, conflict.active

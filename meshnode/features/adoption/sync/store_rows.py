@@ -53,7 +53,7 @@ class StoreRow:
 
 
 def has_edited_dropped(table: BoundTable, stored: StoreRow, site: bytes, since: Rank) -> bool:
-    """Return whether a device has written, after an event, to a column that the file no longer has.
+    """Return whether `site` has a write, later than the event `since`, in a column that the file no longer has.
 
     A migration may have computed a new column from the dropped one, and the event `since` would lack that edit.
     """

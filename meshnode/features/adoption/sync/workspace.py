@@ -98,9 +98,11 @@ class Workspace:
     def implied_defaults(self, table: BoundTable) -> Values:
         """Return the defaults that every file shows in cells without an event.
 
-        Older nodes left the nulls out of an insert, so such a cell normally means null. That cannot be so in a table
-        with tokens, which they did not write, in a NOT NULL column, or in one that a migration has added. The last case
-        excludes large defaults: those are not published, so the members would not agree about them.
+        Older nodes left the nulls out of an insert, so such a cell normally means null. It means the default if:
+
+        - The table has tokens. Those nodes never wrote such a table.
+        - The column is NOT NULL.
+        - A migration added the column, and its default is small enough to publish, so that the members agree on it.
         """
         if table.no not in self._defaults:
             defined = self.mesh.table(table.schema, table.name)
