@@ -211,6 +211,7 @@ def _stated_key(columns: tuple[str, ...], uniques: Sequence[Unique], stored: Map
     """Return the profile's key, as the unique index on those columns if there is one."""
     if missing := [name for name in columns if name not in stored]:
         raise RegistrationError(f"the profile's `key` names {missing[0]!r}, which is not one of its ordinary columns")
+    # Without such an index, the key's columns are compared exactly, with the BINARY collation.
     loose = Unique(tuple(map(quote, columns)), ("BINARY",) * len(columns), columns)
     return replace(next((each for each in uniques if {*(each.columns or ())} == {*columns}), loose), is_key=True)
 

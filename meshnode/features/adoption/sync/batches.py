@@ -90,11 +90,14 @@ def _dequeue(workspace: Workspace, rows: Iterable[RowId]) -> None:
 
 
 def _without_content(workspace: Workspace) -> set[RowId]:
-    """Return the rows that lack a large value. If its download stalls, their changesets are shown without them."""
+    """Return the rows that lack a large value.
+
+    A changeset stops waiting for such a row if the download stalls. The checkout must then leave that row out.
+    """
     return {
         (table_no, key)
         for table_no in workspace.tables
-        for key in row_states.withheld_because(workspace.tx, table_no, Cause.NO_CONTENT, -1)
+        for key in row_states.withheld_because(workspace.tx, table_no, Cause.NO_CONTENT, -1)  # -1: no limit
     }
 
 
