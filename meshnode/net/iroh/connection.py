@@ -48,10 +48,12 @@ class IrohConnection:
         self._loop = asyncio.get_running_loop()
         self.opened_by_us = opened_by_us
         self.begun = self._loop.time()
+        # Handshake progress: both sides are authenticated; the address is not spoofed; a real peer took part.
         self.usable = self.address_proven = self.answered = False
         self.sink: Sink | None = None
+        # `host` names the peer in notices, and handshakes are limited per `source`.
         self.remote_address = self.host = self.source = remote_address
-        self.route = Route.RELAYED
+        self.route = Route.RELAYED  # until iroh has selected a path
         self._config = config
         self._on_ended = on_ended
         self._raw: iroh.Connection | None = None
@@ -61,7 +63,7 @@ class IrohConnection:
         self._control.put(greeting)
         self._control_stream: iroh.BiStream | None = None
         self._side_streams: set[IrohSideStream] = set()
-        self._unconsumed = 0
+        self._unconsumed = 0  # bytes that the sink has not processed; too many pause reading
         self._peer_closed = False
         self._changed = ChangeNotifier()
         self._tasks: set[asyncio.Task[None]] = set()

@@ -36,20 +36,21 @@ class TableName:
 
 
 class ColumnName:
-    """A column's name, taken apart."""
+    """The hints in a column's name: whether the column holds ids, and of which table."""
 
     def __init__(self, name: str) -> None:
         words = split_words(name)
         letters, last = "".join(words), words[-1]
         ends_in_id = last.endswith("id") and last not in _NOT_IDS
+        # A bare `key` or `uuid` is not a reference, but `album_key` and `fk_album` are.
         self.is_id = ends_in_id or (len(words) > 1 and not _ID_WORDS.isdisjoint((words[0], last)))
-        self.is_role = self.is_id or last in _ROLE_WORDS  # it says that it holds ids, if not whose
+        self.is_role = self.is_id or last in _ROLE_WORDS  # `owner` suggests a reference without naming a table
         self.is_plural = last.endswith("s") or last in _IRREGULAR
         self._initial = letters[0] if ends_in_id and len(letters) in (3, 4) else None  # as in `nid` for `notes`
         subject = [word for word in words if word not in _ID_WORDS] or words
-        self.type_column = f"{subject[0]}type"  # the name of one that would say which table it refers to
+        self.type_column = f"{subject[0]}type"  # `entity_type` would name the table of `entity_id`
         self._is_person = subject[-1] in _PERSON_ROLES
-        # What may be a table's name: `album` in `album_id`, in `album_no`, and in `first_album`.
+        # Candidates for the table's name: `album` in `album_id`, in `album_no`, and in `first_album`.
         self._subjects = {letters, letters.removesuffix("id"), "".join(subject)}
         self._before_number = "".join(words[:-1]) if last in _NUMBER_WORDS else None
         self._last_word = subject[-1].removesuffix("id") if len(subject) > 1 and not self.is_plural else None
