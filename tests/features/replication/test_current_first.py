@@ -23,8 +23,8 @@ ROWS = 20
 
 @pytest.fixture
 def gate(monkeypatch):
-    """Let a catch-up send only `gate.frames` batches of three events, and its history only once `gate.history`."""
-    gate = SimpleNamespace(frames=1000, history=False)
+    """Let a catch-up send only `gate.events` of its state, three at a time, and its history once `gate.history`."""
+    gate = SimpleNamespace(events=1000, history=False)
     state, new_events = FrameStager._state, FrameStager._new_events
 
     def stall(stager):
@@ -32,11 +32,10 @@ def gate(monkeypatch):
         return False
 
     def gated_state(stager):
-        if stager._catch_up.sends_state and not gate.frames:
+        # Counting calls would be wrong: after a reconnect, the same events may be staged again.
+        if stager._catch_up.sends_state and stager._catch_up._progress.sent >= gate.events:
             return stall(stager)
-        staged = state(stager)
-        gate.frames -= staged
-        return staged
+        return state(stager)
 
     def gated_events(stager):
         return stall(stager) if stager._catch_up.sends_history and not gate.history else new_events(stager)
@@ -76,10 +75,10 @@ async def test_status_wait_and_past_rows_tell_the_truth_in_each_phase(tmp_path, 
     ports = free_port(), free_port()
     homes = await pair_of_homes(tmp_path, ports)
     async with Node(homes[0], config=loopback(port=ports[0])) as a:
-        between, gate.frames = await write_versions(a), 2
+        between, gate.events = await write_versions(a), 6
         async with Node(homes[1], config=loopback(ports[0], port=ports[1])) as b:
             assert "current rows 30% (6 of 20 events)" in next(lag_report.own_lines(await reach(b, "state", 6)))
-            gate.frames = 1000
+            gate.events = 1000
             assert "current rows complete, history 0%" in next(lag_report.own_lines(await reach(b, "history")))
             assert await b.digest() == await a.digest()
             assert [(await node.wait(timeout_s=0)).complete for node in (a, b)] == [False, False]
@@ -126,12 +125,12 @@ def test_an_adopted_file_shows_the_state_at_once_and_before_the_history(tmp_path
             ):
                 execute(source, f"BEGIN; {script} COMMIT")
                 await a.wait(timeout_s=0.05)
-            gate.frames, gate.history = 10, False
+            gate.events, gate.history = 30, False
             async with Node(peer, config=loopback(port)) as b:
                 await reach(b, "state", 30)  # includes whole transactions, but not the one that preceded them
                 await b.wait(timeout_s=0.2)
                 assert select(target, everything) == before
-                gate.frames = 1000
+                gate.events = 1000
 
                 async def is_current():
                     return select(target, everything) == select(source, everything)
