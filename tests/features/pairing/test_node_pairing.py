@@ -324,7 +324,8 @@ async def test_waiting_for_approval_ends_when_the_invite_expires(
     monkeypatch.setattr(invite_handshake, "CONFIRM_HOLD_S", 0.1)
     async with Node(tmp_path / "desk", config=loopback(name="desk")) as desk:
         view = await desk.invite(1_000, confirm=True)
-        either = r"expired before the inviter approved|is used, expired"  # either side may notice first
+        # Either side may notice first. The inviter's refusal reads differently once the joiner has begun to wait.
+        either = r"expired before the inviter approved|is used, expired|has been used or has expired"
         with pytest.raises(PairingError, match=either):
             await join(tmp_path / "lap", view.invite, name="lap")
         assert (await desk.invited(view.id)).state == "expired"
