@@ -95,14 +95,17 @@ def _too_large() -> RefusedError:
 
 def _parsed(body: bytes) -> Any:
     """Parse a JSON body. Its items are counted first, because parsing many small ones takes much memory."""
-    text = body.decode(json.detect_encoding(body), "replace")
+    try:
+        text = body.decode(json.detect_encoding(body))  # `json` would accept unescaped surrogates
+    except UnicodeDecodeError as error:
+        raise UsageError(f"invalid JSON: {error}") from error
     try:
         check_item_count(text)
     except UsageError as error:
         raise RefusedError(413, error) from error
     # JSON allows lone surrogates, but they cannot be encoded as UTF-8.
     may_have_surrogates = "\\ud" in text or "\\uD" in text
-    del text  # parsing decodes the body again
+    del text  # decoding again lowers peak memory: the parser frees its text before it copies the values
     raw = parse_json(body)
     if may_have_surrogates:
         _check_surrogates(raw)

@@ -78,6 +78,8 @@ async def test_writing_operations_refuse_get(api: Api) -> None:
 BODIES = (
     (b"{", "invalid JSON"),
     (b"\xff\xfe", "invalid JSON"),
+    (b'{"table": "notes", "key": {"id": "\xff"}}', "invalid JSON"),
+    (b'{"table": "\xed\xa0\x80", "key": {}}', "invalid JSON"),  # a surrogate that is not escaped
     (b"[]", "object"),
     (b"null", "object"),
     (b'"\\ud800"', "surrogate"),
