@@ -110,10 +110,23 @@ def one_row(tx: Tx, schema: str, name: str, key: Values) -> RowView | None:
     return None if row is None else row_view(row)
 
 
-def rows_of(tx: Tx, found: Sequence[ChangeView]) -> list[RowView | None]:
-    """Return the current row for each change, or None if it is gone."""
-    tables = {name: queries.Table(tx, *parse_table(name)) for name in {each.table for each in found}}
-    return [_row_of(tx, tables[each.table], each) for each in found]
+def rows_of(tx: Tx, found: Sequence[ChangeView], *, by_id: bool = False) -> list[RowView | None]:
+    """Return the current row for each change, or None if it is gone.
+
+    With `by_id`, a change that removed a row gives any live row that shares its id.
+    """
+    tables = _tables_of(tx, found)
+    shared = {name for name, table in tables.items() if by_id and table.destination.has_token}
+    return [_row_of(tx, tables[each.table], each) if each.exists or each.table in shared else None for each in found]
+
+
+def may_share_ids(tx: Tx, found: Sequence[ChangeView]) -> bool:
+    """Return whether a changed table has a hidden token in its key, so that several rows can have the same id."""
+    return any(table.destination.has_token for table in _tables_of(tx, found).values())
+
+
+def _tables_of(tx: Tx, found: Sequence[ChangeView]) -> dict[str, queries.Table]:
+    return {name: queries.Table(tx, *parse_table(name)) for name in {each.table for each in found}}
 
 
 def row_page(tx: Tx, schema: str, name: str, limit: int, after: Values | None) -> list[RowView]:
@@ -161,7 +174,7 @@ def notice_views(tx: Tx) -> list[NoticeView]:
 def _row_of(tx: Tx, table: queries.Table, change: ChangeView) -> RowView | None:
     """Return the changed row as it is now, or None if it was deleted or its key no longer fits the table."""
     key = complete_key(tx, table.destination, change.key)  # adds the hidden key column, if the table has one
-    if not change.exists or not table.destination.resolves(key):
+    if not table.destination.resolves(key):
         return None
     row = table.get(key)
     return None if row is None else row_view(row)

@@ -22,7 +22,7 @@ from meshnode.api.views.apps import (
     TableShape,
     WrittenView,
 )
-from meshnode.api.views.common import ChangeView, RowView, parse_table, table_text
+from meshnode.api.views.common import ChangeView, RowView, table_text
 from meshnode.errors import UsageError
 from meshnode.features.tables import change_cursor
 from meshnode.features.tables.change_feed import CHANGE_PAGE
@@ -36,7 +36,6 @@ from meshnode.runtime.runtime import Runtime
 from meshnode.store.log import changes, epochs, schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.sqlite.id_maps import TableNumbers
 from meshnode.store.tables import catalog, queries
 from meshnode.store.tables.definition import Column, ReplicatedTable
 
@@ -167,15 +166,10 @@ def _next_page(tx: Tx, schema: _Schema, position: _Position) -> tuple[Projection
 
 def _current_rows(tx: Tx, found: Sequence[ChangeView], *, is_snapshot: bool) -> Sequence[RowView | None]:
     """Read the row that each change's key names now, unless the changes carry their rows."""
-    entries = [TableNumbers().named(tx, *parse_table(name)) for name in {each.table for each in found}]
-    # These tables add a hidden token to SQLite's row id, and a suffix to their replicated name.
-    token_keyed = {each.text for each in entries if each.name != plain_name(each.name)}
-    # A snapshot's changes do not say whether a row with cleared columns is incomplete.
-    if is_snapshot and not token_keyed and not any(each.cleared for each in found):
+    # A snapshot's changes do not say whether a row with cleared columns is incomplete, or which row a shared id names.
+    if is_snapshot and not any(each.cleared for each in found) and not row_queries.may_share_ids(tx, found):
         return [None] * len(found)
-    # Rows with different tokens can share an id, so even a deleted row's id may name a live one.
-    lookups = [msgspec.structs.replace(each, exists=True) if each.table in token_keyed else each for each in found]
-    return row_queries.rows_of(tx, lookups)
+    return row_queries.rows_of(tx, found, by_id=True)
 
 
 def _projected(schema: _Schema, change: ChangeView, row: RowView | None) -> ProjectedChange:
