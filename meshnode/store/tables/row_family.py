@@ -86,7 +86,7 @@ class RowFamily:
         columns = ", ".join(map(quote, [*key_names, *reference.columns]))
         rows = self._tx.execute(f"SELECT {columns} FROM {table.quoted}")  # noqa: S608
         start = len(key_names)
-        matching = (row for row in rows if tuple(row[start:]) in wanted or tuple(_as_integers(row[start:])) in wanted)
+        matching = (row for row in rows if _refers_to(tuple(row[start:]), wanted))
         return [(table_no, cbor.encode(dict(zip(key_names, row, strict=False)))) for row in matching]
 
     def deleted_with(self, row: RowId, delete: Rank) -> list[RowId]:
@@ -224,6 +224,11 @@ def _parent_keys(
             is_named = child.get(parent_name(reference.columns)) == cbor.encode([*values, token])
             keys.insert(0 if is_named else len(keys), cbor.encode({**key, token_column: token}))
     return keys
+
+
+def _refers_to(values: tuple[Any, ...], keys: Collection[tuple[Any, ...]]) -> bool:
+    """Return whether a foreign key's values name one of the keys. Only text needs converting, since 7.0 equals 7."""
+    return values in keys or (str in map(type, values) and tuple(_as_integers(values)) in keys)
 
 
 def _as_integers(values: Sequence[Any]) -> list[Any]:
