@@ -142,8 +142,10 @@ class Claim(msgspec.Struct, frozen=True, gc=False):
     others: Ranges = NOTHING
     parents: tuple[bytes, ...] | None = None  # under a merge rule, the clock of the edited write, if the cell had one
     is_write_back: bool = False  # a merge rule produced the value, and `parents` are the latest edits in it
-    # A user chose this delete over the row, an application saw the cycle that this write closes, or this lost value's
-    # author knew that no event has written its cell.
+    # The author knew of a state that peers would otherwise attribute to concurrent or late events (profile §27):
+    # - For a delete: the row had edits, and a user chose the delete over them.
+    # - For a foreign key: the write closes a cycle, which the author's database has too.
+    # - For a lost value: no event has written its cell, so no winner is still to arrive.
     is_deliberate: bool = False
 
     def of(self, rank: Rank) -> Ranges:
