@@ -199,6 +199,15 @@ async def test_running_node_is_not_started_twice(node_home: Path, tools: Tools) 
     assert (await service(node_home, tools, "status")).code == 3
 
 
+async def test_running_windows_service_is_updated(node_home: Path, tools: Tools) -> None:
+    with try_lock(Home(node_home).lock_path, "up"):
+        assert (await service(node_home, tools, "install", manager="windows")).code == 1, "no service runs this node"
+        await service(node_home, tools, "install", "--no-start", manager="windows")
+        updated = await service(node_home, tools, "install", "--log-level", "debug", manager="windows")
+    assert updated.code == 0, updated
+    assert [call.split()[1] for call in tools.calls()[-3:]] == ["/Create", "/End", "/Run"]
+
+
 async def test_missing_tool_is_reported(node_home: Path, tools: Tools) -> None:
     failed = await meshnode(
         *("service", "install", "--manager", "launchd"), home=node_home, env={**tools.environment, "PATH": "/nowhere"}

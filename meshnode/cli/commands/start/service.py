@@ -77,9 +77,7 @@ def act(options: argparse.Namespace, manager: Manager, tool: ToolRunner) -> int:
     """Run the subcommand with the given manager and tool runner, and return the exit code."""
     service = _service(options, manager)
     if options.action == "status":
-        status = inspect(service, manager, tool)
-        if status.installed and status.running is None:  # the manager's answer is missing or localized
-            status = replace(status, running=_is_locked(Home(service.home, Config())))
+        status = _status(service, manager, tool)
         _print_status(status, options.output)
         return RUNS if status.running else NOT_RUNNING if status.installed else NOT_INSTALLED
     if options.action == "remove":
@@ -92,7 +90,7 @@ def act(options: argparse.Namespace, manager: Manager, tool: ToolRunner) -> int:
     home = Home(service.home)
     warning = _check_startable(home, service)
     # A node that was started outside the service holds the lock, so the service could not start.
-    if not options.no_start and _is_locked(home) and not inspect(service, manager, tool).running:
+    if not options.no_start and _is_locked(home) and not _status(service, manager, tool).running:
         raise BusyError(f"{busy_text(home.lock_path)}, or install with --no-start")
     done = install(service, manager, tool, now=not options.no_start)
     if warning:
@@ -134,6 +132,14 @@ def _service(options: argparse.Namespace, manager: Manager) -> Service:
         passphrase_file=None if file is None else str(Path(file).expanduser().absolute()),
         environment=inherited_environment(os.environ),
     )
+
+
+def _status(service: Service, manager: Manager, tool: ToolRunner) -> ServiceStatus:
+    """Inspect the service. If the manager's answer is missing or localized, a locked home counts as running."""
+    status = inspect(service, manager, tool)
+    if status.installed and status.running is None:
+        return replace(status, running=_is_locked(Home(service.home, Config())))
+    return status
 
 
 def _is_locked(home: Home) -> bool:
