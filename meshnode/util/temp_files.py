@@ -1,7 +1,7 @@
 """Temporary files beside their destination, cleaned up after a crash or a full disk.
 
 A temporary file is locked while in use. Creating one removes any unlocked leftovers in the same folder. Leftovers
-remain on Windows, and on file systems without locks, such as some network shares.
+remain on file systems without locks, such as some network shares. On Windows they are removed once they are a day old.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import re
 import sys
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -17,6 +18,7 @@ from meshnode.util.private_files import create_private_file
 
 _PREFIX: Final = ".meshnode-draft."
 _TEMP_NAME: Final = re.compile(r"\.meshnode-draft\.[0-9a-f]{16}")
+_ABANDONED_S: Final = 24 * 3600
 _TRIES: Final = 8  # another process may remove a new file before it is locked
 
 
@@ -51,8 +53,13 @@ def _sweep(folder: Path) -> None:
 
 
 def _remove_if_abandoned(path: Path) -> None:
-    """Delete a temporary file, unless the process that writes it still holds its lock."""
+    """Delete a temporary file, unless the process that writes it may still need it."""
     with suppress(OSError):
+        if sys.platform == "win32":
+            # Windows refuses to delete an open file. A recent one may have been closed only to be renamed.
+            if time.time() - path.stat().st_mtime > _ABANDONED_S:
+                path.unlink()
+            return
         descriptor = os.open(path, os.O_WRONLY)
         try:
             if _lock(descriptor, wait=False):
