@@ -10,6 +10,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from support.attached import serving_node
 from support.damage import PAGE, execute, make_pair, notes, overwrite, pages_of, query, sync
 from support.nodes import TABLE, free_port, loopback, note
 from support.verbs import call, done
@@ -161,6 +162,13 @@ async def test_a_released_home_without_a_database_rejoins_as_itself(home, peer, 
         monkeypatch.setattr("sys.stdin", io.StringIO((await node.invite()).invite))
         await asyncio.to_thread(done, peer, "check", "--repair", "--rejoin")
     assert query(peer, site) == before
+
+
+async def test_rejoin_reports_that_a_running_node_does_not_use_the_invite(tmp_path, monkeypatch):
+    async with serving_node(tmp_path / "n") as node:
+        monkeypatch.setattr("sys.stdin", io.StringIO((await node.invite()).invite))
+        repaired = await asyncio.to_thread(done, tmp_path / "n", "check", "--repair", "--rejoin")
+    assert "invite is not used" in repaired.err
 
 
 def test_a_table_of_unknown_class_stays_private(home, db):

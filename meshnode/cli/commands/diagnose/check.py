@@ -13,7 +13,7 @@ import sys
 from meshnode.api.json_values import to_json_builtins
 from meshnode.api.views.common import CheckReport
 from meshnode.cli import connect
-from meshnode.cli.output import print_one, print_table, printable
+from meshnode.cli.output import print_note, print_one, print_table, printable
 from meshnode.cli.progress import progress
 from meshnode.errors import UsageError
 from meshnode.model.formatting import pluralize
@@ -78,6 +78,8 @@ async def _repair(options: argparse.Namespace, invite: str) -> CheckReport:
     """Repair through the running node, or else directly in the home. `invite` is empty without --rejoin."""
     async with connect.open_for_config(options, "check --repair") as (_, running):
         if running is not None:
+            if invite:
+                print_note("the invite is not used while the node runs: to rejoin, stop it and repeat this command")
             return await running.check(repair=True)
         from meshnode.features.integrity.repair_service import repair_home
         from meshnode.node.local import open_local
