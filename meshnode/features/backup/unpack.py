@@ -27,6 +27,7 @@ from meshnode.features.backup.archive import (
 )
 from meshnode.home.config_file import load_config
 from meshnode.home.database_file import DatabaseFile, create_private, database_of, encrypted_file, is_encrypted
+from meshnode.home.directory import DATABASE as DEFAULT_DATABASE
 from meshnode.home.directory import IMPORT, Home, choose_port
 from meshnode.home.key_file import write_key
 from meshnode.home.move_marker import COPY
@@ -54,12 +55,14 @@ def unpack(
     The database goes into the home whatever that setting says, and so do the adopted files. `in_place` makes the node
     use them there. After an error the home has no node, keys or rows.
     """
+    home.refuse_founded()
     if (home.path / _ADOPTED).exists():  # it may hold the only copy of an application's data
         raise UsageError(f"{home.path / _ADOPTED} already exists: move it away, or choose another --home")
+    # Only the default database is known to be left by an interrupted attempt. Any other may be an application's.
+    if home.database_path != home.path / DEFAULT_DATABASE and home.database_path.exists():
+        raise UsageError(f"{home.database_path} already exists: remove `database` from the new home's config.toml")
     # The home is marked as unfinished, and not `founded`, until `finish`.
     home.begin(IMPORT)
-    if home.database_path.parent != home.path and home.database_path.exists():
-        raise UsageError(f"{home.database_path} already exists: remove `database` from the new home's config.toml")
     try:
         _remove_partial(home)  # from an interrupted attempt
         _write_databases(home, archive, progress)

@@ -162,6 +162,20 @@ async def test_an_applications_database_moves_into_the_home(tmp_path: Path) -> N
     assert await titles(tmp_path / "new") == ["kept", "new"]
 
 
+@pytest.mark.parametrize("database", ["app.db", "../app.db"])
+async def test_import_refuses_an_existing_database_and_changes_nothing(tmp_path: Path, database: str) -> None:
+    await device(tmp_path / "old")
+    export_device(Home(tmp_path / "old"), tmp_path / "file", WORD)
+    new = tmp_path / "new"
+    new.mkdir(mode=0o700)
+    (new / "config.toml").write_text(f'database = "{database}"\n')
+    (new / database).write_bytes(b"mine")
+    with pytest.raises(UsageError, match="already exists"):
+        taken(new, tmp_path / "file")
+    assert (new / database).read_bytes() == b"mine"
+    assert not Home(new).unfinished_path.exists()
+
+
 async def test_importing_an_invalid_file_leaves_no_node(tmp_path: Path) -> None:
     await device(tmp_path / "old")
     export_device(Home(tmp_path / "old"), tmp_path / "file", WORD)
