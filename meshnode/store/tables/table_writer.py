@@ -220,6 +220,8 @@ class TableWriter:
         reason = write.reason
         write.reason = None  # `_run_each` sets it if a trigger refuses the delete too
         self._run_each(f"DELETE FROM {self._table.quoted} WHERE {self._where}", [(write, write.key)])  # noqa: S608
+        if write.reason is None and self._row_exists(write):  # RAISE(IGNORE) gives no error
+            write.reason = "a trigger ignored the delete"
         write.reason = reason if write.reason is None else f"{reason}; its old values stay: {write.reason}"
 
     def _row_exists(self, write: MergedRow) -> bool:

@@ -171,6 +171,20 @@ def test_trigger_that_keeps_deleted_rows(tmp_path: Path) -> None:
     assert [row[0] for row in _sql(bench)] == ["y"]  # the schema changed, so it was tried again
 
 
+@pytest.mark.parametrize("action", ["ABORT, 'kept'", "IGNORE"])
+def test_old_values_that_a_trigger_keeps_are_reported(action: str, tmp_path: Path) -> None:
+    bench = _bench(
+        tmp_path,
+        "CREATE TABLE t (id TEXT PRIMARY KEY, a)",
+        "CREATE TRIGGER guard BEFORE UPDATE ON t BEGIN SELECT RAISE(ABORT, 'no'); END",
+        f"CREATE TRIGGER keep BEFORE DELETE ON t BEGIN SELECT RAISE({action}); END",
+    )
+    bench.deliver([bench.event(2, 1, {"id": "x"}, {"a": 1})])
+    bench.deliver([bench.event(2, 2, {"id": "x"}, {"a": 2})])
+    assert _sql(bench) == [("x", 1)]
+    assert "its old values stay" in bench.notices()["withheld"].sample
+
+
 def test_broken_trigger_withholds_rows_until_it_is_fixed(tmp_path: Path) -> None:
     bench = _bench(
         tmp_path,
