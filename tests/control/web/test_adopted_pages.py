@@ -41,6 +41,24 @@ def test_a_hidden_row_is_marked_and_can_be_brought_back(browser, tmp_path):
         expect(marked).to_contain_text(["first"])
 
 
+def test_a_hidden_row_beyond_one_page_of_conflicts_is_explained(browser, tmp_path, monkeypatch):
+    for module in ("features.conflicts.conflict_queries", "control.web.hidden_rows"):
+        monkeypatch.setattr(f"meshnode.{module}.CONFLICTS_PER_PAGE", 1)
+    for name in ("FRESH_S", "SHARE"):  # no page may show counts from before the writes
+        monkeypatch.setattr(f"meshnode.control.web.page_context.{name}", 0)
+    with Served(Node(tmp_path / "n", config=loopback())) as served, visiting(browser, served) as (page, _):
+        adopt_users(served, tmp_path / "app.db")
+        for key in ("second", "third"):
+            served.do(served.node.put("users", {"id": key}, {"name": "sam"}))
+            served.do(served.node.wait_synced())
+        for key in ("second", "third"):
+            page.goto(served.origin + "/tables/rows?table=users")
+            page.get_by_role("row").filter(has_text=key).get_by_role("link").click()
+            expect(page.locator("main")).to_contain_text("this row is hidden")
+        page.goto(served.origin + "/tables/rows?table=users")
+        expect(page.locator("main")).to_contain_text("too many conflicts to mark every row")
+
+
 def test_a_file_that_is_not_current_is_shown_with_its_problem(browser, tmp_path):
     path = tmp_path / "<i>app.db"
     with Served(Node(tmp_path / "n", config=loopback(name="desk"))) as served:

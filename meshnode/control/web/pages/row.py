@@ -84,7 +84,7 @@ async def _row(web: Web, query: Query) -> Context:
         raise NotFoundError(f"table {shown(table)!r} has no record of this row")
     labels = SiteLabels(await web.reads.status())
     conflicts = [each for each in await web.operations.conflicts(table) if each.key == key]
-    hidden = (await hidden_rows(web, table)).get(key_token(key), "")  # why an adopted file does not show it
+    hidden = (await hidden_rows(web, table, key)).reasons.get(key_token(key), "")  # why an adopted file omits it
     characters_per_column = INSIDE // max(len(explanation.columns), 1)
     return {
         "found": explanation,

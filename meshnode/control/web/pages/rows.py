@@ -95,9 +95,10 @@ async def _rows(web: Web, query: Query) -> Context:
         "columns_more": len(table.columns) - len(shown_columns),
         "keys": len(table.key),
         "lines": [
-            _line(table.table, names, row, hidden, uncertain=at in listing.uncertain)
+            _line(table.table, names, row, hidden.reasons, uncertain=at in listing.uncertain)
             for at, row in enumerate(listing.rows)
         ],
+        "marks_missing": hidden.is_partial and table.hidden_rows > 0,
         "listing": listing,
         "selection": selection,
         "problem": problem,
