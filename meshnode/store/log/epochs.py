@@ -46,6 +46,8 @@ def current(tx: Tx) -> bytes:
 def has_passed(tx: Tx, epoch: bytes, seq: int) -> bool:
     """Return whether the position `(epoch, seq)` is part of this database's history."""
     known = _read(tx)
+    if not known:
+        return False
     # Each epoch ends where the next begins, and the current one at the last change.
     ends = [*(each.seq for each in known[1:]), meta.read_counter(tx, meta.NEXT_CHANGE) - 1]
     return any(each.id == epoch and seq <= end for each, end in zip(known, ends, strict=True))
