@@ -47,3 +47,11 @@ async def test_the_demo_converges_and_says_so_in_one_line(tmp_path: Path) -> Non
     again = await meshnode("demo", "--keep", str(tmp_path / "kept"), home=tmp_path)
     assert (again.code, again.err.count("\n")) == (2, 1)
     assert "is not empty" in again.err
+
+
+async def test_keep_refuses_a_file(tmp_path: Path) -> None:
+    file = tmp_path / "file"
+    file.write_text("mine")
+    refused = await meshnode("demo", "--keep", str(file), home=tmp_path)
+    assert (refused.code, file.read_text()) == (2, "mine"), refused
+    assert "pass a new or empty folder" in refused.err

@@ -36,10 +36,10 @@ def _folder(keep: str | None) -> Path:
     if keep is None:
         return Path(tempfile.mkdtemp(prefix="meshnode-demo-"))
     folder = Path(keep).absolute()
-    if folder.exists() and any(folder.iterdir()):
-        raise UsageError(f"{folder} is not empty: pass a new or empty folder to --keep")
     try:
+        if folder.exists() and any(folder.iterdir()):
+            raise UsageError(f"{folder} is not empty: pass a new or empty folder to --keep")
         folder.mkdir(parents=True, exist_ok=True)
     except OSError as error:
-        raise UsageError(f"cannot create {folder}: {error.strerror}") from error
+        raise UsageError(f"cannot use {folder}: {error.strerror}; pass a new or empty folder to --keep") from error
     return folder
