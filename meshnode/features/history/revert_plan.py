@@ -32,6 +32,7 @@ from meshnode.api.views.history import RevertedRow
 from meshnode.errors import BusyError
 from meshnode.features.adoption.sync import base_rows
 from meshnode.features.history.completeness import awaits_close
+from meshnode.features.history.converted import ConvertedColumns
 from meshnode.features.history.merged_cells import MergedCells
 from meshnode.features.history.row_history import cell_changes
 from meshnode.features.history.table_history import Cutoff, PastRow, TableHistory, time_of
@@ -45,7 +46,7 @@ from meshnode.model.row_names import row_name
 from meshnode.model.schema_records import MergeRule
 from meshnode.model.tokens import without_internal
 from meshnode.store.blobs import large_values
-from meshnode.store.log import pending_purges, schema_records
+from meshnode.store.log import pending_purges
 from meshnode.store.sqlite import meta
 from meshnode.store.tables import pending_rows, queries
 from meshnode.store.tables.queries import presentable
@@ -260,9 +261,7 @@ class RevertPlan:
             return True
         if self._unwritten.clears_migrated(past, cells):
             return True
-        # A value from before a data migration is in the old format, and nothing would convert it again.
-        rewritten = (name for name in self._rewritten_columns if name in cells)
-        return any(time_of(past.state.columns.get(name)) <= self._migrated_ms for name in rewritten)
+        return any(self._converted.may_differ_in_format(name, past.state.columns.get(name)) for name in cells)
 
     def _lacks_its_insert(self, past: PastRow) -> bool:
         """Return whether the row's insert is being undone, so that only other devices' edits would remain of it."""
@@ -278,17 +277,8 @@ class RevertPlan:
         return not inserted_columns <= past.values.keys()  # others may have overwritten them all
 
     @cached_property
-    def _rewritten_columns(self) -> set[str]:
-        """The columns whose values an application's data migration has converted."""
-        return {column.name for each in self.history.definitions for column in each.columns if column.rewritten_by}
-
-    @cached_property
-    def _migrated_ms(self) -> int:
-        """The time at which the latest data migration was first run on any device, or -1 if there was none."""
-        changes = [each.body for each in schema_records.version_changes(self.history.tx) if each.body.migrated]
-        # `after` is a device's clock just before its first event at the new version.
-        firsts = (min(other.after for other in changes if other.version == each.version) for each in changes)
-        return max((clock.physical for clock in firsts), default=-1)
+    def _converted(self) -> ConvertedColumns:
+        return ConvertedColumns(self.history, self._site)
 
 
 class UndoPlan(RevertPlan):

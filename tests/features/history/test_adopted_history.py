@@ -14,6 +14,7 @@ CREATE TABLE items (id INTEGER PRIMARY KEY, list INTEGER NOT NULL REFERENCES lis
 INSERT INTO lists VALUES (1, 'shop'), (2, 'work');
 INSERT INTO items VALUES (1, 1, 'milk'), (2, 2, 'report');
 """
+UPPERCASE = "BEGIN; UPDATE items SET title = upper(title); PRAGMA user_version = 2; COMMIT"
 
 
 @pytest.fixture
@@ -86,10 +87,45 @@ async def test_a_revert_across_a_migration_keeps_renamed_and_added_columns_valid
 async def test_values_that_a_migration_rewrote_are_not_reverted(app, clock):
     node, sql = app
     then = await mark(node, clock)
-    await sql("BEGIN; UPDATE items SET title = upper(title); PRAGMA user_version = 2; COMMIT")
+    await sql(UPPERCASE)
     report = await node.revert("items", to_ms=then)
     assert (report.changed, report.skipped, "migration" in report.warnings[0]) == (0, 2, True)
     assert await sql("SELECT title FROM items") == [("MILK",), ("REPORT",)]
+
+
+@pytest.mark.parametrize("later", ["", "BEGIN; ALTER TABLE lists ADD color; PRAGMA user_version = 3; COMMIT"])
+async def test_changes_after_a_data_migration_are_reverted_to_its_values(app, clock, later):
+    node, sql = app
+    await sql(UPPERCASE)
+    await mark(node, clock)
+    await sql(later)
+    then = await mark(node, clock)
+    await sql("UPDATE items SET title = 'OOPS' WHERE id = 1; DELETE FROM items WHERE id = 2")
+    report = await node.revert("items", to_ms=then)
+    assert (report.changed, report.skipped) == (2, 0)
+    assert await sql("SELECT title FROM items") == [("MILK",), ("REPORT",)]
+
+
+@pytest.mark.parametrize(("author", "title"), [("old", "tea"), ("new", "TEA")])
+async def test_a_value_is_not_restored_in_a_file_with_another_format(app, devices, clock, tmp_path, author, title):
+    new, sql = app
+    old = await devices.admit("b")
+    with closing(sqlite3.connect(tmp_path / "old.db")) as db:
+        db.executescript(SCHEMA)
+    await old.adopt_file(tmp_path / "old.db", existing="replace")
+    await devices.send(new, old)
+    await sql(UPPERCASE)
+    writer, other = (old, new) if author == "old" else (new, old)
+    clock.mark()
+    await writer.put("items", {"id": 1}, {"title": title})
+    then = clock.mark()
+    await writer.remove("items", {"id": 1})
+    await devices.send(new, old)
+    await devices.send(old, new)
+    report = await other.revert("items", to_ms=then)
+    assert (report.changed, report.skipped) == (0, 1)
+    assert "migration" in report.warnings[0]
+    assert (await writer.revert("items", to_ms=then)).restored == 1
 
 
 async def test_a_version_that_was_never_captured_is_not_replaced_by_an_older_one(app, clock):

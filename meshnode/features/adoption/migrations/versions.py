@@ -13,7 +13,7 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from meshnode.codec.digest import blake3_256
-from meshnode.model.hlc import Hlc
+from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.schema_records import FileVersion, Published, VersionChange
 
 _ID_BYTES: Final = 8
@@ -110,6 +110,11 @@ class Versions:
     def has_migrated(self, site: bytes, file: int) -> bool:
         """Return whether a file has been migrated since it was adopted."""
         return any(each.change.migrated for each in self._periods.get((site, file), ()))
+
+    def first_run(self, version: AppVersion) -> Hlc:
+        """Return the clock just before the first migration of any file to a version, or ZERO if there was none."""
+        changes = (each.change for periods in self._periods.values() for each in periods if each.version == version)
+        return min((each.after for each in changes if each.migrated), default=ZERO)
 
     def previous(self, site: bytes, file: int) -> AppVersion | None:
         """Return the version that a file had before its current one, or None if it is unknown."""
