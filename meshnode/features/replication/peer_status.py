@@ -14,7 +14,7 @@ from math import inf
 import msgspec
 
 from meshnode.api.states import LEFT_IN_FOLDER, is_delivered
-from meshnode.api.views.common import BehindView, CatchUpView, LaggingView, PeerView, WaitResult
+from meshnode.api.views.common import BehindView, CatchUpView, LaggingView, PeerView, WaitResult, table_text
 from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.errors import CorruptStateError
 from meshnode.features.blobs.outgoing import count_unconfirmed
@@ -31,6 +31,7 @@ from meshnode.store.delivery.backlog import Backlog, backlog, groups_ahead, grou
 from meshnode.store.log import watermarks
 from meshnode.store.log.stalled_groups import find_stalled_groups
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import adopted_files, queries
 from meshnode.wire.stream_state import PATH, GroupName, PeerWatermark
 
 
@@ -67,6 +68,7 @@ class MeshSnapshot(msgspec.Struct, frozen=True):
     now_ms: int
     reports: ReportReader
     own_name: str = ""  # from the settings; the vouch keeps the name that this device joined with
+    left_out: frozenset[str] = frozenset()  # tables with held events that an adopted file deliberately keeps local
 
     def report_of(self, site: bytes) -> StoredReport | None:
         """Return another active member's progress report. For a connected member only its acks count."""
@@ -101,6 +103,10 @@ class MeshSnapshot(msgspec.Struct, frozen=True):
     def accepts_history(self, schema: str, table: str) -> bool:
         """Return whether this node accepts a table's full history. Only then can it lag behind a peer."""
         return self.policy.accepts_full_history(schema, table, self.class_of(schema, table))
+
+    def applies_history(self, schema: str, table: str) -> bool:
+        """Return whether this node is meant to apply all of a table's events, and not only to store them."""
+        return self.accepts_history(schema, table) and table_text(schema, table) not in self.left_out
 
     def sends_history(self, schema: str, table: str) -> bool:
         """Return whether this node sends a table's full history. Only then can a peer lag behind it."""
@@ -137,6 +143,18 @@ def read_mesh(
         now_ms,
         reports,
         own_name,
+        _left_out_tables(tx),
+    )
+
+
+def _left_out_tables(tx: Tx) -> frozenset[str]:
+    """Return the tables whose events stay held because the user has stopped syncing them, which needs no fix."""
+    if not (held := queries.held_tables(tx)):
+        return frozenset()
+    return frozenset(held).intersection(
+        table_text(file.options.schema, name)
+        for file in adopted_files.read_all(tx)
+        for name in filter(file.options.profile.is_local, file.state.local)
     )
 
 
@@ -156,9 +174,10 @@ def peer_views(mesh: MeshSnapshot) -> list[PeerView]:
 
 def lagging_groups(mesh: MeshSnapshot) -> list[LaggingView]:
     """Return the groups in which this node is behind, largest gap first."""
-    return lagging_views(
+    views = lagging_views(
         find_stalled_groups(mesh.tx, mesh.own), mesh.applied, mesh.peer_watermarks, mesh.accepts_history, mesh.name_of
     )
+    return [view for view in views if view.table not in mesh.left_out]
 
 
 def catch_up_views(mesh: MeshSnapshot) -> list[CatchUpView]:
@@ -200,7 +219,7 @@ def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> 
                 mesh.applied,
                 mesh.peer_watermarks[member.site],
                 lambda schema, table: wants(schema, table) and mesh.sends_history(schema, table),
-                mesh.accepts_history,
+                mesh.applies_history,
                 mesh.name_of,
             )
         else:
@@ -258,7 +277,7 @@ def _with_report(mesh: MeshSnapshot, site: bytes, view: PeerView) -> PeerView:
         if lag_by_report >= lag_by_acks:  # `ahead` only breaks a tie
             return view
     groups = peer_groups(
-        mesh.applied, lag.watermarks, lambda *table: table in lag.tables, mesh.accepts_history, mesh.name_of
+        mesh.applied, lag.watermarks, lambda *table: table in lag.tables, mesh.applies_history, mesh.name_of
     )
     return msgspec.structs.replace(
         view,

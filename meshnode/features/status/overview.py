@@ -63,7 +63,7 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
         rows_more=any(view.rows_more for view in tables),
         events=events,
         held=held_events,
-        waiting=queries.held_tables(tx) if held_events else {},
+        waiting={table: held for table, held in queries.held_tables(tx).items() if table not in mesh.left_out},
         unusable={view.table: view.unusable for view in tables if view.unusable},
         mismatches=mismatches[:MISMATCHES_SHOWN],
         mismatches_more=max(len(mismatches) - MISMATCHES_SHOWN, 0),

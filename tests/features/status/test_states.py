@@ -93,6 +93,20 @@ async def test_advice_about_a_missing_table_is_shown_where_it_is_missing(tmp_pat
         assert here.peers[0].state == (await desk.peers())[0].state == "tables differ"
 
 
+async def test_a_table_that_every_device_has_left_out_is_not_reported_as_missing(tmp_path):
+    async with devices(tmp_path) as mesh:
+        desk = await mesh.start("desk")
+        await desk.adopt_file(write(tmp_path / "desk.db", SCHEMA + BREAD))
+        await desk.release_file()
+        await desk.adopt_file(tmp_path / "desk.db", local=["parts"])
+        lap = await mesh.start("lap")
+        await lap.adopt_file(write(tmp_path / "lap.db", SCHEMA), local=["parts"])
+        await mesh.sync()
+        status = await lap.status()
+        assert (status.held, status.waiting) == (1, {})
+        assert "parts" not in {each.table for each in (*status.lagging, *status.peers[0].groups)}
+
+
 @pytest.mark.slow
 async def test_three_healthy_devices_look_healthy(tmp_path):
     async def said(device, *command):
