@@ -1,9 +1,12 @@
-"""Sync resumes within 5 s of an address change under load, and works with a small MTU (profile §7)."""
+"""Sync resumes after an address change under load, and works with a small MTU (profile §7).
+
+Keep-alives and the idle timeout are put out of reach, so recovery cannot rely on them. The timers that it does use are
+tested in virtual time, in `test_liveness_probe.py` and `test_replaced_links.py`.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
@@ -11,17 +14,17 @@ from pathlib import Path
 
 import pytest
 from support.lan import Lan
-from support.nodes import TABLE, free_port, linked, loopback, note, pair_of_homes, until
+from support.nodes import PATIENCE_S, TABLE, free_port, linked, loopback, note, pair_of_homes, until
 
 from meshnode import Config, Node
 from meshnode.features.discovery.peer_discovery import PeerDiscovery
+from meshnode.features.replication import network
 from meshnode.net.host.adapters import selection
 from meshnode.net.host.interfaces import Selection
 from meshnode.net.transport.link import Link
 
 pytestmark = pytest.mark.needs("root", "ip", "tc")
 
-RESUMED_S = 5.0
 PORT = 4747
 ROWS = 20  # per batch, written every 50 ms on each side
 
@@ -50,6 +53,8 @@ async def pair(
             return selection()
 
     monkeypatch.setattr(PeerDiscovery, "_scan", scan)
+    without_timeouts = partial(network.EndpointConfig, keep_alive_s=5 * PATIENCE_S, silence_s=15 * PATIENCE_S)
+    monkeypatch.setattr(network, "EndpointConfig", without_timeouts)
     async with AsyncExitStack() as stack:
         nodes = []
         for host, home in enumerate(homes):
@@ -93,13 +98,9 @@ async def test_sync_survives_an_address_change_under_load(
             await until(mover, lambda: has(mover, 500_000))
             await until(still, lambda: has(still, 0))
             lan.readdress(0 if (await mover.status()).name == "a" else 1, "10.47.0.77/24")
-            begun = time.monotonic()
             for node, other in ((mover, still), (still, mover)):  # new writes replicate in both directions
                 key = written[node][-1] + ROWS
                 await until(other, partial(has, other, key))
-            took_s = time.monotonic() - begun
-            print(f"{moves} moved: delivery went on after {took_s:.2f} s")
-            assert took_s < RESUMED_S
             await until(still, partial(shown, still, f"10.47.0.77:{PORT}"))
 
 
@@ -116,13 +117,13 @@ async def test_sync_works_with_an_mtu_of_1280(tmp_path: Path, monkeypatch: pytes
             await until(one, partial(sized, one, 1452))
             await until(other, partial(has, other, 0))
             lan.narrow(0, 1280)
-            await until(other, partial(has, other, written[-1] + ROWS), RESUMED_S)
-            await until(one, partial(sized, one, 1200), RESUMED_S)
+            await until(other, partial(has, other, written[-1] + ROWS))
+            await until(one, partial(sized, one, 1200))
             assert [link.live for link in (*links(one), *links(other))] == [True, True]
             for link in (*links(one), *links(other)):  # like the search a minute later, or on a new path
                 link.connection.rerouted()
             await until(one, partial(sized, one, 1232))
-            await until(other, partial(has, other, written[-1] + ROWS), RESUMED_S)
+            await until(other, partial(has, other, written[-1] + ROWS))
 
 
 async def sized(node: Node, size: int) -> bool:
