@@ -27,7 +27,7 @@ from meshnode.features.backup.archive import (
 )
 from meshnode.home.config_file import load_config
 from meshnode.home.database_file import DatabaseFile, create_private, database_of, encrypted_file, is_encrypted
-from meshnode.home.directory import DATABASE as DEFAULT_DATABASE
+from meshnode.home.default_path import DATABASE as DEFAULT_DATABASE
 from meshnode.home.directory import IMPORT, Home, choose_port
 from meshnode.home.key_file import write_key
 from meshnode.home.move_marker import COPY
