@@ -52,6 +52,24 @@ def test_the_deleter_decides_about_a_parent_that_a_new_child_brought_back(side, 
     assert play(script).findings == []
 
 
+def test_choosing_an_orphan_restores_a_parent_whose_key_differs_in_case():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('A', 'v1'), ('B', 'v2')")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(a, "DELETE FROM t0")
+        await mesh.execute(b, "INSERT INTO t1 (id, tag, r0) VALUES ('c', 'v3', 'a')")
+        await act(mesh, a, "sync")
+        (conflict,) = await b.node.conflicts()
+        async with mesh.deciding(b):
+            await b.node.resolve_conflict(conflict.id, prefer=conflict.ours.site)
+        await act(mesh, a, "sync")
+        assert [row["tag"] for table in ("t0", "t1") for row in mesh.rows(a)[table]] == ["v1", "v3"]
+
+    schema = Schema([Table("nocase", ("t0", "t0"), ("ON DELETE CASCADE", ""))] * 2, [])
+    assert play(script, schema=schema).findings == []
+
+
 def test_a_restored_parent_keeps_a_losing_edit_without_ancestry():
     async def script(mesh):
         a, b = mesh.members
