@@ -6,6 +6,8 @@ by a migrated device are never converted, and cents written by an unmigrated one
 
 from __future__ import annotations
 
+from functools import cache
+
 from meshnode.features.adoption.migrations.mesh_schema import MeshSchema
 from meshnode.features.adoption.migrations.versions import AppVersion, Order
 from meshnode.features.history.table_history import TableHistory
@@ -18,6 +20,7 @@ class ConvertedColumns:
     def __init__(self, history: TableHistory, site: bytes) -> None:
         mesh, entry = MeshSchema(history.tx), history.rows.entry
         self._versions = mesh.versions
+        self._first_run = cache(mesh.versions.first_run)  # it reads every version change, and is needed for each cell
         self._table = mesh.table(entry.schema, entry.name)
         self._own = self._table.version_at(site)
 
@@ -28,7 +31,7 @@ class ConvertedColumns:
     def _separates(self, migration: AppVersion, rank: Rank) -> bool:
         """Return whether an event predates a migration, or only one of its file and this device's had been migrated."""
         # Compare whole clocks: a migration's results are dated within the millisecond of the write before them.
-        if hlc_of_rank(rank) <= self._versions.first_run(migration):
+        if hlc_of_rank(rank) <= self._first_run(migration):
             return True
         period = self._table.period(rank)
         written, own = (self._versions.compare(migration, each) for each in (period and period.version, self._own))
