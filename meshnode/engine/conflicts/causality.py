@@ -95,7 +95,7 @@ class Concurrency:
 
         Such a release acknowledges a large value or attachment but never shows it, so its ack proves nothing.
         """
-        if not self._has_blobs:
+        if not self._has_blobs:  # no event here refers to a blob, so the author cannot have missed one
             return False
         site = theirs[SITE_OF_RANK]
         if site not in self._blobs_since:

@@ -220,11 +220,13 @@ class FileReader:
         """Return whether REPLACE may have deleted a row unnoticed, so that the table's rows must be counted.
 
         It fires no trigger for the row that it removes. Capture normally finds that row by the unique value which the
-        new one took, but cannot if the new one has changed again. `noted` has the tables with notes after `after`.
+        new one took, but cannot if the new one has changed again. `noted` has the tables with notes after `after`, by
+        their number in the file's notes (`app.number`), not their number in the store (`no`).
         """
         if table.no in self._session.state.recount:  # an earlier count was put off
             return True
-        # If the profile states the key, rows can also clash on their rowid, which the base does not record.
+        # `app.rowid` is set only if the profile states the key. Rows can then also clash on their rowid, which the
+        # base does not record.
         if table.app.rowid and table.app.number in noted:
             return True
         replaceable = bool(table.app.indexes) and table.app.number in noted

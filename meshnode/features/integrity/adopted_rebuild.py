@@ -68,9 +68,10 @@ def _build_file(store: Tx, file: AdoptedFile, path: Path, pages: Pages, draft: P
         copied = copier.copy_tables(tx)
         report.losses += copier.create_all(tx, "index") + copier.create_all(tx, "view")
         lost_synced_rows = _restore_lost_rows(store, db, file, source.damaged)
-        if app_file.read_stamp(db) is not None:  # readable values may be damaged too, so have the file reconciled
+        # Readable values may be damaged too. An unexpected position makes the node match every row with the store.
+        if app_file.read_stamp(db) is not None:
             db.execute("UPDATE meshnode_position SET random = randomblob(8)")
-        # Capture triggers are left out, and the node installs them again.
+        # `create_all` skips the node's capture triggers, which the node installs again.
         report.losses += copier.create_all(tx, "trigger")
     # NOTES is the table in which those triggers record the application's writes.
     if app_file.NOTES in source.damaged or lost_synced_rows:

@@ -21,7 +21,7 @@ from meshnode.wire.frames import EPOCH_BYTES
 if TYPE_CHECKING:
     from meshnode.engine.core.context import Context
 
-_ANY_FRAME = 2**63 - 1
+_ANY_FRAME = 2**63 - 1  # the last frame number of a damaged epoch, so that no peer seems to have more than was sent
 
 
 def check_streams(tx: Tx, findings: Findings) -> None:
@@ -51,7 +51,7 @@ def reset_streams(context: Context, tx: Tx) -> None:
         _discard(context, tx, stream, RECEIVING)
         # Without the stream's state, a restored peer cannot tell which of its events it lost. So track all events as
         # if they had arrived by bundle, outside any stream.
-        relay_positions.record(tx, 1, stream_of=None)
+        relay_positions.record(tx, first=1, stream_of=None)
     for request_id, peer_no in _damaged_requests(tx):
         history_requests.remove_request(tx, request_id)
         # What the request asked for is unknown, so ask for everything.

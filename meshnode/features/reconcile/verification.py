@@ -52,7 +52,7 @@ ProgressCallback = Callable[[VerifyProgress], None]
 
 
 class Verification:
-    """One run of `verify`."""
+    """One run of `verify` against the member with this `site` and `name`. `only` limits it to a (schema, table)."""
 
     def __init__(
         self,

@@ -202,8 +202,12 @@ class DeletedRows:
         return sources
 
     def _warn_if_partial(self, context: Context, table: _Table, row: DeletedRow, writes: Sequence[Event]) -> None:
-        """Record a notice if nothing is left of a row but the writes that conflict with its delete."""
+        """Record a notice if a deleted row's earlier values are lost.
+
+        `writes` are the row's logged writes. The values are lost if each write follows the delete or conflicts with it.
+        """
         tx = self._tx
+        # A conflict without a column is between a write and a delete.
         sql = "SELECT ours, theirs FROM meshnode_conflicts WHERE table_no = ? AND key = ? AND column_name IS NULL"
         edits: set[Rank] = {rank for sides in tx.execute(sql, (table.no, row.key)) for rank in sides}
         if all(each.rank > row.tombstone or each.rank in edits for each in writes):

@@ -355,7 +355,11 @@ class _Plan:
     def _written_by_caller(
         self, write: RequestedWrite, stored: queries.StoredRow, planned: queries.Row, names: Iterable[str]
     ) -> set[str]:
-        """Return the cells whose last write is the caller's own: in an earlier save, or in this transaction."""
+        """Return the cells whose last write is the caller's own: in an earlier save, or in this transaction.
+
+        A write by this device may be another caller's. It counts only if this transaction has changed the cell
+        (`planned` differs from the stored row), or if its value is in the caller's base or earlier saves.
+        """
         assert stored.row is not None
         ranks, current = stored.state.columns, stored.row.columns
         own = {name: ranks[name] for name in names if ranks[name][SITE_OF_RANK] == self._context.site}

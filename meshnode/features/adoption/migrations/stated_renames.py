@@ -53,7 +53,8 @@ class _KnownTables:
         if not any(old in self.columns[name] for name in names):
             return "it names neither a synced table nor, as TABLE.COLUMN, a column outside such a table's key"
         table = next((self.in_file[name] for name in names if name in self.in_file), None)
-        if table is None or not new:  # an empty name says that the column was dropped
+        # There is no new name to check if the file lacks the table, or if the column was dropped (`new` is empty).
+        if table is None or not new:
             return ""
         if old in table.columns:  # stated before the migration
             return "the table has both columns" if new in table.names else ""
