@@ -1,4 +1,4 @@
-"""The built-in stand-ins for an application's own collations."""
+"""How collations compare texts: SQLite's own, and the built-in stand-ins for an application's."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from typing import Any, Final
 
 BUILT_IN: Final = ("BINARY", "NOCASE", "RTRIM")
 WRONG_ORDER: Final = "is not in the order of the profile's stand-in"  # in the problem of a paused file
+
+_ASCII_LOWER: Final = {code: code + 32 for code in range(ord("A"), ord("Z") + 1)}
 
 
 class Collation(StrEnum):
@@ -22,6 +24,20 @@ class Collation(StrEnum):
     def compare(self, one: str, other: str) -> int:
         one, other = self.sort_key(one), self.sort_key(other)
         return (one > other) - (one < other)
+
+
+def fold_case(text: str) -> str:
+    """Return a text as SQLite compares names and NOCASE values: only ASCII letters lose their case."""
+    return text.translate(_ASCII_LOWER)
+
+
+def comparable_text(text: str, collation: str) -> str:
+    """Return one form for all texts that a collation takes for equal. It is one of `BUILT_IN`, or a `Collation`."""
+    if collation == "NOCASE":
+        return fold_case(text)
+    if collation == "RTRIM":
+        return text.rstrip(" ")
+    return Collation.CASEFOLD.sort_key(text) if collation == Collation.CASEFOLD else text
 
 
 def define_collations(connection: Any, stand_ins: Mapping[str, Collation]) -> None:

@@ -106,6 +106,7 @@ class FileTable(msgspec.Struct, frozen=True, omit_defaults=True):
     profile: PublishedProfile | None = None  # in one of the file's tables
     creation: Creation | None = None  # if the profile's `create` covers the table
     harmless: tuple[bytes, ...] = ()  # the conflicts with a migration's result that lose no edit, oldest first
+    key_collations: tuple[tuple[str, str], ...] = ()  # by column, except BINARY; a reference may use any equal text
 
 
 class TableDefinition(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -34,7 +34,6 @@ from meshnode.features.adoption import lifecycle, store_move, undeclared_referen
 from meshnode.features.adoption.file import app_file, checkout_schema, id_blocks, ledgers, schema, setup
 from meshnode.features.adoption.file.app_file import Stamp
 from meshnode.features.adoption.file.setup import Catalog, Traces
-from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.file.tables import AppTable, Values
 from meshnode.features.adoption.migrations import announce, empty_file, table_set
 from meshnode.features.adoption.migrations.mesh_schema import MeshTable
@@ -46,6 +45,7 @@ from meshnode.features.adoption.sync.bindings import BoundTable, Scan
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.features.adoption.unknown_rows import UnknownRows
 from meshnode.model.blobs import LargeValue
+from meshnode.model.collations import fold_case
 from meshnode.model.profiles import Access
 from meshnode.model.tokens import is_internal, plain_name, token_name
 from meshnode.store.blobs import content, large_values, waiting_rows

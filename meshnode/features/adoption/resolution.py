@@ -6,15 +6,13 @@ same unique value is its *rival*. A row's *base* is the store's record of how th
 
 from __future__ import annotations
 
-from typing import Final
-
 from msgspec.structs import replace
 
 from meshnode.engine.apply.local_changes import LocalChange, View
 from meshnode.engine.apply.local_writes import may_write, write_captured
 from meshnode.errors import MembershipError, UsageError
 from meshnode.features.adoption import file_conflicts
-from meshnode.features.adoption.file.tables import Reference, Values, differing, same_value
+from meshnode.features.adoption.file.tables import Values, differing, same_value
 from meshnode.features.adoption.file_conflicts import FileConflict, Version
 from meshnode.features.adoption.sync import (
     base_rows,
@@ -38,10 +36,8 @@ from meshnode.model.event import Cell, Event
 from meshnode.model.hlc import Rank
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import pending_rows, queries, row_states, whole_rows
+from meshnode.store.tables import pending_rows, whole_rows
 from meshnode.store.tables.pending_rows import RowId
-
-_KEYS_AT_ONCE: Final = 1000
 
 
 def changes_for(workspace: Workspace, conflict: FileConflict, *, prefer_first: bool) -> list[LocalChange]:
@@ -270,7 +266,7 @@ def restore_parents(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
                     followed[row] = cells
                     continue
             parents = workspace.parent_table(reference)
-            key = _stored_parent_key(workspace, reference, base.mesh_row)
+            key = repairs.parent_key(workspace, reference, base.mesh_row)
             stored = None if key is None else store_rows.load(workspace.tx, parents, key)
             if key is None or stored is None:
                 raise UsageError(f"the row that this one refers to in {parents.text!r} is not known here: create it")
@@ -291,28 +287,6 @@ def restore_parents(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
             if parent is not None:  # it may lack a parent of its own
                 todo.append(((parents.no, key), parent))
     return [*changes, *_move(workspace, followed)]
-
-
-def _stored_parent_key(workspace: Workspace, reference: Reference, child: Values) -> bytes | None:
-    """Return a parent's key as the store spells it: with NOCASE, a reference to 'a' also names the row 'A'.
-
-    The exact spelling is preferred. Without it, this scans the table's keys, and returns None unless just one matches.
-    """
-    tx, table, index = workspace.tx, workspace.parent_table(reference), reference.target
-    key = repairs.parent_key(workspace, reference, child)
-    if key is None or table.token or set(index.collations) == {"BINARY"} or row_states.get(tx, table.no, key):
-        return key
-
-    def claim_of(encoded: bytes) -> bytes | None:
-        return index.claim([*map(queries.key_of(encoded).get, reference.parent_columns)])
-
-    wanted = claim_of(key)
-    matches: list[bytes] = []
-    after = b""
-    while page := row_states.keys_after(tx, table.no, after, _KEYS_AT_ONCE):
-        matches += [each for each in page if claim_of(each) == wanted]
-        after = page[-1]
-    return matches[0] if len(matches) == 1 else None
 
 
 def _renumber(workspace: Workspace, table: BoundTable, row: RowId) -> list[LocalChange]:

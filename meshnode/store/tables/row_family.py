@@ -2,7 +2,7 @@
 
 A row is identified by its table number and encoded key. A *changeset* is the events that were captured and signed
 together, so it holds all of a cascading delete. A *token* is the hidden last part of a key, which tells apart rows that
-two devices gave the same id.
+two devices gave the same id. A child may have another *spelling* of its parent's key, such as 'WORK' for 'Work'.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
 from meshnode.store.tables import pending_rows, queries, row_states, token_keys, whole_rows
 from meshnode.store.tables.definition import quote
+from meshnode.store.tables.key_spellings import KeySpellings
 from meshnode.store.tables.pending_rows import RowId
 
 # One changeset can hold days of transactions, so deletes count as one action only if they are also this close.
@@ -74,19 +75,22 @@ class RowFamily:
         for table_no, references in self._references.items():
             for reference, parent_no in references:
                 if parent_no in parent_keys:
-                    yield from self._referring_rows(table_no, reference, parent_keys[parent_no])
+                    yield from self._referring_rows(table_no, reference, parent_no, parent_keys[parent_no])
 
-    def _referring_rows(self, table_no: int, reference: ForeignKey, parent_keys: Iterable[bytes]) -> list[RowId]:
+    def _referring_rows(
+        self, table_no: int, reference: ForeignKey, parent_no: int, parent_keys: Iterable[bytes]
+    ) -> list[RowId]:
         """Return a table's live rows in which this foreign key names one of the encoded parent keys."""
         table = self._view(table_no).destination
         if not set(reference.columns) <= {*table.columns, *table.key_names}:
             return []  # a local or generated column, which the store lacks
-        wanted = {tuple(map(queries.key_of(key).get, reference.parent_columns)) for key in parent_keys}
+        fold, names = self._spellings[parent_no].fold, reference.parent_columns
+        wanted = {tuple(fold(name, key.get(name)) for name in names) for key in map(queries.key_of, parent_keys)}
         key_names = [each.name for each in table.key]
         columns = ", ".join(map(quote, [*key_names, *reference.columns]))
         rows = self._tx.execute(f"SELECT {columns} FROM {table.quoted}")  # noqa: S608
         start = len(key_names)
-        matching = (row for row in rows if _refers_to(tuple(row[start:]), wanted))
+        matching = (row for row in rows if _refers_to(tuple(map(fold, names, row[start:])), wanted))
         return [(table_no, cbor.encode(dict(zip(key_names, row, strict=False)))) for row in matching]
 
     def deleted_with(self, row: RowId, delete: Rank) -> list[RowId]:
@@ -166,8 +170,11 @@ class RowFamily:
                 continue  # not a delete within a changeset
             child = (table_no, cbor.encode(event.key))
             if (state := row_states.get(self._tx, *child)) and state.tombstone == event.rank:  # not deleted again since
-                for _, parent in self.parents(child):
-                    self._deleted_children[mark.changeset, parent].append((child, event.rank))
+                for _, parents in self._possible_parents(child, {}):
+                    # A token names one row. Otherwise the parent is whichever spelling the changeset has deleted.
+                    has_token = is_internal(self._definitions[parents[0][0]].key[-1].name)
+                    for parent in parents[:1] if has_token else parents:
+                        self._deleted_children[mark.changeset, parent].append((child, event.rank))
         return True
 
     def _possible_parents(self, row: RowId, cells: Mapping[str, Any]) -> Iterator[tuple[ForeignKey, list[RowId]]]:
@@ -175,8 +182,35 @@ class RowFamily:
         references = self._references.get(row[0], ())
         values = {**self.last_values(row), **cells} if references else {}
         for reference, no in references:
-            if keys := _parent_keys(self._tx, self._definitions[no], no, reference, values):
+            if keys := self._parent_keys(no, reference, values):
                 yield reference, [(no, key) for key in keys]
+
+    def _parent_keys(self, table_no: int, reference: ForeignKey, child: Mapping[str, Any]) -> list[bytes]:
+        """Return the keys of the rows that a foreign key can name. The one whose token it names comes first."""
+        key_names = [each.name for each in self._definitions[table_no].key]
+        if set(reference.parent_columns) != {name for name in key_names if not is_internal(name)}:
+            return []  # it refers to something other than the primary key
+        token_column = key_names[-1]
+        wanted: list[Any] = [child.get(name) for name in reference.columns]
+        keys: list[bytes] = []
+        for values in (wanted, _as_integers(wanted)):  # the child may hold '7' or 7.0 for the key 7
+            if not all(type(value) in (int, str, bytes) for value in values):
+                continue  # a null or a float is never part of a key
+            for key in self._spellings[table_no].find(dict(zip(reference.parent_columns, values, strict=True))):
+                if not is_internal(token_column):  # the parent's key has no token
+                    keys += row_states.load(self._tx, table_no, [cbor.encode(key)])
+                    continue
+                for token, _ in token_keys.rows_with_key(self._tx, table_no, key):
+                    # A hidden cell of the child records the full key of the parent that its writer meant.
+                    is_named = child.get(parent_name(reference.columns)) == cbor.encode([*values, token])
+                    keys.insert(0 if is_named else len(keys), cbor.encode({**key, token_column: token}))
+        return [*dict.fromkeys(keys)]
+
+    @cached_property
+    def _spellings(self) -> dict[int, KeySpellings]:
+        """Each table's lookup of keys under the collations that its file has."""
+        files = {no: each.file for no, each in self._definitions.items() if each.file}
+        return {no: KeySpellings(self._tx, no, file.key_collations) for no, file in files.items()}
 
     @cached_property
     def _definitions(self) -> dict[int, TableDefinition]:
@@ -201,29 +235,6 @@ class RowFamily:
     @cached_property
     def _parent_tables(self) -> set[int]:
         return {no for references in self._references.values() for _, no in references}
-
-
-def _parent_keys(
-    tx: Tx, table: TableDefinition, table_no: int, reference: ForeignKey, child: Mapping[str, Any]
-) -> list[bytes]:
-    """Return the keys of the rows that a foreign key can name. The one whose token it names comes first."""
-    if set(reference.parent_columns) != {each.name for each in table.key if not is_internal(each.name)}:
-        return []  # it refers to something other than the primary key
-    wanted: list[Any] = [child.get(name) for name in reference.columns]
-    keys = []
-    for values in (wanted, _as_integers(wanted)):  # the child may hold '7' or 7.0 for the key 7
-        if not all(type(value) in (int, str, bytes) for value in values):
-            continue  # a null or a float is never part of a key
-        key = dict(zip(reference.parent_columns, values, strict=True))
-        token_column = table.key[-1].name
-        if not is_internal(token_column):  # the parent's key has no token
-            keys += list(row_states.load(tx, table_no, [cbor.encode(key)]))
-            continue
-        for token, _ in token_keys.rows_with_key(tx, table_no, key):
-            # A hidden cell of the child records the full key of the parent that its writer meant.
-            is_named = child.get(parent_name(reference.columns)) == cbor.encode([*values, token])
-            keys.insert(0 if is_named else len(keys), cbor.encode({**key, token_column: token}))
-    return keys
 
 
 def _refers_to(values: tuple[Any, ...], keys: Collection[tuple[Any, ...]]) -> bool:

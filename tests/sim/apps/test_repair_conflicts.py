@@ -70,6 +70,20 @@ def test_choosing_an_orphan_restores_a_parent_whose_key_differs_in_case():
     assert play(script, schema=schema).findings == []
 
 
+def test_a_new_child_brings_back_a_parent_whose_key_differs_in_case():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('A', 'v1'), ('B', 'v2')")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(a, "DELETE FROM t0")
+        await mesh.execute(b, "INSERT INTO t1 (id, tag, r0) VALUES ('c', 'v3', 'a')")
+        await act(mesh, a, "sync")
+        assert [row["tag"] for table in ("t0", "t1") for row in mesh.rows(a)[table]] == ["v1", "v3"]
+        assert [(each.table, each.key) for each in await a.node.conflicts()] == [("t0", {"id": "A"})]
+
+    assert play(script, schema=Schema([Table("nocase", ("t0", "t0"))] * 2, [])).findings == []
+
+
 def test_a_restored_parent_keeps_a_losing_edit_without_ancestry():
     async def script(mesh):
         a, b = mesh.members

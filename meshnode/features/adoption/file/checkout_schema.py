@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 from meshnode.features.adoption.file import newer_sqlite, sql_text
 from meshnode.features.adoption.file.app_file import needs_application_code
 from meshnode.features.adoption.file.tables import AppTable
+from meshnode.model.collations import fold_case
 from meshnode.store.tables.adopted_files import is_capture_trigger
 from meshnode.store.tables.definition import quote
 
@@ -43,7 +44,7 @@ def load(db: sqlite3.Connection, tables: Iterable[AppTable]) -> dict[str, str]:
 
     It lasts until the connection is closed or reads the schema again.
     """
-    synced = {sql_text.fold_case(table.name): table for table in tables}
+    synced = {fold_case(table.name): table for table in tables}
     table_sql = {
         each.name: sql for each in synced.values() if (sql := sql_text.without_on_conflict(each.sql)) != each.sql
     }
@@ -95,7 +96,7 @@ def _copy_triggers(db: sqlite3.Connection, synced: Mapping[str, AppTable]) -> tu
 
 def _local_part(step: str, synced: AppTable | None) -> str | None:
     """Return the part of a write that replication does not repeat. `synced` is its table, unless that is local."""
-    return step if synced is None else sql_text.only_assigning(step, [*map(sql_text.fold_case, synced.local)])
+    return step if synced is None else sql_text.only_assigning(step, [*map(fold_case, synced.local)])
 
 
 def _load(db: sqlite3.Connection, definitions: Mapping[str, str], triggers: Iterable[_Copy]) -> None:

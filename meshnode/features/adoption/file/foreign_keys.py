@@ -6,7 +6,7 @@ import sqlite3
 from itertools import groupby
 from typing import NamedTuple
 
-from meshnode.features.adoption.file.sql_text import fold_case
+from meshnode.model.collations import fold_case
 from meshnode.model.profiles import Profile, parents_of
 
 

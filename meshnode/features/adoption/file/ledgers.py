@@ -24,7 +24,7 @@ from meshnode.codec.digest import blake3_256
 from meshnode.features.adoption.file import foreign_keys
 from meshnode.features.adoption.file.naming import split_words
 from meshnode.features.adoption.file.schema import application_tables
-from meshnode.features.adoption.file.sql_text import fold_case
+from meshnode.model.collations import fold_case
 from meshnode.model.schema_records import MAX_STEPS, STEP_BYTES, FileVersion
 from meshnode.store.tables.adopted_files import FileOptions
 from meshnode.store.tables.definition import quote

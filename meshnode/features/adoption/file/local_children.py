@@ -18,9 +18,9 @@ from typing import Any, Final
 from meshnode.features.adoption.file import foreign_keys
 from meshnode.features.adoption.file.app_file import needs_application_code
 from meshnode.features.adoption.file.foreign_keys import ForeignKey
-from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.file.tables import AppTable, Values, differing
 from meshnode.features.adoption.file.writer import Edit
+from meshnode.model.collations import fold_case
 from meshnode.model.profiles import Profile
 from meshnode.store.tables.definition import quote
 

@@ -11,8 +11,8 @@ from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
 from meshnode.features.adoption.file import foreign_keys
-from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.file.undeclared import Suspects
+from meshnode.model.collations import fold_case
 from meshnode.model.profiles import Profile
 
 

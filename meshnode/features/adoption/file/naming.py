@@ -6,7 +6,7 @@ import re
 from enum import IntEnum
 from typing import Final
 
-from meshnode.features.adoption.file.sql_text import fold_case
+from meshnode.model.collations import fold_case
 
 _ID_WORDS: Final = frozenset(("id", "guid", "uuid", "uid", "key", "ref", "fk"))
 _NUMBER_WORDS: Final = frozenset(("no", "nr", "num", "number", "code"))

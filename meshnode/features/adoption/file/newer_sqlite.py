@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from meshnode.errors import StoreError
 from meshnode.features.adoption.file import sql_text
+from meshnode.model.collations import fold_case
 from meshnode.store.sqlite.connection import UPGRADE_SQLITE
 
 _FUNCTIONS: Final = {  # the built-in ones since the oldest supported SQLite, by the minor version that added them
@@ -88,7 +89,7 @@ def misread_functions(db: sqlite3.Connection, sql: str) -> set[str]:
 
 def check_virtual_tables(db: sqlite3.Connection, path: Path, synced: Iterable[str]) -> None:
     """Raise NewerSqliteError if a trigger of a synced table writes a virtual table whose options are unknown here."""
-    tables = set(map(sql_text.fold_case, synced))
+    tables = set(map(fold_case, synced))
     triggers = db.execute("SELECT sql FROM main.sqlite_master WHERE type = 'trigger'").fetchall()
     parsed = (sql_text.split_trigger(sql) for (sql,) in triggers if isinstance(sql, str))
     for name in {written for each in parsed if each.table in tables for written, _ in each.steps if written}:

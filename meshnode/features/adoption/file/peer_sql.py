@@ -17,7 +17,7 @@ from typing import Final
 
 from meshnode.features.adoption.file import sql_text
 from meshnode.features.adoption.file.setup import AUTOINCREMENT
-from meshnode.features.adoption.file.sql_text import fold_case
+from meshnode.model.collations import fold_case
 from meshnode.model.profiles import match
 from meshnode.model.schema_records import SchemaObject
 from meshnode.store.tables.definition import quote

@@ -19,8 +19,8 @@ import msgspec
 from meshnode.errors import StoreError
 from meshnode.features.adoption.file import app_file, checkout_schema, foreign_keys, sql_text
 from meshnode.features.adoption.file.paths import Root
-from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.file.tables import AppTable
+from meshnode.model.collations import fold_case
 from meshnode.model.profiles import Profile
 from meshnode.store.tables.definition import quote
 

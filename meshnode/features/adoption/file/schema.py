@@ -17,10 +17,9 @@ from meshnode.errors import RegistrationError
 from meshnode.features.adoption.file import foreign_keys, newer_sqlite, roots, sql_text, unique_rules
 from meshnode.features.adoption.file.paths import Paths
 from meshnode.features.adoption.file.row_checks import RowChecks
-from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.file.tables import AppTable, Reference, Unique
 from meshnode.limits import KEY_COLUMNS, NAME_BYTES
-from meshnode.model.collations import BUILT_IN, Collation, define_collations
+from meshnode.model.collations import BUILT_IN, Collation, define_collations, fold_case
 from meshnode.model.origin_keys import ORIGIN
 from meshnode.model.profiles import Profile
 from meshnode.model.tokens import token_name

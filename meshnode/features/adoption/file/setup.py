@@ -37,6 +37,7 @@ from meshnode.features.adoption.file.app_file import (
     schema_version,
 )
 from meshnode.features.adoption.file.tables import AppTable, table_number
+from meshnode.model.collations import fold_case
 from meshnode.store.sqlite.connection import allow_schema_edits
 from meshnode.store.tables.adopted_files import is_capture_trigger
 from meshnode.store.tables.affinity import Affinity
@@ -68,7 +69,7 @@ def has_traces(catalog: Catalog) -> bool:
 def check_names_free(catalog: Catalog) -> None:
     """Raise StoreError if the application uses the name of one of the node's tables."""
     for (_, name), sql in catalog.items():
-        folded = sql_text.fold_case(name) if isinstance(name, str) else ""
+        folded = fold_case(name) if isinstance(name, str) else ""
         # Without the closing parenthesis, because the table of notes gains key columns.
         if folded in _OWN_TABLES and not (isinstance(sql, str) and sql.startswith(_create(folded)[:-1])):
             raise StoreError(f"the name {name!r} is reserved for the node: rename or drop it first")
@@ -306,7 +307,7 @@ def _has_triggers(catalog: Catalog, table: AppTable) -> bool:
 
 def _running_earlier(catalog: Catalog, table: AppTable) -> list[str]:
     """Return the application's triggers that run between a write to the table and one of its capture triggers."""
-    capture_triggers, name = _triggers(table), sql_text.fold_case(table.name)
+    capture_triggers, name = _triggers(table), fold_case(table.name)
     # The catalog ends with the triggers, oldest first. Those after the first capture trigger are newer, and run first.
     newer = dropwhile(lambda key: key[1] not in capture_triggers, catalog)
     found = (catalog[key] for key in newer if not is_capture_trigger(key[1]))

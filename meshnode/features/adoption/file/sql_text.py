@@ -13,20 +13,16 @@ from functools import lru_cache
 from itertools import dropwhile, pairwise, takewhile
 from typing import Final, NamedTuple
 
+from meshnode.model.collations import fold_case
+
 _TOKEN: Final = re.compile(
     r"""(?P<skip>\s+|--[^\n]*|/\*.*?(?:\*/|\Z))
     |'(?:[^']|'')*'|"(?:[^"]|"")*"|`(?:[^`]|``)*`|\[[^]]*\]
     |[\w$\x80-\U0010ffff]+|.""",
     re.DOTALL | re.VERBOSE,
 )
-_ASCII_LOWER: Final = {code: code + 32 for code in range(ord("A"), ord("Z") + 1)}
 _CACHED: Final = 1024  # statements, which every checkout reads again
 _CONFLICT_CLAUSE: Final = 3  # tokens in `ON CONFLICT IGNORE`
-
-
-def fold_case(name: str) -> str:
-    """Return a name as SQLite compares it: only ASCII letters lose their case."""
-    return name.translate(_ASCII_LOWER)
 
 
 class _Token(NamedTuple):

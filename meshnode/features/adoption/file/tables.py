@@ -18,8 +18,7 @@ import msgspec
 
 from meshnode.codec.digest import blake3_256
 from meshnode.features.adoption.file.paths import Paths
-from meshnode.features.adoption.file.sql_text import fold_case
-from meshnode.model.collations import Collation
+from meshnode.model.collations import Collation, comparable_text, fold_case
 from meshnode.model.profiles import OnClash
 from meshnode.model.tokens import parent_name
 from meshnode.store.tables.affinity import Affinity, reads_as_number
@@ -59,6 +58,12 @@ class Unique:
     def built_in_collations(self) -> list[str]:
         """The nearest of SQLite's own collations. Values that are equal in these are equal in the index too."""
         return ["NOCASE" if each is Collation.CASEFOLD else each for each in self._compared_as]
+
+    @cached_property
+    def collated_columns(self) -> tuple[tuple[str, str], ...]:
+        """The columns that are not compared byte for byte, each with its built-in collation or its stand-in."""
+        pairs = zip(self.columns or (), self._compared_as, strict=False)
+        return tuple((name, str(each)) for name, each in pairs if each not in ("BINARY", Collation.BINARY))
 
     @cached_property
     def prefix(self) -> bytes:
@@ -327,9 +332,7 @@ def differing(one: Mapping[str, Any], other: Mapping[str, Any], names: Iterable[
 def _comparable(value: Any, collation: str) -> Any:
     """Return one form for all values that an index with this collation takes for equal, such as 1 and 1.0."""
     if type(value) is str:
-        if isinstance(collation, Collation):  # a stand-in for one of the application's own collations
-            return collation.sort_key(value)
-        return fold_case(value) if collation == "NOCASE" else value.rstrip(" ") if collation == "RTRIM" else value
+        return comparable_text(value, collation)
     return int(value) if type(value) is float and value.is_integer() and abs(value) < 2**63 else value
 
 

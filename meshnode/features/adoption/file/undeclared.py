@@ -29,8 +29,8 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from meshnode.features.adoption.file import foreign_keys, ledgers, sql_text
 from meshnode.features.adoption.file.naming import ColumnName, Match, TableName, split_words
 from meshnode.features.adoption.file.schema import application_tables
-from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.file.tables import as_integer
+from meshnode.model.collations import fold_case
 from meshnode.model.profiles import Profile
 from meshnode.store.tables.affinity import Affinity, affinity_of
 from meshnode.store.tables.definition import quote

@@ -142,6 +142,7 @@ def _definition(
         ),
         answers=tuple((name, each) for name in app.names if isinstance(each := answers.get(name), str)),
         marks_key_changes=True,
+        key_collations=app.uniques[0].collated_columns,
         # These two are decisions about conflicts, not part of the schema, so carry them over.
         choices=earlier.file.choices if earlier and earlier.file else (),
         harmless=earlier.file.harmless if earlier and earlier.file else (),

@@ -17,7 +17,6 @@ from collections.abc import Collection, Iterable
 from itertools import filterfalse
 
 from meshnode.features.adoption.file.naming import TableName
-from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.file.tables import differing
 from meshnode.features.adoption.migrations.versions import Order
 from meshnode.features.adoption.questions import about_table_named_by_id, flags
@@ -25,6 +24,7 @@ from meshnode.features.adoption.sync import base_rows, store_rows
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.collations import fold_case
 from meshnode.store.tables.adopted_files import Existing, FileOptions, FileState
 from meshnode.store.tables.pending_rows import RowId
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import Any, Final
 
-from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.collations import fold_case
 from meshnode.model.event import is_reserved
 from meshnode.model.schema_records import ColumnDefinition, FileTable, TableDefinition
 from meshnode.model.tokens import is_internal

@@ -31,7 +31,6 @@ from meshnode.engine.apply.local_writes import may_write, write_captured
 from meshnode.engine.schema.publishing import publish
 from meshnode.features.adoption import file_conflicts, questions
 from meshnode.features.adoption.file import app_file, peer_sql
-from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.migrations.created_tables import is_same_file
 from meshnode.features.adoption.migrations.versions import Order, version_of
 from meshnode.features.adoption.reading import PAGE_ROWS
@@ -40,6 +39,7 @@ from meshnode.features.adoption.sync import base_rows, bindings
 from meshnode.features.adoption.sync.base_rows import Hidden
 from meshnode.features.adoption.sync.bindings import BoundTable, Scan
 from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.collations import fold_case
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.profiles import match
 from meshnode.model.record import READER

@@ -20,7 +20,6 @@ from meshnode.engine.delivery.policy import set_class
 from meshnode.features.adoption.file import ledgers, schema, setup
 from meshnode.features.adoption.file.missing_parents import missing_parents
 from meshnode.features.adoption.file.setup import Catalog
-from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.file.tables import AppTable
 from meshnode.features.adoption.migrations import announce
 from meshnode.features.adoption.migrations.renames import SAMPLE_ROWS, has_rows_of
@@ -29,6 +28,7 @@ from meshnode.features.adoption.sync import base_rows, bindings
 from meshnode.features.adoption.sync.bindings import Binding, Scan
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.features.adoption.table_choice import ledger_warnings, stated_reason
+from meshnode.model.collations import fold_case
 from meshnode.model.policy import TableClass
 from meshnode.model.profiles import Ids
 from meshnode.store.tables import adopted_files

@@ -20,6 +20,7 @@ from meshnode.features.adoption.file.naming import split_words
 from meshnode.features.adoption.file.tables import AppTable
 from meshnode.features.adoption.file.undeclared import Suspect, Suspects
 from meshnode.features.adoption.profiles import catalog
+from meshnode.model.collations import fold_case
 from meshnode.model.formatting import pluralize
 from meshnode.model.profiles import Profile, literal
 from meshnode.store.tables.definition import quote
@@ -122,7 +123,7 @@ class _TableDraft:
     def __init__(
         self, db: sqlite3.Connection, name: str, table: AppTable | None, suspects: Sequence[Suspect], logs: set[str]
     ) -> None:
-        self._is_log = sql_text.fold_case(name) in logs
+        self._is_log = fold_case(name) in logs
         self.name, self._db, self._table = name, db, table
         table_info = db.execute("SELECT name, pk FROM pragma_table_info(?, 'main')", (name,)).fetchall()
         self.columns = [column for column, _ in table_info if isinstance(column, str)]

@@ -13,9 +13,9 @@ from difflib import get_close_matches
 
 from meshnode.engine.schema import merge_rules
 from meshnode.features.adoption.file import app_file, schema
-from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.file.tables import AppTable
 from meshnode.features.adoption.profiles.mistakes import KeyPath, ProfileError, suggestion
+from meshnode.model.collations import fold_case
 from meshnode.model.formatting import quoted
 from meshnode.model.profiles import ANY, Ids, OnClash, Profile, Recognition, TableProfile, match, parents_of
 from meshnode.store.tables.definition import quote

@@ -32,9 +32,8 @@ from meshnode.errors import RegistrationError
 from meshnode.features.adoption.file.paths import Root
 from meshnode.features.adoption.file.row_checks import RowChecks
 from meshnode.features.adoption.file.setup import Traces
-from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.file.tables import AppTable, Reference
-from meshnode.model.collations import Collation
+from meshnode.model.collations import Collation, fold_case
 from meshnode.model.profiles import Ids, TableProfile
 from meshnode.model.tokens import plain_name, token_column, token_name
 from meshnode.store.log import schema_records

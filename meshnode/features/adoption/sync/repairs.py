@@ -465,7 +465,7 @@ def valid_cells(table: BoundTable, base: BaseRow, stored: Values) -> Values:
 
 
 def parent_key(workspace: Workspace, reference: Reference, child: Values) -> bytes | None:
-    """Return the encoded key of the row that a foreign key refers to.
+    """Return the encoded key of the row that a foreign key refers to, which may spell it differently.
 
     Return None if the foreign key is null, refers to another unique index than the key, or needs a token that is
     unknown. A token is the extra key column that tells apart rows with one id.
@@ -473,15 +473,19 @@ def parent_key(workspace: Workspace, reference: Reference, child: Values) -> byt
     table, wanted = workspace.parent_table(reference), reference.parent_values(child)
     if not reference.target.is_key or not limits.is_valid_key(wanted):
         return None
+    spellings = workspace.spellings(table)
     key = dict(zip(reference.parent_columns, wanted, strict=True))
     if table.token is not None:
         token = references.decode(reference, child)
         if token is None:  # the author named no particular row, so take the first with this key
-            rows = token_keys.rows_with_key(workspace.tx, table.no, key)
+            rows = token_keys.rows_with_key(workspace.tx, table.no, spellings.find(key)[0])
             token = rows[0][0] if rows else None
         if not isinstance(token, int):  # there is no such row, or the author left the reference dangling
             return None
         key[table.token] = token
+    if reference.target.collated_columns:
+        shown = workspace.shown_parent(reference, child)
+        key = spellings.current(key, likely=None if shown is None else shown.values)
     return table.encode_key(key)
 
 

@@ -23,6 +23,7 @@ from meshnode.model.schema_records import HistoryCut, MergeRule
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.adopted_files import Queue
+from meshnode.store.tables.key_spellings import KeySpellings
 from meshnode.store.tables.pending_rows import RowId
 
 
@@ -62,6 +63,7 @@ class Workspace:
         self._defaults: dict[int, Values] = {}
         self._cuts: dict[int, list[HistoryCut]] = {}
         self._open_cuts: dict[int, list[HistoryCut]] = {}
+        self._spellings: dict[int, KeySpellings] = {}
 
     @property
     def mesh(self) -> MeshSchema:
@@ -147,6 +149,12 @@ class Workspace:
     def latest_columns(self, table: BoundTable) -> set[str]:
         """Return the columns whose writes never conflict, with each other or with a delete."""
         return {name for name, rule in self.merge_rules(table).items() if rule is MergeRule.LATEST}
+
+    def spellings(self, table: BoundTable) -> KeySpellings:
+        """Return the lookup of a table's stored keys under the collations that the file's key has."""
+        if table.no not in self._spellings:
+            self._spellings[table.no] = KeySpellings(self.tx, table.no, table.app.uniques[0].collated_columns)
+        return self._spellings[table.no]
 
     def parent_table(self, reference: Reference) -> BoundTable:
         return self._by_name[reference.parent]
