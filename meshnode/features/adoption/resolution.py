@@ -269,7 +269,10 @@ def restore_parents(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
             key = repairs.parent_key(workspace, reference, base.mesh_row)
             stored = None if key is None else store_rows.load(workspace.tx, parents, key)
             if key is None or stored is None:
-                raise UsageError(f"the row that this one refers to in {parents.text!r} is not known here: create it")
+                raise UsageError(
+                    f"cannot find the row that this one refers to in {parents.text!r}: undo its delete with "
+                    "`meshnode revert`, or create it again"
+                )
             if (parents.no, key) in seen:
                 continue
             seen.add((parents.no, key))
