@@ -185,7 +185,10 @@ async def test_a_choice_that_would_fail_says_why_instead(tmp_path):
         await k.lap.put("recipes", {"id": 50}, {"title": "Air", "servings": 0})
         await k.lap.put("ingredients", {"id": 50}, {"name": "mint", "recipe_id": 99})
         assert [each.name for each in (await k.card("Air")).choices] == ["value", "delete", "dismiss"]
-        assert "not known here" in (await k.card("mint")).choices[0].unavailable
+        assert (await k.card("mint")).choices[0].unavailable == (
+            "cannot find the row that this one refers to in 'recipes': undo its delete with `meshnode revert`, or "
+            "create it again"
+        )
         await k.choose("Air", "Correct the servings", value=1)
         await k.choose("mint", "Delete it")
         assert column(k.paths[1], "SELECT servings FROM recipes WHERE id = 50") == [1]
