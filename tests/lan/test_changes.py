@@ -25,7 +25,8 @@ IMPATIENT = {"KEEP_ALIVE_S": 0.5, "SILENCE_S": 1.5, "HANDSHAKE_S": 0.5, "HELLO_S
 AWAY_S = 4.0  # outage duration, longer than the peers' silence timeout
 RESUME_S = 3.5  # from the end of the outage to the first row
 PAUSE_S = 0.005  # interval between application writes
-CHANGE_S = 5.0  # from a change of addresses to the next row, with the usual limits
+# A silent connection outlasts the test, so sync can resume only because a node noticed the new address.
+NO_IDLE_TIMEOUT = {"SILENCE_S": 3600.0}
 
 CABLE, INTERFACE, MACHINE = 1, 2, 3
 WRITER, READER = 0, 1
@@ -77,7 +78,8 @@ async def test_sync_survives_address_changes_during_writes(homes: list[Path], tm
     with Lan(2) as lan:
         for host in (WRITER, READER):
             lan.configure(host, "-6", "address", "flush", "dev", "eth0")
-        async with LanMesh(lan, homes[:2], tmp_path).running(WRITER, READER) as (writer, reader):
+        async with LanMesh(lan, homes[:2], tmp_path).running(WRITER, READER, limits=NO_IDLE_TIMEOUT) as nodes:
+            writer, reader = nodes
             await links_to(writer.client, "n1")
             writing = Writing(writer.client)
             task = asyncio.create_task(writing.run())
@@ -86,7 +88,7 @@ async def test_sync_survives_address_changes_during_writes(homes: list[Path], tm
                 for changing in (READER, WRITER):
                     lan.readdress(changing, f"10.47.0.{90 + changing}/24")
                     later = f"n{writing.written + 2}"  # the first row not yet in flight
-                    print(f"a row again after {await row_at(reader.client, later, seconds=CHANGE_S):.1f} s")
+                    print(f"a row again after {await row_at(reader.client, later):.1f} s")
             finally:
                 task.cancel()
                 await asyncio.gather(task, return_exceptions=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import json
 import sys
 import time
@@ -17,7 +18,6 @@ from meshnode import Node
 pytestmark = pytest.mark.slow
 
 HANDSHAKES = 2000  # sent as fast as possible; without a limit, a member would wait behind all of them
-LINKED_S = 3.0
 TESTS = Path(__file__).parents[1]
 
 
@@ -27,6 +27,10 @@ async def test_a_member_connects_during_a_handshake_flood(tmp_path: Path) -> Non
     member = msgspec.structs.replace(loopback(port, name="b"), listen="127.0.0.2")  # the flood is at 127.0.0.1
     command = ["-m", "support.flooder", json.dumps({"port": port, "handshakes": HANDSHAKES})]
     async with Node(homes[0], config=loopback(port=port, name="a")) as a:
+        assert a._network is not None
+        authenticator = a._network._transports.authenticator
+        # The flood's handshakes never expire, so a member that had to wait for one of them would never connect.
+        authenticator.config = dataclasses.replace(authenticator.config, handshake_s=3600.0)
         flood = await asyncio.create_subprocess_exec(
             sys.executable, *command, stdout=asyncio.subprocess.PIPE, env={"PYTHONPATH": f"{TESTS}:{TESTS.parent}"}
         )
@@ -38,11 +42,9 @@ async def test_a_member_connects_during_a_handshake_flood(tmp_path: Path) -> Non
             took_s = time.monotonic() - begun
             opened = json.loads(await flood.stdout.readline())
             print(f"linked after {took_s:.2f} s, while a flood was asked again {opened['retries']} times")
-            assert took_s < LINKED_S
             assert opened["retries"] > 0
             assert opened["answered"] > 0
-            assert a._network is not None
-            assert a._network._transports.authenticator.handshaking <= 64
+            assert 0 < authenticator.handshaking <= 64
             await linked(a, b)  # each side reports the connection once it has the other's hello
             assert [peer.linked for peer in await a.peers()] == [True]
         assert await flood.wait() == 0
