@@ -104,6 +104,34 @@ def test_adopted_files_and_blobs_sync_both_ways(builds, tmp_path):
     assert (tmp_path / "received.jpg").read_bytes() == PHOTO
 
 
+TAGS = """
+CREATE TABLE tags (name TEXT PRIMARY KEY COLLATE NOCASE);
+CREATE TABLE posts (title TEXT PRIMARY KEY, tag TEXT REFERENCES tags);
+"""
+
+
+def test_a_key_with_a_collation_syncs_both_ways(builds, tmp_path):
+    """The table's definition has `key_collations`, which a release must ignore."""
+    host, guest = Device(tmp_path / "host", builds[0]), Device(tmp_path / "guest", builds[1])
+    files = host_file, guest_file = tmp_path / "host.db", tmp_path / "guest.db"
+    execute(host_file, TAGS + "INSERT INTO tags VALUES ('Work'); INSERT INTO posts VALUES ('by host', 'work');")
+    execute(guest_file, TAGS)
+    host.run("init", "--name", "host")
+    host.run("adopt", host_file)
+    with host.running() as address:
+        guest.run("join", host.json("invite")["invite"], "--yes", "--name", "guest")
+        guest.run("adopt", guest_file)
+        with guest.running(address):
+            wait_until_synced(host, guest)
+            execute(guest_file, "INSERT INTO posts VALUES ('by guest', 'WORK')")
+            wait_until_synced(host, guest)
+
+    for device, file in zip((host, guest), files, strict=True):
+        assert sql(file, "SELECT * FROM tags") == [("Work",)]
+        assert sql(file, "SELECT * FROM posts ORDER BY title") == [("by guest", "WORK"), ("by host", "work")]
+        assert device.json("conflicts") == []
+
+
 IPYTHON = """
 CREATE TABLE sessions (session INTEGER PRIMARY KEY AUTOINCREMENT, start, "end", num_cmds, remark);
 CREATE TABLE history (session INTEGER, line INTEGER, source, source_raw, PRIMARY KEY (session, line));
