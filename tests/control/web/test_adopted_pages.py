@@ -55,6 +55,7 @@ def test_a_hidden_row_beyond_one_page_of_conflicts_is_explained(browser, tmp_pat
             page.goto(served.origin + "/tables/rows?table=users")
             page.get_by_role("row").filter(has_text=key).get_by_role("link").click()
             expect(page.locator("main")).to_contain_text("this row is hidden")
+            expect(page.get_by_role("region", name="Conflicts")).to_be_visible()
         page.goto(served.origin + "/tables/rows?table=users")
         expect(page.locator("main")).to_contain_text("too many conflicts to mark every row")
 

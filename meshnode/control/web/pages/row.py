@@ -28,6 +28,7 @@ from meshnode.control.web.hidden_rows import hidden_rows
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web
 from meshnode.errors import NotFoundError
+from meshnode.features.conflicts.versions import content_id_of
 from meshnode.model.tokens import is_internal, without_internal
 
 PREVIEW: Final = 120  # characters of a collapsed value
@@ -83,7 +84,9 @@ async def _row(web: Web, query: Query) -> Context:
     if explanation is None:
         raise NotFoundError(f"table {shown(table)!r} has no record of this row")
     labels = SiteLabels(await web.reads.status())
-    conflicts = [each for each in await web.operations.conflicts(table) if each.key == key]
+    # Rows with other tokens or origins share the content ID, so compare the whole key too.
+    candidates = await web.operations.conflicts(table, content_id=content_id_of(key))
+    conflicts = [each for each in candidates if each.key == key]
     hidden = (await hidden_rows(web, table, key)).reasons.get(key_token(key), "")  # why an adopted file omits it
     characters_per_column = INSIDE // max(len(explanation.columns), 1)
     return {
