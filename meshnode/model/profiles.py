@@ -1,6 +1,6 @@
 """Application profiles: what an application assumes about its database, and the schema does not say.
 
-docs/profiles.md describes each key. The structures are stored, and published to other members, under these names.
+docs/reference/profiles.md describes each key. The structures are stored and published under these names.
 """
 
 from __future__ import annotations

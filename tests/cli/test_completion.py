@@ -327,7 +327,9 @@ def shown(terminal: int, wanted: bytes) -> None:
 
 @pytest.mark.needs("sh", *SHELLS)
 def test_the_manual_puts_each_script_where_its_shell_finds_it(folder: Path) -> None:
-    blocks = re.findall(r"```sh\n(.*?)```", (Path(source()) / "docs/cli.md").read_text(encoding="utf-8"), re.DOTALL)
+    blocks = re.findall(
+        r"```sh\n(.*?)```", (Path(source()) / "docs/reference/scripting.md").read_text(encoding="utf-8"), re.DOTALL
+    )
     (block,) = [block for block in blocks if "meshnode completion" in block]
     (folder / "bin" / "meshnode").write_text(f'#!/bin/sh\nexec {sys.executable} -m meshnode "$@"\n')
     for shell, line in [

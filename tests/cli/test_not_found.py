@@ -1,4 +1,4 @@
-"""Naming something that does not exist gives exit code 1 and a one-line error (docs/cli.md)."""
+"""Naming something that does not exist gives exit code 1 and a one-line error (docs/reference/scripting.md)."""
 
 from __future__ import annotations
 

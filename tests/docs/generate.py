@@ -61,7 +61,7 @@ def link(heading):
 def cli():
     main = build_command_tree()
     yield "# Command reference"
-    yield "See [Command line](../cli.md) for conventions. `meshnode help COMMAND` prints the same text."
+    yield "See [Command line](scripting.md) for conventions. `meshnode help COMMAND` prints the same text."
     groups = commands_by_group().items()
     yield table(
         ["Group", "Commands"], [(title, ", ".join(link(spec.name) for spec in members)) for title, members in groups]
@@ -88,7 +88,7 @@ def python_api():
     for name in sorted(meshnode.__all__):
         groups[group_of(getattr(meshnode, name))].append(name)
     yield "# Python API reference"
-    yield "Import these names from `meshnode`. See [Embedding](../embedding.md) for an introduction."
+    yield "Import these names from `meshnode`. See [Embedding](embedding.md) for an introduction."
     yield table(["Group", "Names"], [(title, ", ".join(map(link, names))) for title, names in groups.items()])
     for title, names in groups.items():
         yield f"## {title}"
@@ -97,14 +97,14 @@ def python_api():
             yield f"### {name}"
             yield from describe_class(value) if inspect.isclass(value) else describe_function(value)
     yield "## Memory library"
-    yield "Import these names from `meshnode.memory`. See [Memories and ground truths](../memory.md)."
+    yield "Import these names from `meshnode.memory`. See [Memories and ground truths](memory.md)."
     for name in meshnode.memory.__all__:
         value = getattr(meshnode.memory, name)
         if inspect.isclass(value) or inspect.isfunction(value):
             yield f"### {name}"
             yield from describe_class(value) if inspect.isclass(value) else describe_function(value)
     yield "## Testing"
-    yield "Import these names from `meshnode.testing`. See [Embedding](../embedding.md#test-your-application)."
+    yield "Import these names from `meshnode.testing`. See [Embedding](embedding.md#test-your-application)."
     for name in meshnode.testing.__all__:
         yield f"### {name}"
         yield from describe_class(getattr(meshnode.testing, name))
@@ -169,7 +169,7 @@ def control_api():
     document = json.loads((ROOT / "meshnode" / "control" / "openapi.json").read_bytes())
     schemas = dict(document["components"]["schemas"])
     yield "# Control API reference"
-    yield "See [Control API](../control-api.md) for connecting, errors and limits."
+    yield "See [Control API](http.md) for connecting, errors and limits."
     requests = set()
     for tag in document["tags"]:
         yield f"## {tag['name'].capitalize()} operations"
@@ -224,7 +224,7 @@ def type_of(schema):
 
 def settings():
     yield "# Settings reference"
-    yield "See [Configuration](../configuration.md) for how to change a setting."
+    yield "See [Configuration](configuration.md) for how to change a setting."
     rows = [
         (f"`{name}`", f"`{value_text(each.default)}`", "immediately" if each.live else "on restart", each.about)
         for name, each in SETTINGS.items()
@@ -234,7 +234,7 @@ def settings():
 
 def log_events():
     yield "# Log event reference"
-    yield "The level is INFO unless stated. See [Monitoring](../monitoring.md#logs) for the log formats."
+    yield "The level is INFO unless stated. See [Monitoring](monitoring.md#logs) for the log formats."
     comments = dict(re.findall(r'= "([\w-]+)" +# (.*)', inspect.getsource(LogEvent)))
     yield table(["Event", "Meaning and fields"], [(f"`{event}`", comments.get(event, "")) for event in LogEvent])
 

@@ -140,7 +140,7 @@ async def test_quick_start_bundles_and_revoking_the_first_device(desk, lap):
     assert invite.startswith("meshnode-invite:")
     await lap.console(second, INVITE=invite)
 
-    export, reply = blocks("docs/networks.md", "console")
+    export, reply = blocks("docs/reference/networks.md", "console")
     await desk.console(export)
     await lap.console(reply)
 
@@ -161,7 +161,7 @@ async def test_getting_started_and_revoking_a_laptop(desk, lap):
 
 async def test_merging_meshes(desk, lap):
     invite = await desk.console(blocks("README.md", "console")[0])
-    await lap.console("".join(blocks("docs/merging.md", "console")), INVITE=invite.strip())
+    await lap.console("".join(blocks("docs/reference/merging.md", "console")), INVITE=invite.strip())
     for device in (desk, lap):
         assert re.search("(?s)Milk.*Bread", await device.run("meshnode", "rows", "notes"))
 
@@ -178,7 +178,7 @@ async def test_nearby_pairing_shows_the_same_digits_on_both_devices(desk, lap):
 
 
 async def test_adopting_and_releasing(desk):
-    adopt, release = blocks("docs/adopting.md", "console")
+    adopt, release = blocks("docs/reference/adoption.md", "console")
     await desk.console(adopt.replace("$ meshnode up &\n", ""))  # without a node, the captured write stays pending
     state = "SELECT done, (SELECT count(*) FROM meshnode_notes) FROM tasks"
     assert await desk.run("sqlite3", "app.db", state) == "1|1\n"
@@ -189,13 +189,13 @@ async def test_adopting_and_releasing(desk):
 
 async def test_configuration(desk):
     await desk.run("meshnode", "init")
-    await desk.console("".join(blocks("docs/configuration.md", "console")))
+    await desk.console("".join(blocks("docs/reference/configuration.md", "console")))
     assert "replay_budget_days = 30" in (desk.home / "config.toml").read_text(encoding="utf-8")
 
 
 async def test_tables(desk):
     await desk.run("meshnode", "init")
-    assert "heading" in await desk.console("".join(blocks("docs/tables.md", "console")))
+    assert "heading" in await desk.console("".join(blocks("docs/reference/tables.md", "console")))
 
 
 async def test_diagnosing_a_blocked_port(desk):
@@ -212,8 +212,8 @@ async def test_diagnosing_a_blocked_port(desk):
 async def test_embedding(desk):
     await desk.run("meshnode", "init")
     assert await desk.python("README.md") == ["Note(id='n2', title='Bread')\n"]
-    assert await desk.python("docs/embedding.md") == blocks("docs/embedding.md", "text")
-    assert await desk.python("docs/memory.md") == blocks("docs/memory.md", "text")
+    assert await desk.python("docs/reference/embedding.md") == blocks("docs/reference/embedding.md", "text")
+    assert await desk.python("docs/reference/memory.md") == blocks("docs/reference/memory.md", "text")
 
 
 async def test_modelling(desk):
@@ -222,17 +222,17 @@ async def test_modelling(desk):
 
 async def test_attachments(desk):
     await desk.run("meshnode", "init")
-    assert await desk.python("docs/attachments.md") == ["not really a JPEG\n"]
+    assert await desk.python("docs/reference/attachments.md") == ["not really a JPEG\n"]
     (desk.home.parent / "beach.jpg").write_bytes(b"sand")
-    await desk.console("".join(blocks("docs/attachments.md", "console")))
+    await desk.console("".join(blocks("docs/reference/attachments.md", "console")))
     assert (desk.home.parent / "copy.jpg").read_bytes() == b"sand"
 
 
 async def test_control_api_and_attaching(desk):
     await desk.console("$ meshnode up &\n$ meshnode table add notes --key id:TEXT --column title:TEXT")
-    for page in ("docs/control-api.md", "docs/attaching.md"):
+    for page in ("docs/reference/http.md", "docs/reference/attaching.md"):
         assert await desk.python(page) == blocks(page, "text")
-    (curl,) = blocks("docs/control-api.md", "sh")
+    (curl,) = blocks("docs/reference/http.md", "sh")
     document, peers, rows = [json.loads(await desk.run("sh", "-c", line)) for line in desk.localize(curl).splitlines()]
     assert document == json.loads((ROOT / "meshnode/control/openapi.json").read_bytes())
     assert peers == []

@@ -1,6 +1,7 @@
 """Everything that the documentation refers to exists, and the generated pages are current."""
 
 import os
+import posixpath
 import re
 import subprocess
 import tomllib
@@ -17,9 +18,11 @@ from meshnode.model.profiles import Profile, TableProfile, UniqueRule
 from meshnode.wire import frames
 
 PROTOCOL = "meshnode/PROTOCOL.md"
-MANUAL = sorted(f"docs/{path.name}" for path in ROOT.glob("docs/*.md"))
-REFERENCE = [f"docs/reference/{name}" for name in generate.PAGES]
-TEXT = "\n".join(map(read, ["README.md", *MANUAL]))
+PAGES = sorted(path.relative_to(ROOT).as_posix() for path in ROOT.glob("docs/**/*.md"))
+GENERATED = [f"docs/reference/{name}" for name in generate.PAGES]
+WRITTEN = ["README.md", *(page for page in PAGES if page not in GENERATED)]
+TEXT = "\n".join(map(read, WRITTEN))
+INDEXES = ["README.md", "docs/reference/README.md", "docs/internals/README.md"]
 
 
 @pytest.mark.parametrize("name", generate.PAGES)
@@ -43,7 +46,7 @@ def test_members_left_out_of_the_reference_exist():
         assert any(hasattr(cls, name) for cls in ([getattr(meshnode, owner)] if owner else classes)), entry
 
 
-@pytest.mark.parametrize("page", ["README.md", PROTOCOL, *MANUAL, *REFERENCE])
+@pytest.mark.parametrize("page", ["README.md", PROTOCOL, *PAGES])
 def test_links_resolve(page):
     assert len(set(anchors(page))) == len(anchors(page))
     broken = []
@@ -56,8 +59,13 @@ def test_links_resolve(page):
 
 
 def test_every_page_and_example_is_listed():
-    assert [page for page in MANUAL + REFERENCE if f"]({page})" not in read("README.md")] == []
-    listed = re.findall(r"^- \[.*\]\(\.\./examples/(.*)\): ", read("docs/embedding.md"), re.MULTILINE)
+    indexed = {
+        posixpath.normpath(posixpath.join(posixpath.dirname(index), link))
+        for index in INDEXES
+        for link in re.findall(r"\]\(([^)#]+)\)", read(index))
+    }
+    assert [page for page in PAGES if page not in indexed] == []
+    listed = re.findall(r"^- \[.*\]\(\.\./\.\./examples/(.*)\): ", read("docs/reference/embedding.md"), re.MULTILINE)
     assert sorted(listed) == sorted(path.name for path in ROOT.glob("examples/*.py"))
 
 
@@ -93,13 +101,13 @@ def test_settings_and_profiles_are_valid():
 
 def test_test_paths_exist():
     paths = set(re.findall(r"\btests/[a-z_/]*(?:\.py)?", TEXT))
-    paths |= {f"tests/bench/{name}" for name in re.findall(r"`(\w+\.py)", read("docs/performance.md"))}
+    paths |= {f"tests/bench/{name}" for name in re.findall(r"`(\w+\.py)", read("docs/reference/performance.md"))}
     assert len(paths) > 10
     assert sorted(path for path in paths if not (ROOT / path).exists()) == []
 
 
 def test_source_paths_exist():
-    paths = set(re.findall(r"`([\w/]+(?:/|\.py))`", read("docs/architecture.md")))
+    paths = set(re.findall(r"`([\w/]+(?:/|\.py))`", read("docs/internals/architecture.md")))
     assert len(paths) > 20
     assert sorted(path for path in paths if not (ROOT / "meshnode" / path).exists()) == []
 

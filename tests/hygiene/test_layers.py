@@ -1,4 +1,4 @@
-"""The import layers of docs/architecture.md, and the modules that a command may load at startup."""
+"""The import layers of docs/internals/architecture.md, and the modules that a command may load at startup."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Syncing an application's own database file, as a working copy of the store (docs/working-copies.md)."""
+"""Syncing an application's own database file, as a working copy of the store (docs/internals/working-copies.md)."""

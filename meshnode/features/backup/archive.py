@@ -1,4 +1,4 @@
-"""The file format of backups and identity exports (docs/backup.md, "File format").
+"""The file format of backups and identity exports (docs/reference/backup.md, "File format").
 
 `ArchiveReader` parses untrusted input: it uses bounded memory and raises CodecError for every defect.
 """

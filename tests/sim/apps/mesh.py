@@ -212,7 +212,7 @@ class Mesh:
             self.newest_version = max(self.newest_version, version_of(db))
         if script:
             self.did(device, "migrates", script[:80])
-            await asyncio.sleep(3)  # docs/migrations.md: typing at once can be mistaken for the migration
+            await asyncio.sleep(3)  # docs/reference/migrations.md: typing at once can be mistaken for the migration
         return bool(script)
 
     @asynccontextmanager

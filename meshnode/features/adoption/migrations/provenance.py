@@ -3,8 +3,8 @@
 A *filler* is the value that a migration put in every row of a new column. A *sweep* is a migration's rewrite of a
 column, in which one statement updated every row or one factor explains every change.
 
-docs/working-copies.md has the rules that use these answers. A `seems_` answer is a guess. It may choose the value that
-is shown, but never justifies leaving out a conflict.
+docs/internals/working-copies.md has the rules that use these answers. A `seems_` answer is a guess. It may choose the
+value that is shown, but never justifies leaving out a conflict.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Application profiles: reading, choosing, sharing and drafting them (docs/profiles.md)."""
+"""Application profiles: reading, choosing, sharing and drafting them (docs/reference/profiles.md)."""

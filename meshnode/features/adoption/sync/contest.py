@@ -1,4 +1,4 @@
-"""Decide between a captured change and the store's version of the row (docs/working-copies.md).
+"""Decide between a captured change and the store's version of the row (docs/internals/working-copies.md).
 
 The store may have received events for a row since the file last saw it. The captured change is signed after those, so
 the engine cannot tell that they are concurrent. One of them wins here instead, and the other becomes a conflict.
