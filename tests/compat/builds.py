@@ -3,16 +3,18 @@
 import asyncio
 import json
 import os
+import signal
 import sqlite3
 import subprocess
 import sys
+import tempfile
 import time
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from support.command import ended
-from support.forks import fork
+from support.forks import DEVNULL, fork
 from support.ports import free_port
 
 ROOT = Path(__file__).parents[2]
@@ -27,16 +29,27 @@ FORMATS = {  # a commit that writes each database format
     8: "b670877",
     10: "730a27b",
     11: "a8c7ede",
+    12: "830e0aa0",
+    13: "3f942a1f",
 }
-RELEASES = {
-    "f2b9135": 6,
-    "a8c7ede": 11,
-}  # with their formats; surface and sync are tested against each
+RELEASES = {  # with their formats; surface and sync are tested against each
+    "f2b9135": 6,  # 0.1.0
+    "a8c7ede": 11,  # 0.1.1
+    "3f942a1f": 13,  # 0.2.0
+}
 OLDEST_RELEASE = next(iter(RELEASES))  # has no table definitions, working copies or blobs
+RELEASE_0_1_1 = FORMATS[11]  # has those, but no ancestry, merge rules, profiles or sync folder
+LATEST_RELEASE = next(reversed(RELEASES))
 WORKING_COPY_FORMAT = 8  # before it, the store was inside the adopted file
 BLOB_FORMAT = 10
+ANCESTRY_FORMAT = 12
 PASSPHRASE = "correct horse é"
 TIMEOUT_S = 120
+
+
+def releases_since(number):
+    """Return the releases with that database format or a later one."""
+    return [commit for commit, own in RELEASES.items() if own >= number]
 
 
 def has_commit(commit):
@@ -88,6 +101,13 @@ def until(condition, timeout_s=TIMEOUT_S):
         time.sleep(0.1)
 
 
+async def until_up(node, log):
+    async with asyncio.timeout(TIMEOUT_S):
+        while b"is up on UDP port" not in log.read_bytes():
+            assert node.returncode is None, "the node did not start"
+            await asyncio.sleep(0.02)
+
+
 @dataclass
 class Device:
     """A home and the build that operates on it."""
@@ -110,11 +130,6 @@ class Device:
         assert result.code == 0, f"{words} in {self.home}: {result.out}{result.err}"
         return result.out
 
-    def is_running(self):
-        status = self.attempt("status", "--output", "json")
-        assert status.code == 0 or "moved its database" in status.out + status.err, status
-        return status.code == 0 and status.json["running"]
-
     def json(self, *words):
         return json.loads(self.run(*words, "--output", "json"))
 
@@ -124,10 +139,16 @@ class Device:
         port = free_port()
         no_mdns = "--no-mdns" if "--no-mdns" in self.run("up", "--help") else "--no-discovery"  # its earlier name
         flags = ["--listen", "127.0.0.1", "--port", port, no_mdns, *(f"--peer={peer}" for peer in peers)]
-        with start(self.build, "-m", "meshnode", "--home", self.home, "up", *flags) as node:
+        arguments = [*map(str, ("--home", self.home, "up", *flags))]
+        with asyncio.Runner() as runner, tempfile.NamedTemporaryFile() as output:
+            log = Path(output.name)
+            streams = {"stdin": DEVNULL, "stdout": output.fileno(), "stderr": output.fileno()}
+            node = runner.run(fork(arguments, os.environ, build=self.build, **streams))
             try:
-                until(lambda: node.poll() is not None or self.is_running())
-                assert node.poll() is None, "the node did not start"
+                runner.run(until_up(node, log))
                 yield f"127.0.0.1:{port}"
             finally:
-                node.terminate()
+                with suppress(ProcessLookupError):
+                    node.send_signal(signal.SIGTERM)
+                runner.run(ended(node))
+                print(log.read_text())

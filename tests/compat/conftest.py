@@ -1,5 +1,6 @@
 import json
 import tarfile
+from contextlib import suppress
 from functools import cache
 
 import pytest
@@ -21,14 +22,21 @@ def unpack(tmp_path):
 
 
 @pytest.fixture(scope="session")
-def build_of(tmp_path_factory):
+def build_of(tmp_path_factory, worker_id):
     """Return the build of an earlier commit, or skip the test where the git history is missing."""
+    base = tmp_path_factory.getbasetemp()
+    shared = base.parent if worker_id != "master" else base  # the workers share a build, to compile it only once
 
     @cache
     def build_of(commit):
         if not has_commit(commit):
             pytest.skip(f"needs commit {commit} in the git history")
-        return checkout(commit, tmp_path_factory.mktemp(commit))
+        build = shared / commit
+        if not build.exists():
+            own = checkout(commit, tmp_path_factory.mktemp("build"))
+            with suppress(OSError):  # another worker was first
+                own.rename(build)
+        return build
 
     return build_of
 

@@ -4,9 +4,9 @@ import shutil
 
 from support.damage import execute
 
-from compat.builds import BLOB_FORMAT, FORMATS, Device, sql
+from compat.builds import BLOB_FORMAT, FORMATS, Device, releases_since, sql
 
-COMMITS = [commit for number, commit in FORMATS.items() if number >= BLOB_FORMAT]
+COMMITS = [FORMATS[BLOB_FORMAT], *releases_since(BLOB_FORMAT)]
 # Each is larger than an event and than a chunk, and compresses well.
 COVER, NEW_COVER, PHOTO = (bytes(range(period)) * 5000 for period in (251, 241, 239))
 LONG_TEXT = "Grüße 🙂 " * 100_000

@@ -1,10 +1,10 @@
-"""Homes with working copies, blobs and a backup open whole, restore, and sync with the build that wrote them."""
+"""Homes with working copies, blobs and a backup open whole, restore, and sync with the release that wrote them."""
 
 import pytest
 from support.damage import execute
 from support.verbs import done
 
-from compat.builds import Device, sql
+from compat.builds import RELEASES, ROOT, Device, sql
 from compat.full_home import COMMITS, COVER, LONG_TEXT, NEW_COVER, PHOTO, sync
 from compat.test_stored_data import READ_ONLY, ask, assert_reports, restricted
 
@@ -27,6 +27,12 @@ def commit(request):
 @pytest.fixture
 def expected(commit, unpack):
     return unpack(f"home-{commit}")
+
+
+@pytest.fixture
+def laptop(expected, commit, build_of, tmp_path):
+    """The peer, which still runs the build that wrote the homes if that is a release."""
+    return Device(tmp_path / "laptop", build_of(commit) if commit in RELEASES else ROOT)
 
 
 @pytest.fixture
@@ -100,9 +106,8 @@ def test_stored_conflicts_can_be_resolved(desk, expected):
 
 
 @runs_the_release
-def test_an_upgraded_home_syncs_with_its_peer_and_adopts_the_released_file_again(desk, commit, build_of):
-    laptop = Device(desk.with_name("laptop"), build_of(commit))
-    # That release left nothing by which to tell its file from another, and the file has been edited since.
+def test_an_upgraded_home_syncs_with_its_peer_and_adopts_the_released_file_again(desk, laptop):
+    # 0.1.1 left nothing by which to tell its file from another, and the file has been edited since.
     done(desk, "adopt", str(desk / "released.db"), "--schema", "released", "--existing", "edited")
     execute(desk / "partial.db", "INSERT INTO entries VALUES ('ours', NULL)")
     execute(laptop.home / "partial.db", "INSERT INTO entries VALUES ('theirs', NULL)")
@@ -119,8 +124,8 @@ def test_an_upgraded_home_syncs_with_its_peer_and_adopts_the_released_file_again
 
 
 @runs_the_release
-def test_a_backup_is_restored_whole_and_syncs_with_its_peer(desk, expected, commit, build_of, tmp_path):
-    restored, laptop = tmp_path / "restored", Device(tmp_path / "laptop", build_of(commit))
+def test_a_backup_is_restored_whole_and_syncs_with_its_peer(desk, laptop, expected, tmp_path):
+    restored = tmp_path / "restored"
     done(restored, "restore", str(tmp_path / "desk.backup"))
     assert rows_in_files(restored) == rows_in_files(desk)
     sync(Device(restored), laptop)

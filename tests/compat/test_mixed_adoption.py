@@ -3,7 +3,7 @@
 import pytest
 from support.damage import execute
 
-from compat.builds import BLOB_FORMAT, RELEASES, TIMEOUT_S, Device, checkout, sql, until
+from compat.builds import BLOB_FORMAT, RELEASE_0_1_1, TIMEOUT_S, Device, releases_since, sql, until
 from compat.full_home import COVER, LIBRARY, LIBRARY_ROWS, LONG_TEXT, NEW_COVER, PHOTO, PHOTOS
 
 pytestmark = pytest.mark.needs("git", "tar")
@@ -24,7 +24,7 @@ DELETE FROM settings WHERE name = 'theme';
 """
 
 
-@pytest.fixture(params=[commit for commit, number in RELEASES.items() if number >= BLOB_FORMAT])
+@pytest.fixture(params=releases_since(BLOB_FORMAT))
 def release(request):
     return request.param
 
@@ -34,9 +34,8 @@ def wait_until_synced(host, guest):
         device.run("wait", "--all", "--timeout", TIMEOUT_S // 2)
 
 
-@pytest.mark.slow
-def test_table_with_a_renumbered_key_syncs_once_the_release_is_upgraded(release, tmp_path):
-    host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", checkout(release, tmp_path / "build"))
+def test_table_with_a_renumbered_key_syncs_once_the_release_is_upgraded(build_of, tmp_path):
+    host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(RELEASE_0_1_1))
     files = host_file, guest_file = tmp_path / "host.db", tmp_path / "guest.db"
     for file in files:
         execute(file, "CREATE TABLE wiki (name TEXT, version INT, text, PRIMARY KEY (name, version))")
@@ -110,8 +109,9 @@ CREATE TABLE posts (title TEXT PRIMARY KEY, tag TEXT REFERENCES tags);
 """
 
 
+@pytest.mark.parametrize("release", [RELEASE_0_1_1])
 def test_a_key_with_a_collation_syncs_both_ways(builds, tmp_path):
-    """The table's definition has `key_collations`, which a release must ignore."""
+    """The table's definition has `key_collations`, which that release must ignore."""
     host, guest = Device(tmp_path / "host", builds[0]), Device(tmp_path / "guest", builds[1])
     files = host_file, guest_file = tmp_path / "host.db", tmp_path / "guest.db"
     execute(host_file, TAGS + "INSERT INTO tags VALUES ('Work'); INSERT INTO posts VALUES ('by host', 'work');")
@@ -139,8 +139,8 @@ CREATE TABLE output_history (session INTEGER, line INTEGER, output, PRIMARY KEY 
 """
 
 
-def test_a_shipped_profile_is_not_used_unasked_beside_a_release(build_of, release, tmp_path):
-    host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(release))
+def test_a_shipped_profile_is_not_used_unasked_beside_a_release(build_of, tmp_path):
+    host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(RELEASE_0_1_1))
     execute(tmp_path / "host.db", IPYTHON + "INSERT INTO history VALUES (1, 1, 'x', 'x')")
     execute(tmp_path / "guest.db", IPYTHON)
     host.run("init", "--name", "host")

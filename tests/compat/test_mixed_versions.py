@@ -5,7 +5,19 @@ from support.command import ended
 from support.forks import fork
 from support.verbs import done
 
-from compat.builds import OLDEST_RELEASE, PASSPHRASE, RELEASES, TIMEOUT_S, Device, python, sql, until
+from compat.builds import (
+    LATEST_RELEASE,
+    OLDEST_RELEASE,
+    PASSPHRASE,
+    RELEASE_0_1_1,
+    RELEASES,
+    ROOT,
+    TIMEOUT_S,
+    Device,
+    python,
+    sql,
+    until,
+)
 from compat.generate import ATTACH, NOTES
 from compat.test_stored_data import READ_ONLY
 
@@ -16,8 +28,8 @@ def titles(device):
     return dict(sql(device.home / "meshnode.db", "SELECT id, title FROM notes"))
 
 
-async def test_forked_commands_use_the_requested_build(builds):
-    for build in builds:
+async def test_forked_commands_use_the_requested_build(build_of):
+    for build in (build_of(OLDEST_RELEASE), ROOT):
         result = await ended(await fork([], {}, code="import meshnode; print(meshnode.__file__)", build=build))
         assert result.out == f"{build / 'meshnode' / '__init__.py'}\n"
 
@@ -45,6 +57,7 @@ def test_pairing_sync_and_bundles(builds, tmp_path):
     guest.run("check")
 
 
+@pytest.mark.parametrize("release", [OLDEST_RELEASE, LATEST_RELEASE])
 def test_commands_and_attached_apps_use_a_running_node_of_the_other_version(builds, release, unpack, tmp_path):
     unpack(f"format-{RELEASES[release]}")
     node, client = (Device(tmp_path / "laptop", build) for build in builds)
@@ -58,8 +71,8 @@ def test_commands_and_attached_apps_use_a_running_node_of_the_other_version(buil
     node.run("check")
 
 
-def test_the_release_opens_keys_that_the_current_build_protected(release, build_of, tmp_path):
-    old, new = Device(tmp_path / "home", build_of(release)), Device(tmp_path / "home")
+def test_the_oldest_release_opens_keys_that_the_current_build_protected(build_of, tmp_path):
+    old, new = Device(tmp_path / "home", build_of(OLDEST_RELEASE)), Device(tmp_path / "home")
     old.run("init")
     plain = (old.home / "site.key").read_bytes()
     new.run("identity", "protect", "--new-passphrase-fd", "0", stdin=PASSPHRASE)
@@ -85,6 +98,7 @@ def test_the_oldest_release_meets_no_table_definition_and_gets_them_after_an_upg
             assert titles(upgraded) == {"n1": "Milk"}
 
 
+@pytest.mark.parametrize("release", [OLDEST_RELEASE, RELEASE_0_1_1])
 def test_a_release_meets_no_ancestry_until_it_is_upgraded(release, build_of, tmp_path):
     host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(release))
     store = guest.home / "meshnode.db"

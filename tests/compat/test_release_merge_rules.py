@@ -1,15 +1,14 @@
-"""A release accepts a table definition that has merge rules."""
+"""Release 0.1.1 accepts a table definition that has merge rules, and later releases apply them."""
 
 import pytest
 
-from compat.builds import RELEASES, TIMEOUT_S, Device
+from compat.builds import ANCESTRY_FORMAT, RELEASE_0_1_1, TIMEOUT_S, Device, releases_since, until
 
 pytestmark = pytest.mark.needs("git", "tar")
 
 
 def test_a_release_creates_the_table_and_leaves_its_rule_in_place(build_of, tmp_path):
-    first_with_definitions = list(RELEASES)[1]
-    host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(first_with_definitions))
+    host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(RELEASE_0_1_1))
     host.run("init", "--name", "host")
     host.run("table", "add", "notes", "--key", "id:TEXT", "--column", "body:TEXT", "--merge", "body=text")
     host.run("put", "notes", "id=1", "body=Milk")
@@ -19,3 +18,33 @@ def test_a_release_creates_the_table_and_leaves_its_rule_in_place(build_of, tmp_
             assert guest.json("wait", "--all", "--timeout", TIMEOUT_S // 2)["mismatches"] == []
     assert guest.json("get", "notes", "id=1")["body"] == "Milk"
     assert host.json("table", "show", "notes")["definition"]["columns"][0]["merge"] == "text"
+
+
+@pytest.mark.parametrize("release", releases_since(ANCESTRY_FORMAT))
+def test_edits_through_a_sync_folder_merge_or_conflict_alike_on_a_release(release, build_of, tmp_path):
+    devices = host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(release))
+    (tmp_path / "shared").mkdir()
+    host.run("init", "--name", "host")
+    columns = ("--column", "title:TEXT", "--column", "stock:INTEGER", "--merge", "stock=sum")
+    host.run("table", "add", "items", "--key", "id:TEXT", *columns)
+    host.run("put", "items", "id=1", "title=Milk", "stock:=10")
+    with host.running() as address:
+        guest.run("join", host.json("invite")["invite"], "--yes", "--name", "guest")
+        with guest.running(address):
+            for device in (guest, host):
+                device.run("wait", "--all", "--timeout", TIMEOUT_S // 2)
+    for device, stock in zip(devices, (11, 12), strict=True):
+        device.run("put", "items", "id=1", f"title={device.home.name}", f"stock:={stock}")
+        device.run("config", "set", "sync_folder", tmp_path / "shared")
+
+    def take_turns():
+        for device in devices:
+            with device.running():
+                pass
+        return all(
+            device.json("get", "items", "id=1") == {"id": "1", "title": "guest", "stock": 13} for device in devices
+        )
+
+    until(take_turns)
+    (ours,), (theirs,) = (device.json("conflicts") for device in devices)
+    assert (ours["id"], {ours["ours"]["value"], ours["theirs"]["value"]}) == (theirs["id"], {"host", "guest"})

@@ -1,18 +1,18 @@
-"""A release stores a member's list of pauses (profile §27.8), and shows nothing of it."""
+"""Release 0.1.1 stores a member's list of pauses (profile §27.8), and shows nothing of it."""
 
 import sqlite3
 from contextlib import closing
 
 import pytest
 
-from compat.builds import RELEASES, TIMEOUT_S, Device
+from compat.builds import RELEASE_0_1_1, TIMEOUT_S, Device
 from meshnode.home.directory import Home
 
 pytestmark = pytest.mark.needs("git", "tar")
 
 
 def test_a_release_takes_pauses_by_connection_and_by_bundle(build_of, tmp_path):
-    host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(list(RELEASES)[-1]))
+    host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(RELEASE_0_1_1))
 
     def stored_pauses():
         with closing(sqlite3.connect(Home(tmp_path / "guest").database_path)) as database:
