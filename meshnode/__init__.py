@@ -319,7 +319,7 @@ __all__ = [
     "restore",
 ]
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 
 _MODULES = {
     "errors": (
