@@ -121,6 +121,9 @@ class _Purge:
             for revoked_span in history_requests.complement(member.spans() if member else []):
                 found = history_requests.events_within(tx, number, revoked_span, EVENTS_PER_STEP)
                 if found:
+                    # If these events return, conflict detection must not treat them as new.
+                    newest = clock_ranges.clock_at(tx, found[-1][0])
+                    replay_bounds.record_removed(tx, self._context.site, [(site, newest)])
                     _remove(tx, number, found)
                     pending_purges.count(tx, site, len(found))
                     return True
@@ -175,11 +178,6 @@ class _Purge:
             number = self._context.sites.find(tx, site)
             if number is not None:
                 self._unblock_watermarks(tx, site, number)
-                # Events that their author cancelled as wrongly dated are not counted in `removed`.
-                only_voided = not removed and site in self._context.membership.voids
-                if not only_voided:
-                    # If the purged events arrive again, conflict detection must not treat them as new.
-                    replay_bounds.record(tx, number, self._context.clock)
             if removed:
                 sample = f"reverted revoked writes: {pluralize(removed, 'event')}"
                 self._context.record_notice(tx, "taken-back", site, sample)
@@ -211,6 +209,6 @@ def _remove(tx: Tx, site_no: int, found: Sequence[history_requests.FoundEvent]) 
     positions = [position for position, _, _, _ in found]
     earliest_by_table = {table_no: position for position, table_no, _, _ in reversed(found)}
     for table_no, position in earliest_by_table.items():
-        gaps.note_purged(tx, table_no, clock_ranges.time_at(tx, position))
+        gaps.note_purged(tx, table_no, clock_ranges.clock_at(tx, position).physical)
     event_log.remove(tx, positions)
     removed_ranges.record(tx, positions, removed_ranges.PURGED)

@@ -46,9 +46,10 @@ def first_after(tx: Tx, group: GroupName, after: Hlc, *, after_position: int) ->
     return None if found is None else Hlc(*map(from_sql, found))
 
 
-def time_at(tx: Tx, position: int) -> int:
-    """Return the physical clock of the event at a position that exists."""
-    return from_sql(tx.execute("SELECT physical FROM meshnode_log WHERE position = ?", (position,)).fetchone()[0])
+def clock_at(tx: Tx, position: int) -> Hlc:
+    """Return the clock of the event at a position that exists."""
+    row = tx.execute("SELECT physical, logical FROM meshnode_log WHERE position = ?", (position,)).fetchone()
+    return Hlc(*map(from_sql, row))
 
 
 class FutureEvent(NamedTuple):

@@ -53,6 +53,21 @@ def shown(bench: Bench) -> list[tuple[str | None, object, object, str]]:
     return [(each.column, each.ours.value, each.theirs.value, each.status.value) for each in ledger(bench)]
 
 
+def retire(bench: Bench, number: int, cutoff_ms: int) -> None:
+    """Set a member's cutoff, and finish the purge that follows."""
+    context = bench.engine.context
+    after = members(KEYS, cutoffs={site_key(number).site: Hlc(START_MS + cutoff_ms, 0)})
+
+    def work(tx: Tx) -> None:
+        before = context.membership
+        context.set_membership(after)
+        apply_membership_change(context, tx, before, after)
+
+    context.transact(work)
+    while bench.engine.follow_schema():
+        pass
+
+
 def test_conflicts_are_per_column_regardless_of_the_winner(bench: Bench) -> None:
     write(bench, 1, {"a": 1, "b": "x", "c": None})
     bench.deliver([bench.event(2, 2000, {"id": 1}, {"a": True, "b": "x"}), bench.event(3, 1, {"id": 1}, {"c": 1.0})])
@@ -170,18 +185,36 @@ def test_a_conflict_with_a_purged_event_is_withdrawn(bench: Bench) -> None:
     write(bench, 1, {"a": 1})
     write(bench, 2, {"a": 1})
     bench.deliver([bench.event(2, 2000, {"id": 1}, {"a": 2}), bench.event(3, 2000, {"id": 2}, {"a": 2})])
-    context, after = bench.engine.context, members(KEYS, cutoffs={site_key(2).site: Hlc(START_MS, 0)})
-
-    def work(tx: Tx) -> None:
-        before = context.membership
-        context.set_membership(after)
-        apply_membership_change(context, tx, before, after)
-
-    context.transact(work)
-    while bench.engine.follow_schema():
-        pass
+    retire(bench, 2, 0)
     assert [each.status for each in ledger(bench)] == [Status.WITHDRAWN, Status.OPEN]
     assert ledger(bench)[0].reason == "one of the two events was taken back"
+
+
+def test_a_write_from_before_its_authors_cutoff_conflicts_after_the_purge(bench: Bench) -> None:
+    bench.deliver([bench.event(2, 1, {"id": 1}, {"a": "first"})])
+    write(bench, 1, {"a": "ours"})
+    retire(bench, 2, 500)
+    bench.deliver([bench.event(2, 400, {"id": 1}, {"a": "theirs"})])
+    assert shown(bench) == [("a", "ours", "theirs", "open")]
+
+
+def test_our_write_conflicts_after_our_later_one_was_purged(bench: Bench) -> None:
+    write(bench, 1, {"a": "ours"})
+    bench.time.now_ms += 1000
+    write(bench, 2, {"a": "revoked"})
+    retire(bench, 1, 1500)
+    bench.deliver([bench.event(2, 3000, {"id": 1}, {"a": "theirs"})])
+    assert shown(bench) == [("a", "ours", "theirs", "open")]
+
+
+def test_a_purged_event_that_returns_does_not_conflict_with_the_write_that_replaced_it(bench: Bench) -> None:
+    seen = bench.event(2, 400, {"id": 1}, {"a": "theirs"})
+    bench.deliver([seen])
+    write(bench, 1, {"a": "ours"})
+    retire(bench, 2, 0)
+    retire(bench, 2, 500)
+    assert bench.deliver([seen]) == ["applied"]
+    assert shown(bench) == []
 
 
 def test_one_member_cannot_displace_open_conflicts_with_another(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
