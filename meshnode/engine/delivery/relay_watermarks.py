@@ -52,7 +52,7 @@ def apply_relay_watermarks_untrusted(
     """Advance watermarks to the peer's, whose earlier frames must be committed. Return whether any advanced.
 
     Watermarks of non-members and of groups for which the stream is incomplete are ignored. So are those of this site,
-    until the peer has answered a request for this site's events.
+    until the peer has answered a request for this site's events, and while they are ahead of this node's clocks.
     """
     completeness = read_completeness(tx, stream)
     if completeness.has_whole_epoch:  # watermarks follow the peer's backlog, so all of that has now arrived
@@ -60,15 +60,18 @@ def apply_relay_watermarks_untrusted(
     groups = []
     advanced = False
     peer_returned_our_events = stream.peer in context.cache(_OwnHistorySources).peers
+    now = max(context.clock, Hlc(context.env.wall_ms(), 0))
     for claim in claims:
-        if claim.site == context.site and not peer_returned_our_events:
+        hlc = Hlc(claim.physical, claim.logical)
+        if claim.site == context.site and (hlc > now or not peer_returned_our_events):
             continue
         if not completeness.is_complete_for(claim.site, claim.schema, claim.table):
             continue
         group = _group(context, tx, claim, scope)
         if group is None:
             continue
-        hlc = Hlc(claim.physical, claim.logical)
+        if claim.site == context.site:  # our next events must be dated above our own watermark
+            context.clock = max(context.clock, hlc)
         if claim.site == stream.peer:  # its own deletes have then come with the deleted rows' last values
             deleted_values.note_sent_by_deleter(
                 tx, context.tables.entry(tx, claim.schema, claim.table), claim.site, hlc

@@ -13,7 +13,7 @@ from meshnode.engine.delivery import inbox, session_setup
 from meshnode.engine.schema.registry import TableSpec, register
 from meshnode.limits import GENESIS_REWIND_MS, QUIET_WATERMARKS_MS, SKEW_MS
 from meshnode.model.event import Event
-from meshnode.model.hlc import Hlc
+from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.record import Retirement
 from meshnode.model.scope import Scope
 from meshnode.store.log import history_requests, watermarks
@@ -259,6 +259,20 @@ def test_own_non_member_and_out_of_scope_watermarks_are_ignored(node: Node) -> N
     receive(node, stranger, claim(node, 5, site=node.site), adopt=AdoptEpoch(EPOCH, 1))
     receive(node, claim(node, 5), scope=Scope(("!main.notes",)))
     assert node.query("SELECT count(*) FROM meshnode_watermarks") == [(0,)]
+
+
+@pytest.mark.parametrize(("ms", "is_adopted"), [(-5, True), (60_000, False)], ids=["past", "future"])
+def test_our_own_watermark_never_passes_our_clock(node: Node, ms: int, is_adopted: bool) -> None:
+    """A peer may repeat another member's false claim about this site, which no event supports."""
+    request = Request(id=b"own-site", what=WHAT_SITE, site=node.site)
+    ask(node, request)
+    answered = Answered(epoch=EPOCH, no=1, id=request.id)
+    receive(node, frames=[ReceivedFrame(1, digest(encode_frame(answered)), answered)], adopt=AdoptEpoch(EPOCH, 1))
+    node.time.now_ms += 10_000
+    receive(node, claim(node, ms, site=node.site))
+    assert mark(node, node.site) == (hlc(node, ms) if is_adopted else None)
+    assert (mark(node, node.site) or ZERO) <= node.context.clock <= hlc(node, 0)
+    assert node.write("a", "x").hlc == hlc(node, 0) == mark(node, node.site)
 
 
 def message(node: Node, no: int, *entries: WatermarkEntry, epoch: bytes = EPOCH) -> Watermarks:
