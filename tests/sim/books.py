@@ -125,10 +125,10 @@ class Books:
         """Return whether any node ever considered the event's author retired or a reader at its HLC."""
         return any(each.judge(event.site, event.hlc) in ("role", "retired-signer") for each in self.memberships)
 
-    def superseded(self, node: Node, event: Event) -> bool:
-        """Return whether the node holds events that make this one redundant (feature `covering`)."""
+    def superseded(self, node: Node, event: Event, awaited: Iterable[bytes] = ()) -> bool:
+        """Return whether the node's events, with the `awaited` ones, make this one redundant (feature `covering`)."""
         row = (event.table, event.key_bytes)
-        held = (self.events[data] for data in self.held[node.number].events)
+        held = (self.events[data] for data in {*self.held[node.number].events, *awaited})
         return event.data not in needed_of([event, *(each for each in held if (each.table, each.key_bytes) == row)])
 
     def wrote_blindly(self, event: Event, claimed: Hlc) -> bool:

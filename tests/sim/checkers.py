@@ -15,7 +15,7 @@ from meshnode.errors import EnvelopeError
 from meshnode.features.integrity.check import check_store
 from meshnode.limits import NOTICE_ROWS, REQUESTS_PER_PEER, STORED_ACK_WINDOWS, WINDOW_FRAMES
 from meshnode.model.event import CONTENT_TYPE, Event
-from meshnode.model.hlc import ZERO, Hlc
+from meshnode.model.hlc import ZERO, Hlc, beyond_skew
 from meshnode.model.record import Vouch, parse_record_untrusted, split_record_untrusted
 from meshnode.store.delivery import inbound, outbound_stream
 from meshnode.store.delivery.backlog import backlog
@@ -290,6 +290,16 @@ class WatermarksTrue(Checker):
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self._claimed: defaultdict[int, dict[tuple[bytes, str], Hlc]] = defaultdict(dict)
+        self._too_early: defaultdict[int, set[bytes]] = defaultdict(set)  # by node, events rejected as future-dated
+
+    def before(self, node: Node, name: str, side: Side | None, job: Job | None) -> None:
+        events, now_ms = self.world.watch.books.events, node.running.wall_ms()
+        for frame in job.frames if isinstance(job, Commit) else ():
+            if isinstance(frame.content, BatchFrame | Live):
+                known = (events[data] for data in frame.content.events if data in events)
+                self._too_early[node.number].update(
+                    each.data for each in known if beyond_skew(each.hlc.physical, now_ms)
+                )
 
     def after(self, node: Node, name: str, side: Side | None, job: Job | None, outcome: Any) -> None:
         if job is None or isinstance(job, Commit):
@@ -333,6 +343,10 @@ class WatermarksTrue(Checker):
             "author wrote after losing it": lambda: books.wrote_blindly(event, hlc),
             "author recovered a later one first": lambda: event.data in books.overtaken,
             "not in a covering set": lambda: event.table in books.thinned and books.superseded(node, event),
+            # The watermark of the superseding event's own group stays below it. `Convergence` checks arrival.
+            "superseded by a rejected event": lambda: (
+                event.table in books.thinned and books.superseded(node, event, self._too_early[node.number])
+            ),
             # A member's watermark is trusted, and no delivery depends on it.
             "claimed by the hostile member": lambda: (
                 hostile is not None and hlc <= hostile.lies.claimed.get((event.site, event.table), ZERO)
