@@ -12,7 +12,7 @@ import pytest
 from support.manual import ROOT, anchors, prose, read
 
 import meshnode
-from meshnode import Config, Node
+from meshnode import BlockingNode, Config, Node
 from meshnode.cli.help.command_tree import all_commands, build_command_tree
 from meshnode.model.profiles import Profile, TableProfile, UniqueRule
 from meshnode.wire import frames
@@ -84,8 +84,10 @@ def test_commands_and_flags_exist():
 
 def test_node_methods_exist():
     names = set(re.findall(r"`Node\.(\w+)", TEXT))
-    assert len(names) > 5
+    calls = set(re.findall(r"`node\.(\w+)", TEXT))
+    assert len(names | calls) > 5
     assert names <= set(dir(Node))
+    assert calls <= {*dir(Node), *dir(BlockingNode)}
 
 
 def test_settings_and_profiles_are_valid():
