@@ -61,7 +61,7 @@ def link(heading):
 def cli():
     main = build_command_tree()
     yield "# Command reference"
-    yield "See [Command line](scripting.md) for conventions. `meshnode help COMMAND` prints the same text."
+    yield "See [Scripting](scripting.md) for conventions. `meshnode help COMMAND` prints the same text."
     groups = commands_by_group().items()
     yield table(
         ["Group", "Commands"], [(title, ", ".join(link(spec.name) for spec in members)) for title, members in groups]
@@ -88,7 +88,7 @@ def python_api():
     for name in sorted(meshnode.__all__):
         groups[group_of(getattr(meshnode, name))].append(name)
     yield "# Python API reference"
-    yield "Import these names from `meshnode`. See [Embedding](embedding.md) for an introduction."
+    yield "Import these names from `meshnode`. See [Build an application](../building.md) for an introduction."
     yield table(["Group", "Names"], [(title, ", ".join(map(link, names))) for title, names in groups.items()])
     for title, names in groups.items():
         yield f"## {title}"
@@ -104,7 +104,7 @@ def python_api():
             yield f"### {name}"
             yield from describe_class(value) if inspect.isclass(value) else describe_function(value)
     yield "## Testing"
-    yield "Import these names from `meshnode.testing`. See [Embedding](embedding.md#test-your-application)."
+    yield "Import these names from `meshnode.testing`. See [Model your data](../modelling.md) for an example."
     for name in meshnode.testing.__all__:
         yield f"### {name}"
         yield from describe_class(getattr(meshnode.testing, name))
@@ -169,7 +169,7 @@ def control_api():
     document = json.loads((ROOT / "meshnode" / "control" / "openapi.json").read_bytes())
     schemas = dict(document["components"]["schemas"])
     yield "# Control API reference"
-    yield "See [Control API](http.md) for connecting, errors and limits."
+    yield "See [Using the control API](http.md) for connecting, errors and limits."
     requests = set()
     for tag in document["tags"]:
         yield f"## {tag['name'].capitalize()} operations"

@@ -1,4 +1,4 @@
-"""Capture the dashboard of a real five-node mesh on loopback: `python tests/docs/screenshot.py [FILE]`."""
+"""Capture the dashboard of a real five-node mesh on loopback: `python tests/docs/screenshot.py [FOLDER]`."""
 
 import sys
 import tempfile
@@ -14,7 +14,7 @@ from support.dashboard import Served, chromium, visiting
 
 from meshnode import BlockingNode, Node
 
-SCREENSHOT = Path(__file__).parents[2] / "docs" / "images" / "dashboard.png"
+IMAGES = Path(__file__).parents[2] / "docs" / "images"
 LOOPBACK = {"listen": "127.0.0.1", "mdns_enabled": False}
 PEERS = ("lap", "nas", "studio", "tablet")
 
@@ -31,10 +31,12 @@ def capture(target: Path) -> None:
         desk = stack.enter_context(Served(Node.open(folder / "desk", name="desk", **LOOPBACK)))
         notes = desk.do(desk.node.table("notes", Note).create(key="id"))
         desk.do(notes.upsert(*(Note(f"n{number}", "Milk") for number in range(240))))
+        peers = {}
         for name in PEERS:
             invite = desk.do(desk.node.invite()).invite
             peer = stack.enter_context(BlockingNode.open(folder / name, name=name, invite=invite, **LOOPBACK))
             peer.table("notes", Note).create(key="id")
+            peers[name] = peer
             desk.do(desk.node.wait_synced(name))
         peer.close()  # show one device as offline
         # Follow the manual's advice, so that the page shows a healthy mesh.
@@ -43,8 +45,21 @@ def capture(target: Path) -> None:
         browser = stack.enter_context(chromium(stack.enter_context(sync_playwright())))
         with visiting(browser, desk, viewport={"width": 1280, "height": 800}) as (page, _):
             page.wait_for_timeout(5000)  # peers report their watermarks after a few idle seconds
-            page.screenshot(path=target)
+            page.screenshot(path=target / "dashboard.png")
+
+            lap = peers["lap"]
+            lap.set_online(False)
+            lap.table("notes", Note).patch("n1", title="Oat milk")
+            desk.do(notes.patch("n1", title="Whole milk"))
+            lap.set_online(True)
+            desk.do(desk.node.wait_synced("lap"))
+            desk.do(notes.delete("n2"))
+            for path, image, height in (("conflicts", "conflict.png", 700), ("activity", "activity.png", 446)):
+                page.set_viewport_size({"width": 1280, "height": height})
+                page.goto(f"{desk.origin}/{path}")
+                page.wait_for_timeout(1000)
+                page.screenshot(path=target / image)
 
 
 if __name__ == "__main__":
-    capture(Path(sys.argv[1]) if len(sys.argv) > 1 else SCREENSHOT)
+    capture(Path(sys.argv[1]) if len(sys.argv) > 1 else IMAGES)

@@ -113,6 +113,16 @@ async def read_until(stream, pattern):
     return found[0].decode()
 
 
+def split_before(block, command):
+    """Split a console block before the command that needs an id from the previous one's output."""
+    at = block.index(f"$ meshnode {command}")
+    return block[:at], block[at:]
+
+
+def first_id(output):
+    return re.search(r"\b[0-9a-f]{8,}\b", output)[0]
+
+
 @pytest.fixture(autouse=True)
 def private_network():
     """Examples use the default network settings, so run them in a namespace if the user may create one."""
@@ -134,36 +144,54 @@ async def lap(tmp_path):
     await terminal.stop()
 
 
-async def test_quick_start_bundles_and_revoking_the_first_device(desk, lap):
+@pytest.fixture
+async def other(tmp_path):
+    yield (terminal := Terminal(tmp_path / "other"))
+    await terminal.stop()
+
+
+async def test_quick_start_undo_backup_bundles_and_revoking_the_first_device(desk, lap):
     first, second = blocks("README.md", "console")
     invite = (await desk.console(first)).strip()
     assert invite.startswith("meshnode-invite:")
     await lap.console(second, INVITE=invite)
 
-    export, reply = blocks("docs/reference/networks.md", "console")
+    mistake, undo = split_before(blocks("docs/undo.md", "console")[0], "revert")
+    await desk.console(undo, ID=first_id(await desk.console(mistake)))
+    assert str(desk.home) in await desk.console(*blocks("docs/backup.md", "console"))
+
+    export, reply = blocks("docs/away-from-home.md", "console")
     await desk.console(export)
     await lap.console(reply)
 
     (revoke,) = blocks("docs/devices.md", "console", "retire desk")
-    assert "retired by the recovery key" in await lap.console(revoke, FILE=str(desk.home / "recovery.key"))
+    await lap.console(revoke, FILE=str(desk.home / "recovery.key"))
+    assert "retired by the recovery key" in await lap.run("meshnode", "members")
     assert await desk.stop() == await lap.stop() == [0]
 
 
-async def test_getting_started_and_revoking_a_laptop(desk, lap):
+async def test_getting_started_a_conflict_revoking_a_laptop_and_merging_another(desk, lap, other):
     *first, second, back = blocks("docs/getting-started.md", "console")
     invite = await desk.console("".join(first))
     await lap.console(second, INVITE=invite.strip())
     await desk.console(back)
 
+    await lap.stop()
+    await lap.console("$ meshnode put notes id=n1 title=Rye")
+    await desk.console("$ meshnode put notes id=n1 title=Tea")
+    await lap.console("$ meshnode up &")
+    assert "conflict" in await desk.console(*blocks("docs/checking-sync.md", "console"))
+    listing, decision = split_before(blocks("docs/conflicts.md", "console")[0], "conflicts show")
+    await desk.console(decision, ID=first_id(await desk.console(listing)))
+    assert "Rye" in await desk.console(*blocks("docs/concepts.md", "console"))
+
     (revoke,) = blocks("docs/devices.md", "console", "retire lap")
     assert re.search(r"lap.*retired", await desk.console(revoke))
 
-
-async def test_merging_meshes(desk, lap):
-    invite = await desk.console(blocks("README.md", "console")[0])
-    await lap.console("".join(blocks("docs/reference/merging.md", "console")), INVITE=invite.strip())
-    for device in (desk, lap):
-        assert re.search("(?s)Milk.*Bread", await device.run("meshnode", "rows", "notes"))
+    invite = await desk.run("meshnode", "invite")
+    await other.console(*blocks("docs/reference/merging.md", "console"), INVITE=invite.strip())
+    for device in (desk, other):
+        assert re.search("(?s)Rye.*Bread", await device.run("meshnode", "rows", "notes"))
 
 
 async def test_nearby_pairing_shows_the_same_digits_on_both_devices(desk, lap):
@@ -178,7 +206,7 @@ async def test_nearby_pairing_shows_the_same_digits_on_both_devices(desk, lap):
 
 
 async def test_adopting_and_releasing(desk):
-    adopt, release = blocks("docs/reference/adoption.md", "console")
+    adopt, release = blocks("docs/sync-an-application.md", "console")
     await desk.console(adopt.replace("$ meshnode up &\n", ""))  # without a node, the captured write stays pending
     state = "SELECT done, (SELECT count(*) FROM meshnode_notes) FROM tasks"
     assert await desk.run("sqlite3", "app.db", state) == "1|1\n"
@@ -187,14 +215,10 @@ async def test_adopting_and_releasing(desk):
     assert (await desk.run("sqlite3", "app.db", ".tables")).split() == ["tasks"]
 
 
-async def test_configuration(desk):
+async def test_configuration_and_tables(desk):
     await desk.run("meshnode", "init")
     await desk.console("".join(blocks("docs/reference/configuration.md", "console")))
     assert "replay_budget_days = 30" in (desk.home / "config.toml").read_text(encoding="utf-8")
-
-
-async def test_tables(desk):
-    await desk.run("meshnode", "init")
     assert "heading" in await desk.console("".join(blocks("docs/reference/tables.md", "console")))
 
 
@@ -209,19 +233,12 @@ async def test_diagnosing_a_blocked_port(desk):
         assert "firewall" in await desk.run(*doctor, code=3)
 
 
-async def test_embedding(desk):
+async def test_embedding_and_attachments(desk):
     await desk.run("meshnode", "init")
     assert await desk.python("README.md") == ["Note(id='n2', title='Bread')\n"]
-    assert await desk.python("docs/reference/embedding.md") == blocks("docs/reference/embedding.md", "text")
-    assert await desk.python("docs/reference/memory.md") == blocks("docs/reference/memory.md", "text")
+    for page in ("docs/building.md", "docs/modelling.md", "docs/reference/embedding.md", "docs/reference/memory.md"):
+        assert await desk.python(page) == blocks(page, "text")
 
-
-async def test_modelling(desk):
-    assert await desk.python("docs/modelling.md") == blocks("docs/modelling.md", "text")
-
-
-async def test_attachments(desk):
-    await desk.run("meshnode", "init")
     assert await desk.python("docs/reference/attachments.md") == ["not really a JPEG\n"]
     (desk.home.parent / "beach.jpg").write_bytes(b"sand")
     await desk.console("".join(blocks("docs/reference/attachments.md", "console")))

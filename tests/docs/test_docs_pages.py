@@ -21,6 +21,7 @@ PROTOCOL = "meshnode/PROTOCOL.md"
 PAGES = sorted(path.relative_to(ROOT).as_posix() for path in ROOT.glob("docs/**/*.md"))
 GENERATED = [f"docs/reference/{name}" for name in generate.PAGES]
 WRITTEN = ["README.md", *(page for page in PAGES if page not in GENERATED)]
+GUIDE = [page for page in WRITTEN if page.count("/") < 2 and page != "docs/contributing.md"]
 TEXT = "\n".join(map(read, WRITTEN))
 INDEXES = ["README.md", "docs/reference/README.md", "docs/internals/README.md"]
 
@@ -65,8 +66,15 @@ def test_every_page_and_example_is_listed():
         for link in re.findall(r"\]\(([^)#]+)\)", read(index))
     }
     assert [page for page in PAGES if page not in indexed] == []
-    listed = re.findall(r"^- \[.*\]\(\.\./\.\./examples/(.*)\): ", read("docs/reference/embedding.md"), re.MULTILINE)
+    listed = re.findall(r"^- \[.*\]\(\.\./examples/(.*)\): ", read("docs/building.md"), re.MULTILINE)
     assert sorted(listed) == sorted(path.name for path in ROOT.glob("examples/*.py"))
+
+
+@pytest.mark.parametrize("page", GUIDE)
+def test_guide_leaves_protocol_terms_to_the_reference(page):
+    text = re.sub(r"`[^`]*`|\]\([^)]*\)", "", prose(page))
+    terms = re.findall(r"(?i)\b(?:sites?|groups?|frontiers?|horizons?|watermarks?|held|withheld)\b", text)
+    assert terms == []
 
 
 def test_commands_and_flags_exist():
