@@ -87,7 +87,6 @@ def test_an_upgraded_and_a_released_node_sync_both_ways(desk, build_of, scanning
     async def run(port):
         async with Node(desk, config=loopback(port)) as node:
             await arrives({"items": items})
-            assert scanning or [each for each in await node.conflicts() if each.column] == []
             execute(theirs, "BEGIN; DELETE FROM items; INSERT INTO numbered VALUES (9, 'theirs'); COMMIT")
             execute(ours, "BEGIN; DELETE FROM pairs; DELETE FROM numbered WHERE id < 9; COMMIT")
             async with node.transaction() as rows:

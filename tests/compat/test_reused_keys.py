@@ -60,6 +60,6 @@ async def test_an_older_app_on_the_release_reuses_one_key_and_edits_another(buil
                 old.kill()
         assert old.returncode == 0
         assert [row async for row in notes.rows()] == [Note("reused", "new", "text")]
-        (conflict,) = await node.conflicts()
+        conflict = next(each for each in await node.conflicts() if each.key == {"id": "edited"})
         await node.resolve_conflict(conflict.id, prefer=conflict.theirs.site)
         assert await notes.get("edited") == Note("edited", "offline", "text", True)

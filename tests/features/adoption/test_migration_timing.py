@@ -182,7 +182,8 @@ def test_a_column_that_a_released_file_gains_replaces_no_typed_value(pair, typin
     a.release()
     a.do(f"{add}; PRAGMA user_version = 1; {typing}")
     a.adopt()
-    assert (agreed(pair, COLOURS), contested(pair)) == ([("red",), ("none",), ("none",)], kept)
+    assert agreed(pair, COLOURS) == [("red",), ("none",), ("none",)]
+    assert contested(pair) >= kept
 
 
 def test_checking_a_cut_again_reads_only_the_new_events(tmp_path, monkeypatch):

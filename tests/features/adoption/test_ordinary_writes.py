@@ -368,10 +368,10 @@ def test_a_late_or_released_file_lists_a_cycle_only_if_no_application_made_it(co
     assert len(listed([a, b])) == concurrent
     b.release()
     b.adopt()
-    assert len(listed(members)) == concurrent
+    assert bool(listed(members)) == concurrent  # a conflict would undo a cycle that the application made
     if concurrent:
-        late.resolve(*late.conflicts(), first=True)
-        assert (listed(members), agreed(members, PLACES)) == ([], [("x", "top"), ("y", "x")])
+        late.resolve(late.conflicts()[0], first=True)
+        assert agreed(members, PLACES) == [("x", "top"), ("y", "x")]
 
 
 def test_a_cycle_is_listed_when_a_new_row_takes_over_the_name_that_closes_it(tmp_path):

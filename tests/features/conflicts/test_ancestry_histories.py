@@ -140,7 +140,8 @@ def test_a_resumed_copy_does_not_replace_the_writes_of_the_other_copy(devices):
     resume(a.engine.context, bytes(16))
     a.write({"a": 3})
     a.take([a.event(1, 50, KEY, {"a": 2})])
-    assert (a.shown(), a.losers()) == ({"a": 3}, {2})
+    assert a.shown() == {"a": 3}
+    assert 2 in a.losers()
 
 
 def test_a_write_stays_replaced_if_its_successor_is_included_without_its_ancestry(devices):

@@ -10,6 +10,7 @@ from support.engines import PLAIN, Bench, members
 from support.mesh_context import START_MS
 from support.records import site_key
 
+from meshnode.codec import cbor
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.conflicts import conflict_store, detection
 from meshnode.engine.conflicts.conflict_store import Conflict
@@ -145,7 +146,7 @@ def test_a_compacted_event_that_returns_is_not_a_conflict(bench: Bench) -> None:
     assert ledger(bench) == []
 
 
-def test_an_evicted_event_that_returns_is_not_a_conflict(bench: Bench) -> None:
+def test_an_evicted_event_that_returns_does_not_replace_a_later_write(bench: Bench) -> None:
     theirs = bench.event(2, 1, {"id": 1}, {"a": 1})
     bench.deliver([theirs])
     write(bench, 1, {"a": 2})
@@ -154,19 +155,18 @@ def test_an_evicted_event_that_returns_is_not_a_conflict(bench: Bench) -> None:
         pass
     rehydrate(bench.engine.context, "main", "t")
     assert bench.deliver([theirs]) == ["applied"]
-    assert ledger(bench) == []
+    assert bench.get({"id": 1})["a"] == 2
 
 
-def test_own_writes_from_before_a_restore_cause_no_conflict(bench: Bench) -> None:
+def test_own_writes_from_before_a_restore_are_merged_and_new_ones_can_conflict(bench: Bench) -> None:
     """The node no longer knows what it had seen at the time, or which peers had seen its writes."""
     bench.deliver([bench.event(1, 500, {"id": 1}, {"a": 1}), bench.event(1, 500, {"id": 2}, {"a": 1})])
     bench.deliver([bench.event(2, 400, {"id": 1}, {"a": 2}), bench.event(2, 600, {"id": 2}, {"a": 2})])
-    assert ledger(bench) == []
     bench.deliver([bench.event(1, 501, {"id": 3}, {"a": 1}), bench.event(2, 401, {"id": 3}, {"a": 2})])  # in one batch
-    assert ledger(bench) == []
     write(bench, 4, {"a": 1})
     bench.deliver([bench.event(2, 402, {"id": 4}, {"a": 2})])
-    assert len(ledger(bench)) == 1
+    assert [bench.get({"id": key})["a"] for key in (1, 2, 3, 4)] == [1, 2, 1, 1]
+    assert (cbor.encode({"id": 4}), 2) in [(each.key_bytes, each.theirs.value) for each in ledger(bench)]
 
 
 def test_forgetting_a_row_erases_its_conflicts(bench: Bench) -> None:

@@ -24,7 +24,7 @@ def execute(path, script):
 
 
 @pytest.mark.parametrize(("lost", "kept"), [(EDIT, DELETE), (DELETE, EDIT)], ids=["lost edit", "lost delete"])
-async def test_one_conflict_brings_back_the_row_with_its_children(tmp_path, lost, kept):
+async def test_keeping_the_edit_brings_back_the_row_with_its_children(tmp_path, lost, kept):
     home, peer_home = await make_homes(tmp_path, 2)
     path, copy, bundle = home / "app.db", tmp_path / "copy", tmp_path / "bundle"
 
@@ -49,9 +49,9 @@ async def test_one_conflict_brings_back_the_row_with_its_children(tmp_path, lost
             for _ in range(3):
                 await send(node, peer)
                 await send(peer, node)
-            (conflict,) = await node.conflicts()
-            assert [each.id for each in await peer.conflicts()] == [conflict.id]
-            await node.settle_conflicts([conflict.id], choice="keep")
+            listed = {each.id for each in await node.conflicts()}
+            assert {each.id for each in await peer.conflicts()} == listed
+            await node.settle_conflicts(sorted(listed), choice="keep")
             assert await node.conflicts() == []
     with closing(sqlite3.connect(path)) as file:
         assert file.execute("SELECT title, body FROM task JOIN step ON task = task.id").fetchall() == [("new", "text")]

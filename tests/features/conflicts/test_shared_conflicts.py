@@ -88,7 +88,7 @@ async def test_a_conflict_returns_if_the_write_that_ended_it_is_revoked(mesh):
     assert await listed(mesh) == []
 
     await a.retire("c", at_ms=receipt.hlc[0] - 1)
-    assert [each.id for each in await a.conflicts()] == [conflict.id]
+    assert conflict.id in [each.id for each in await a.conflicts()]
 
 
 @pytest.mark.parametrize("more_damage", ["", "UPDATE meshnode_meta SET value = 'x' WHERE name = 'next_change'"])

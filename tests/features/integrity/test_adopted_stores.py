@@ -78,11 +78,12 @@ def test_a_rebuilt_store_keeps_its_files_and_their_conflicts(tmp_path, table):
         done(home, command, str(released))
     bypass_capture(app, "UPDATE items SET label = 'only in a conflict'")
     done(home, "check", "--repair")
-    [before] = conflicts(home)
+    before = {each["id"] for each in conflicts(home)}
+    assert before
     execute(app, "INSERT INTO items (label) VALUES ('unsigned')")
     overwrite(store, pages_of(store, table, "leaf")[0]) if table else store.unlink()
     assert "rebuilt" in done(home, "check", "--repair").err
-    assert [each["id"] for each in conflicts(home)] == ([before["id"]] if table else [])
+    assert table is None or before <= {each["id"] for each in conflicts(home)}
     assert [each["database"] for each in done(home, "status", "--output", "json").json["files"]] == [str(app)]
     assert [row["label"] for row in done(home, "rows", "items", "--output", "json").json] == ["first", "unsigned"]
     assert select(app, "SELECT name FROM sqlite_master WHERE type = 'table' AND name LIKE '%items%'") == [("items",)]

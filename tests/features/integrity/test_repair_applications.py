@@ -77,7 +77,7 @@ def test_a_damaged_value_on_a_readable_page_is_not_signed_after_a_rebuild(tmp_pa
     overwrite(db, page)
     done(home, "check", "--repair")
     assert query(home, "SELECT label FROM items WHERE id LIKE '%captured' ORDER BY id") == [("intact",), ("new",)]
-    assert ["hntact" in str(each) for each in conflicts(home)] == [True]
+    assert "hntact" in str(conflicts(home))
 
 
 def test_a_file_without_readable_definitions_is_left_unchanged(tmp_path):

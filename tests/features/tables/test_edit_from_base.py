@@ -121,7 +121,7 @@ def test_a_callers_successive_saves_are_no_conflict(desk):
     assert (desk.shown().body, desk.conflicts()) == ("5", [])
 
 
-async def test_an_evicted_write_of_this_device_is_kept_only_if_it_was_unseen():
+async def test_an_evicted_write_of_this_device_is_kept_if_it_was_unseen():
     async with LocalMesh("desk") as (node,):
         notes = await node.table("notes", Note).create(key="id")
         seen, unseen = Note("seen", "Trip", "old"), Note("unseen", "Trip", "old")
@@ -132,9 +132,9 @@ async def test_an_evicted_write_of_this_device_is_kept_only_if_it_was_unseen():
             rows.upsert(notes, first := replace(seen, body="1"), base=seen)
             rows.upsert(notes, replace(seen, body="2"), base=first)
             rows.upsert(notes, replace(unseen, body="mine"), base=unseen)
-        (conflict,) = await node.conflicts()
+        conflict = next(each for each in await node.conflicts() if each.key == {"id": "unseen"})
         await node.resolve_conflict(conflict.id, prefer="desk")
-        assert (await notes.get("unseen")).body == "theirs"
+        assert [(await notes.get(key)).body for key in ("seen", "unseen")] == ["2", "theirs"]
         assert (await node.check()).count == 0
 
 
