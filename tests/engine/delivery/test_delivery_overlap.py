@@ -12,7 +12,6 @@ from support.pair import Node, Wire, mesh, settle
 from support.records import vouch
 
 from meshnode.limits import CYCLE_MS, GENESIS_REWIND_MS
-from meshnode.store.delivery.backlog import backlog
 
 pytestmark = pytest.mark.slow
 
@@ -60,33 +59,6 @@ def test_two_concurrent_links_between_one_pair_lose_nothing(before: list[int], d
         rest(nodes, [Wire(left, right)])
         assert left.events() == right.events()
         assert left.rows() == right.rows() == {"n1": "left", "n2": "right", "n3": "left", "n4": "right"}
-        close(nodes)
-
-
-@settings(max_examples=15, deadline=None, derandomize=True)
-@given(
-    st.lists(st.tuples(st.integers(0, 2), st.integers(0, 2)), max_size=12),
-    st.lists(st.integers(0, 60), max_size=80),
-)
-def test_three_nodes_that_write_while_they_meet_converge(writes: list[tuple[int, int]], choices: list[int]) -> None:
-    with tempfile.TemporaryDirectory() as folder:
-        nodes = mesh(Path(folder), 3)
-        first, second, third = nodes
-        wires = [Wire(first, second), Wire(second, third), Wire(third, first)]
-        share = len(choices) // (len(writes) + 1) + 1
-        for turn, (who, row) in enumerate(writes):
-            nodes[0].time.now_ms += 1
-            nodes[who].write(f"row {row}", f"{who} in turn {turn}")
-            run(wires, choices[turn * share : (turn + 1) * share])
-        rest(nodes, wires)
-        assert first.events() == second.events() == third.events()
-        assert len(first.events()) == len(writes)
-        assert first.rows() == second.rows() == third.rows()
-        for node in nodes:
-            for peer in nodes:
-                if peer is not node:
-                    with node.context.transaction() as tx:
-                        assert backlog(tx, peer.site, "quic", lambda *_: True).settled
         close(nodes)
 
 

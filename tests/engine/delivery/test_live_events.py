@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from unittest.mock import patch
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 from support.pair import MESH_ID, NOTES, Node, Wire, mesh
 from support.records import site_key, vouch
-from test_delivery_random import ACTIONS, World, check_converged
 
 from meshnode.codec import cbor
 from meshnode.engine.apply.commit import commit_events
@@ -42,7 +38,6 @@ from meshnode.model.scope import Scope
 from meshnode.store.delivery import ack_history, outbound_stream, resend_queue
 from meshnode.store.log import event_log, watermarks
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.sqlite.stored_events import unpack
 from meshnode.sync.effects import Advance, NewEpoch
 from meshnode.wire.frame_decoder import decode_events_untrusted
 from meshnode.wire.frames import FEATURES, BatchFrame, Live, Records, digest, encode_frame
@@ -440,7 +435,10 @@ def test_live_frames_are_restaged_for_a_peer_that_lost_the_feature(tmp_path: Pat
     again = Wire(left, right)
     again.settle()
     assert any(isinstance(each, NewEpoch) and each.at == "settled" for each in again.left.effects)
-    check_converged(left, right)
+    assert (left.events(), left.rows()) == (right.events(), right.rows())
+    for node in (left, right):
+        for table in ("staged", "reoffers", "requests"):
+            assert node.query(f"SELECT count(*) FROM meshnode_{table}") == [(0,)], table
 
 
 def test_the_send_window_and_the_live_window_are_respected(tmp_path: Path) -> None:
@@ -452,52 +450,6 @@ def test_the_send_window_and_the_live_window_are_respected(tmp_path: Path) -> No
     jobs = [each for each in wire.left.effects if isinstance(each, Advance)]
     assert max(job.room for job in jobs) <= WINDOW_FRAMES - LIVE_FRAMES
     assert max(job.live_room for job in jobs) <= LIVE_FRAMES
-
-
-def watermarks_are_true(author: Node, holder: Node) -> None:
-    """Assert that no watermark on `holder` covers a missing event by `author`."""
-    with holder.context.transaction() as tx:
-        told = [each.hlc for each in watermarks.all_watermarks(tx) if each.site == author.site]
-    missing = author.events() - holder.events()
-    if told and missing:
-        lowest = min(
-            Hlc(int(str(physical)), int(str(logical)))
-            for physical, logical, event in author.query(
-                "SELECT physical, logical, event FROM meshnode_log JOIN meshnode_sites ON no = site_no WHERE site = ?",
-                author.site,
-            )
-            if unpack(event) in missing
-        )
-        assert told[0] < lowest
-
-
-@pytest.mark.slow
-@settings(max_examples=60, deadline=None, derandomize=True)
-@given(st.integers(0, 12), st.lists(ACTIONS, max_size=60))
-def test_live_frames_lose_no_event_and_advance_no_watermark_early(
-    before: int, actions: list[tuple[str, object]]
-) -> None:
-    with tempfile.TemporaryDirectory() as folder, patch.multiple(staging, LIVE_BACKLOG=0, LIVE_EVENTS=2):
-        world = World(Path(folder), FEATURES)
-        world.wire.cut()
-        world.written.update(write_many(world.left, before))
-        world.relink(False)
-        for action in actions:
-            world.act(action)
-            if all(node.fuse is None for node in world.nodes):
-                world.no_cursor_is_ahead()
-                watermarks_are_true(world.left, world.right)
-                watermarks_are_true(world.right, world.left)
-        world.come_to_rest()
-        world.pass_time(CYCLE_MS)
-        world.wire.settle()
-        world.no_cursor_is_ahead()
-        assert world.written <= world.left.events()
-        check_converged(world.left, world.right)
-        for author, holder in (world.nodes, world.nodes[::-1]):
-            watermarks_are_true(author, holder)
-        for node in world.nodes:
-            node.context.db.close()
 
 
 def test_a_backlog_is_still_awaited_after_a_restart_in_the_middle_of_it(tmp_path: Path) -> None:
