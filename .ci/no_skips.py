@@ -1,4 +1,4 @@
-"""A pytest plugin for `.ci/run` that reports skipped and xfailed tests as failures."""
+"""A pytest plugin for the CI scripts that reports skipped and xfailed tests as failures."""
 
 from __future__ import annotations
 

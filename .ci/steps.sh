@@ -1,4 +1,4 @@
-# Functions that run the steps of `.ci/run`. After a failure, the last line of output is `ci: FAILED at STEP`.
+# Functions that run the steps of a CI script. After a failure, the last line of output is `ci: FAILED at STEP`.
 scratch=$(mktemp -d)
 step="setup"
 started=$SECONDS

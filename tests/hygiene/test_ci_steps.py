@@ -1,4 +1,4 @@
-"""`.ci/run` prints the output of each background step once, and names the step that failed."""
+"""A CI script prints the output of each background step once, and names the step that failed."""
 
 import subprocess
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""The `.ci/run` plugin that turns skipped tests into failures."""
+"""The CI plugin that turns skipped tests into failures."""
 
 from __future__ import annotations
 

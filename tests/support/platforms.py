@@ -1,4 +1,4 @@
-"""A pytest plugin that deselects the tests that cannot run on this platform, since `.ci/run` forbids skipping."""
+"""A pytest plugin that deselects the tests that cannot run on this platform, since CI forbids skipping."""
 
 from __future__ import annotations
 

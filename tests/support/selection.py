@@ -1,4 +1,4 @@
-"""A pytest plugin that implements the `slow` and `needs` markers, and sets the test order and worker count."""
+"""A pytest plugin that implements the markers `slow`, `full` and `needs`, and sets the test order and worker count."""
 
 from __future__ import annotations
 
@@ -54,11 +54,11 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` is applied
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Order the tests, mark those with requirements as slow, and skip those whose requirements are not met."""
+    """Order the tests, add the implied `slow` marks, and skip the tests whose requirements are not met."""
     items.sort(key=start_order)
     for item in items:
         requirements = [name for mark in item.iter_markers("needs") for name in mark.args]
-        if requirements:
+        if requirements or item.get_closest_marker("full"):
             item.add_marker(pytest.mark.slow)
         if missing := [name for name in requirements if not is_available(name)]:
             item.add_marker(pytest.mark.skip(reason=f"needs {', '.join(missing)}"))
