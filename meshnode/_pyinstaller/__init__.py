@@ -9,5 +9,4 @@ from pathlib import Path
 
 
 def get_hook_dirs() -> list[str]:
-    """Return the folders that contain the hooks."""
     return [str(Path(__file__).parent)]

@@ -31,7 +31,6 @@ def to_json_builtins(value: Any) -> Any:
 
 
 def to_json(value: Any) -> str:
-    """Serialize a value as one line of JSON."""
     return json.dumps(to_json_builtins(value), ensure_ascii=False, separators=(",", ":"))
 
 

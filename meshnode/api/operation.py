@@ -15,8 +15,6 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 class Operation(msgspec.Struct, frozen=True):
-    """The declaration of one operation."""
-
     declaration: Callable[..., Any]
     service: str  # the attribute of `Services` that has a method of the same name and signature
     raises: tuple[type[MeshError], ...]  # in addition to UsageError and internal faults

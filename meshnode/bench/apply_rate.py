@@ -71,7 +71,6 @@ async def apply(folder: Path, seconds: float, most: int) -> Apply:
 
 
 def _children_cpu_s() -> float:
-    """Return the CPU seconds used by child processes that have exited."""
     used = os.times()
     return used.children_user + used.children_system
 

@@ -43,8 +43,6 @@ class Signatures:
 
 
 class Baseline:
-    """Collects samples of one operation's speed."""
-
     def __init__(self, call: Call, now: Callable[[], float] = time.perf_counter) -> None:
         self._call = call
         self._now = now
@@ -56,7 +54,6 @@ class Baseline:
         return _SAMPLE_CALLS / median(self._samples)
 
     def sample(self, seconds: float) -> None:
-        """Take samples for this long."""
         while seconds > 0:
             first, begun = len(self._samples) * _SAMPLE_CALLS, self._now()
             for number in range(first, first + _SAMPLE_CALLS):

@@ -39,20 +39,16 @@ _TOTAL: Final = 8  # size of an encoded byte count
 
 @dataclass(slots=True)
 class Received:
-    """The size and timing of a received stream."""
-
     bytes: int = 0
     begun: float = 0.0
     ended: float = 0.0
 
     def add(self, size: int) -> None:
-        """Count received bytes."""
         self.ended = time.perf_counter()
         self.begun = self.begun or self.ended
         self.bytes += size
 
     def mb_per_s(self) -> float:
-        """Return the rate in 10^6 bytes per second."""
         return self.bytes / 1e6 / max(self.ended - self.begun, 1e-9)
 
 
@@ -67,7 +63,6 @@ class BareServer(QuicConnectionProtocol):
     _acked = 0
 
     def quic_event_received(self, event: QuicEvent) -> None:
-        """Handle an aioquic event."""
         if not isinstance(event, StreamDataReceived):
             return
         self.received.add(len(event.data))
@@ -166,7 +161,6 @@ async def _endpoint(who: str, port: int, on_link: OnLink) -> Endpoint:
 
 
 def main() -> None:
-    """Run one end of the stream."""
     kind = sys.argv[1]
     side = sys.argv[2]
     seconds = float(sys.argv[3])

@@ -25,7 +25,6 @@ _ORDER = (*KEY, *COLUMNS)
 
 
 def measure_ceilings(folder: Path, seconds: float, now_ms: int) -> Ceilings:
-    """Measure each ceiling for `seconds`, with files in `folder`."""
     signatures, cores = Signatures(now_ms), os.cpu_count() or 1
     data, sign, verify = signatures.events, signatures.sign, signatures.verify
 

@@ -14,12 +14,10 @@ _PROGRAM: Final = "meshnode.bench.bulk"
 
 
 async def goodput(seconds: float) -> Goodput:
-    """Measure each implementation for `seconds`, one after the other."""
     return Goodput(bare_mb_per_s=await _stream("bare", seconds), own_mb_per_s=await own_goodput(seconds))
 
 
 async def own_goodput(seconds: float) -> float:
-    """Measure this node's endpoint, in MB/s."""
     return await _stream("own", seconds)
 
 

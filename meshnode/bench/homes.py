@@ -22,7 +22,6 @@ from meshnode.util.sqlite_uri import sqlite_uri
 
 
 async def create_founder_home(folder: Path) -> Home:
-    """Create a home with a new mesh and the benchmark table."""
     home = Home(folder, Config())
     home.prepare()
     await create_mesh(home, name=folder.name)
@@ -64,7 +63,6 @@ async def _admit(node: LocalNode, folder: Path, address: str) -> Home:
 
 
 def new_author() -> SiteKey:
-    """Generate a key with which a scenario signs its own events."""
     return SiteKey.from_seed(secrets.token_bytes(SEED_BYTES))
 
 
@@ -87,7 +85,6 @@ def event_bytes(connection: sqlite3.Connection) -> float:
 
 
 def log_end(connection: sqlite3.Connection) -> int:
-    """Return the last log position."""
     return int(number(connection, "SELECT max(position) FROM meshnode_log"))
 
 

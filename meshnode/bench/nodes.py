@@ -41,7 +41,6 @@ async def fail_on_timeout(seconds: float, what: str) -> AsyncIterator[None]:
 
 
 def free_port() -> int:
-    """Return an unused loopback UDP port."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         probe.bind((LOOPBACK, 0))
         return int(probe.getsockname()[1])
@@ -89,8 +88,6 @@ async def _wait_or_kill(process: asyncio.subprocess.Process) -> None:
 
 @dataclass(slots=True)
 class NodeProcess:
-    """A `meshnode up` process and its control client."""
-
     home: Home
     port: int
     peers: tuple[int, ...] = ()
@@ -111,24 +108,20 @@ class NodeProcess:
 
     @property
     def client(self) -> ControlClient:
-        """Operations of the running node."""
         assert self._client is not None, "the node was not started"
         return self._client
 
     @property
     def pid(self) -> int:
-        """The process id."""
         assert self._process is not None, "the node was not started"
         return self._process.pid
 
     @property
     def begun(self) -> bool:
-        """Whether the process was ever started."""
         return self._process is not None
 
     @property
     def runs(self) -> bool:
-        """Whether the process is running."""
         return self._process is not None and self._process.returncode is None
 
     async def start(self) -> None:
@@ -151,7 +144,6 @@ class NodeProcess:
             await asyncio.sleep(POLL_S)
 
     async def stop(self) -> None:
-        """Stop the node with SIGTERM, or kill it after a timeout."""
         process, self._client = self._process, None
         if process is None or process.returncode is not None:
             return
@@ -160,7 +152,6 @@ class NodeProcess:
         await _wait_or_kill(process)
 
     async def kill(self) -> None:
-        """Kill the node without warning."""
         assert self._process is not None, "the node was not started"
         self._process.kill()
         await self._process.wait()
@@ -174,7 +165,6 @@ class NodeProcess:
             await asyncio.sleep(POLL_S)
 
     async def commits(self) -> int:
-        """Return the number of committed transactions."""
         metrics = {metric.name: metric for metric in await self.client.metrics()}
         samples = metrics["meshnode_commit_seconds"].samples
         return int(next(each.value for each in samples if each.suffix == "_count"))

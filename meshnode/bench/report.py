@@ -60,7 +60,6 @@ def lines(figures: Figures) -> list[Line]:
 
 
 def head(figures: Figures) -> str:
-    """Describe the machine and the run in one line."""
     machine = figures.machine
     rounds = f", medians of {figures.rounds} rounds" if figures.rounds > 1 else ""
     return (
@@ -200,5 +199,4 @@ def _rounded(value: Any) -> Any:
 
 
 def rows(found: Sequence[Line]) -> list[dict[str, str]]:
-    """Convert report rows for printing."""
     return [dict(zip(COLUMNS, each, strict=True)) for each in found]

@@ -211,7 +211,6 @@ def ratios(figures: Figures) -> dict[str, float]:
 
 
 def safe_ratio(part: float, whole: float) -> float:
-    """Divide, or return 0 if the denominator is 0."""
     return part / whole if whole else 0.0
 
 
@@ -225,7 +224,6 @@ def median_result(rounds: Sequence[F]) -> F:
 
 
 def latency_summary(taken_ms: Sequence[float]) -> LiveResult:
-    """Summarize write latencies."""
     return LiveResult(
         writes=len(taken_ms), median_ms=median(taken_ms), p99_ms=percentile(taken_ms, 0.99), max_ms=max(taken_ms)
     )

@@ -58,7 +58,6 @@ ProgressCallback = Callable[[str], None]
 
 
 def machine() -> Machine:
-    """Describe this machine and its current load."""
     return Machine(
         cores=os.cpu_count() or 1,
         platform=f"{platform.system()} {platform.machine()}",
@@ -86,8 +85,6 @@ async def measure(plan: BenchPlan, only: Collection[str], folder: Path, on_progr
 
 @dataclass(slots=True)
 class _PairRound:
-    """The results from one pair of nodes."""
-
     start: Start | None = None
     live_control: LiveResult | None = None
     catch_up: CatchUpResult | None = None
@@ -110,7 +107,6 @@ class _Run:
     begun: float = field(default_factory=time.perf_counter)
 
     async def all(self) -> Figures:
-        """Run the wanted scenarios and return their results."""
         plan, figures = self.plan, Figures(machine=machine(), rounds=self.plan.rounds)
         standalone: dict[str, Callable[[Path], Awaitable[Figure]]] = {
             "ceilings": self._ceilings,
@@ -163,7 +159,6 @@ class _Run:
         return msgspec.structs.replace(found, growth=growth, growth_run=run)
 
     async def _pair_round(self, number: int) -> _PairRound:
-        """Run one round of the wanted pair scenarios on new nodes."""
         plan, result = self.plan, _PairRound()
         names = ", ".join(name for name in SCENARIOS if name in self.wanted & _PAIR_SCENARIOS)
         async with self._round_folder(names, number) as folder, pair(folder) as both:

@@ -27,12 +27,10 @@ def key(number: int) -> dict[str, str | int | bytes]:
 
 
 def row(number: int) -> RowChange:
-    """Return change `number`."""
     return RowChange(key=key(number), columns=values(number))
 
 
 def values(number: int) -> dict[str, str | int | float]:
-    """Return the column values of change `number`."""
     at = number * 131 % (len(_TEXT) - _BODY)
     return {
         "title": f"note {number}",
@@ -59,13 +57,11 @@ def signed_events(author: SiteKey, mesh_id: bytes, first: int, count: int, now_m
 
 
 def batches(data: Sequence[bytes], size: int) -> Iterator[Sequence[bytes]]:
-    """Split events into batches of `size`."""
     for start in range(0, len(data), size):
         yield data[start : start + size]
 
 
 async def add_table(node: Operations) -> None:
-    """Create the benchmark table."""
     await node.add_table(TABLE, KEY, COLUMNS)
 
 

@@ -49,7 +49,6 @@ def resolve_home(options: argparse.Namespace) -> Home:
 
 
 def loaded_home(options: argparse.Namespace) -> Home:
-    """Load the home of an existing node."""
     return Home.load(home_path(options), passphrase=passphrase_from_options(options))
 
 
@@ -79,18 +78,14 @@ def run(work: Coroutine[Any, Any, T]) -> T:
 
 
 def read(options: argparse.Namespace, call: Callable[[ControlClient | ReadOnlyNode], Awaitable[T]]) -> T:
-    """Return the result of `call` on a node opened for reading."""
     return run_with(open_for_reading(options), call)
 
 
 def write(options: argparse.Namespace, command: str, call: Callable[[Operations], Awaitable[T]]) -> T:
-    """Return the result of `call` on a node opened for writing."""
     return run_with(open_for_writing(options, command), call)
 
 
 def run_with(opening: AbstractAsyncContextManager[N], call: Callable[[N], Awaitable[T]]) -> T:
-    """Open a node, run `call` on it and close it."""
-
     async def work() -> T:
         async with opening as node:
             return await call(node)

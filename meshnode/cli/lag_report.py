@@ -101,5 +101,4 @@ def _groups(count: int) -> str:
 
 
 def ago(at_ms: int) -> str:
-    """Format the time elapsed since `at_ms`."""
     return f"{span(max(time.time_ns() // 1_000_000 - at_ms, 0))} ago"

@@ -43,7 +43,6 @@ class Parser(argparse.ArgumentParser):
         raise UsageError(f"{reason} (see `{self.prog} --help`)")
 
     def format_help(self) -> str:
-        """Format the help, importing the formatter on first use."""
         from meshnode.cli.help.formatter import add_help_sections
 
         add_help_sections(self)
@@ -129,7 +128,6 @@ def _split(arguments: list[str]) -> tuple[list[str], str | None, list[str]]:
 
 
 def main_parser() -> Parser:
-    """Build the parser for the top-level help and the options before the command."""
     parser = Parser(
         prog="meshnode",
         usage="meshnode [--home DIR | --app NAME] COMMAND … [--output table|json|jsonl]",
@@ -174,7 +172,6 @@ def _one_line(error: Exception) -> str:
 
 
 def _use_utf8() -> None:
-    """Write UTF-8 regardless of the locale."""
     for stream in (sys.stdout, sys.stderr):
         reconfigure = getattr(stream, "reconfigure", None)  # a replaced stream, such as a StringIO, has none
         if reconfigure is not None:

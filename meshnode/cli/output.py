@@ -42,7 +42,6 @@ def print_one(value: Any, output: str | None) -> None:
 
 
 def print_result(value: Any, output: str | None, text: str) -> None:
-    """Print `value` if the output format is JSON, otherwise `text`."""
     print(json_line(value) if output in ("json", "jsonl") else text)
 
 
@@ -57,7 +56,6 @@ def print_progress(text: str) -> None:
 
 
 def print_warnings(warnings: Sequence[str]) -> None:
-    """Print warnings on standard error, where they do not disturb a script that reads the result."""
     for warning in warnings:
         print(f"Warning: {printable(warning)}.", file=sys.stderr)
 
@@ -105,7 +103,6 @@ def print_labelled(label: str, text: str) -> None:
 
 
 def cell(value: Any) -> str:
-    """Format a value for display."""
     if value is None:
         return "null"
     if isinstance(value, bool):
@@ -118,14 +115,11 @@ def cell(value: Any) -> str:
 
 
 class JsonRows:
-    """Streams rows as a JSON array or as JSON lines."""
-
     def __init__(self, output: str) -> None:
         self._array = output == "json"
         self._has_rows = False
 
     def add(self, rows: Iterable[Any]) -> None:
-        """Print more rows."""
         for row in rows:
             if self._array:
                 sys.stdout.write((",\n" if self._has_rows else "[") + json_line(row))
@@ -134,14 +128,11 @@ class JsonRows:
             self._has_rows = True
 
     def close(self) -> None:
-        """End the array."""
         if self._array:
             print("]" if self._has_rows else "[]")
 
 
 class TableRows:
-    """Streams rows as aligned columns, which widen as needed."""
-
     def __init__(self, columns: Sequence[str] = ()) -> None:
         self._columns = columns  # the header of an empty table
         self._layout: _PipedTable | TerminalTable | None = None

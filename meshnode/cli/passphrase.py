@@ -19,7 +19,6 @@ _BYTES = 4096  # line limit, above the maximum passphrase length
 
 
 def add_protection_flags(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags of commands that create a home."""
     parser.add_argument(
         "--passphrase",
         action="store_true",
@@ -70,7 +69,6 @@ def read_descriptor(number: int, flag: str) -> str:
 
 
 def new_passphrase() -> str:
-    """Prompt twice for a new passphrase."""
     first = prompt_hidden("New passphrase: ")
     if first is None:
         raise UsageError("no terminal to prompt for a passphrase: use `--passphrase-fd N`")

@@ -14,7 +14,6 @@ Advance = Callable[[int, int | None, int], None]
 
 @contextmanager
 def progress(what: str, things: str) -> Iterator[Advance]:
-    """Show a progress bar until the block ends."""
     if not sys.stderr.isatty():
         yield lambda _completed, _total, _count: None
         return

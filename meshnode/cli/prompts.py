@@ -20,7 +20,6 @@ _LINE_BYTES = 1000  # maximum length of an answer
 
 
 def add_yes(parser: argparse.ArgumentParser) -> None:
-    """Declare --yes."""
     parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
 
 

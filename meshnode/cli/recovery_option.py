@@ -21,7 +21,6 @@ class Recovery(TypedDict):
 
 
 def add_recovery_flag(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags for signing with the recovery key instead of the device key."""
     parser.add_argument(
         "--recovery", metavar="FILE", help="sign with the recovery key; FILE holds the key or its words"
     )

@@ -21,7 +21,6 @@ class CommandSpec(NamedTuple):
 
     @property
     def import_path(self) -> str:
-        """The module that implements the command."""
         return f"meshnode.cli.commands.{self.group}.{self.module or self.name.replace('-', '_')}"
 
 
@@ -300,5 +299,4 @@ def commands_by_group() -> dict[str, list[CommandSpec]]:
 
 
 def examples_of(name: str) -> list[str]:
-    """Return the example command lines of a command or subcommand, such as "table" or "table add"."""
     return [f"meshnode {line}" for spec in COMMANDS for line in spec.examples if f"{line} ".startswith(f"{name} ")]

@@ -27,8 +27,6 @@ _SIGNATURE1: Final = b"\x84\x6aSignature1"
 
 
 class Envelope(msgspec.Struct, frozen=True, gc=False):
-    """The raw, unverified parts of a signed message."""
-
     content_type: str
     kid: bytes
     payload: bytes
@@ -38,7 +36,6 @@ class Envelope(msgspec.Struct, frozen=True, gc=False):
 
 
 def byte_string(data: bytes) -> bytes:
-    """Encode `data` as a CBOR byte string."""
     return head(0x40, len(data)) + data
 
 
@@ -54,14 +51,12 @@ def _prefix(content_type: str) -> bytes:
 def seal(
     content_type: str, kid: bytes, payload: bytes, *, external_aad: bytes, sign: Callable[[bytes], bytes]
 ) -> bytes:
-    """Sign `payload` and return the encoded message."""
     return seal_all(content_type, kid, [payload], external_aad=external_aad, sign=sign)[0]
 
 
 def seal_all(
     content_type: str, kid: bytes, payloads: Iterable[bytes], *, external_aad: bytes, sign: Callable[[bytes], bytes]
 ) -> list[bytes]:
-    """Sign each payload and return the encoded messages."""
     opening = _prefix(content_type) + kid
     # The start of `signature_input`, built once. Without its array head, `opening` is the protected header.
     context = _SIGNATURE1 + opening[1:] + byte_string(external_aad)

@@ -14,20 +14,17 @@ _COSE_KEY_BYTES = 1024  # far above the size of an Ed25519 key; rejects unrelate
 
 
 def public_to_cose(public_key: bytes) -> bytes:
-    """Encode a raw public key as a COSE_Key."""
     if len(public_key) != PUBLIC_KEY_BYTES:
         raise CodecError(f"an Ed25519 public key must be {PUBLIC_KEY_BYTES} bytes, got {len(public_key)}")
     return _encode(public_key, b"")
 
 
 def private_to_cose(seed: bytes) -> bytes:
-    """Encode a seed and its public key as a COSE_Key."""
     public_key, _ = secret_key_from_seed(seed)
     return _encode(public_key, seed)
 
 
 def public_from_cose(data: bytes) -> bytes:
-    """Return the raw public key from a COSE_Key."""
     key = _decode(data)
     public_key: bytes = key.x
     if len(public_key) != PUBLIC_KEY_BYTES:

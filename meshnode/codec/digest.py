@@ -10,24 +10,19 @@ DIGEST_BYTES = 32
 
 
 def blake3_256(data: bytes) -> bytes:
-    """Return the 32-byte BLAKE3 digest of `data`."""
     return blake3(data).digest()
 
 
 class Digest:
-    """An incremental BLAKE3-256 hash."""
-
     __slots__ = ("_hasher",)
 
     def __init__(self) -> None:
         self._hasher = blake3()
 
     def update(self, data: bytes) -> None:
-        """Add `data` to the hash."""
         self._hasher.update(data)
 
     def value(self) -> bytes:
-        """Return the 32-byte digest of the data so far."""
         return self._hasher.digest()
 
 

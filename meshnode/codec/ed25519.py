@@ -25,7 +25,6 @@ def sign(secret_key: bytes, message: bytes) -> bytes:
 
 
 def verify(public_key: bytes, message: bytes, signature: bytes) -> bool:
-    """Return whether `signature` is valid for `message` and `public_key`."""
     # libsodium reads fixed sizes from its pointers, so check the lengths first.
     if len(public_key) != PUBLIC_KEY_BYTES or len(signature) != SIGNATURE_BYTES:
         return False

@@ -9,7 +9,6 @@ PREFIX_BYTES = 4
 
 
 def frame(cbor: bytes) -> bytes:
-    """Prefix a frame with its length."""
     if len(cbor) > FRAME_BYTES:
         raise ProtocolError(f"a frame of {len(cbor)} bytes exceeds the limit of {FRAME_BYTES}", CloseCode.LIMIT)
     return len(cbor).to_bytes(PREFIX_BYTES, "big") + cbor

@@ -21,8 +21,6 @@ _TOKEN_FILE_BYTES = 4096  # far more than a port and token need
 
 @dataclass(frozen=True, slots=True)
 class ControlAddress:
-    """A Unix socket path, or a loopback port and its bearer token."""
-
     path: Path | None = None
     port: int | None = None
     token: str | None = field(default=None, repr=False)
@@ -35,7 +33,6 @@ def unix_socket_usable(path: Path) -> bool:
 
 
 def control_address(home: Home) -> ControlAddress | None:
-    """Return the control address recorded in a home, or None if there is none."""
     # The node may have been started under another path to this home, so either kind can be in use.
     if sys.platform != "win32" and os.path.exists(home.socket_path):
         by_socket = ControlAddress(path=home.socket_path)

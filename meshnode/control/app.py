@@ -109,7 +109,6 @@ class _Api:
 
 
 def document_bytes() -> bytes:
-    """Return the OpenAPI document, which is generated during development."""
     return files("meshnode.control").joinpath(DOCUMENT).read_bytes()
 
 

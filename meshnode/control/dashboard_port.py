@@ -51,7 +51,6 @@ class DashboardPort:
         return view
 
     async def close(self) -> None:
-        """Stop serving and disconnect open pages."""
         if self._expiry_timer is not None:
             self._expiry_timer.cancel()
         self.clear()

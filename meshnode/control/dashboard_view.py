@@ -18,5 +18,4 @@ class DashboardView(View, frozen=True, kw_only=True):
 
 
 def login_page_path(home: Path) -> Path:
-    """Return the path of the file that forwards the browser to the login URL."""
     return home / LOGIN_PAGE

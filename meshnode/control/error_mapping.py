@@ -46,8 +46,6 @@ REQUEST_ERRORS: Final[Mapping[int, type[MeshError]]] = {
 
 
 class RefusedError(Exception):
-    """A request was rejected with a specific HTTP status before reaching its operation."""
-
     def __init__(self, status: int, error: MeshError, headers: Mapping[str, str] | None = None) -> None:
         super().__init__(str(error))
         self.status = status
@@ -56,7 +54,6 @@ class RefusedError(Exception):
 
 
 def encode_error(error: MeshError) -> Failure:
-    """Convert an error to its response body."""
     code = getattr(error, "code", None)
     return Failure(error=type(error).__name__, message=str(error), code=None if code is None else int(code))
 

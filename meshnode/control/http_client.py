@@ -56,16 +56,13 @@ class Exchange:
         return event.status_code
 
     async def chunks(self) -> AsyncIterator[bytes]:
-        """Yield the response body as it arrives."""
         while isinstance(event := await self._event(), h11.Data):
             yield bytes(event.data)
 
     async def body(self) -> bytes:
-        """Read the whole response body."""
         return b"".join([chunk async for chunk in self.chunks()])
 
     async def close(self) -> None:
-        """Close the connection."""
         self._writer.close()
         with suppress(OSError):  # the server closed first
             await self._writer.wait_closed()

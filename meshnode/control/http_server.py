@@ -87,7 +87,6 @@ class _Server(uvicorn.Server):
         self._shutdown_requested = asyncio.Event()
 
     def request_shutdown(self) -> None:
-        """Begin shutdown immediately."""
         self.should_exit = True
         self._shutdown_requested.set()
 

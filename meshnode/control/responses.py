@@ -25,17 +25,14 @@ T = TypeVar("T")
 
 
 def json_response(value: Any) -> Response:
-    """Return views and row values as JSON."""
     return Response(_line(value), media_type=JSON_TYPE)
 
 
 def jsonl_response(views: AsyncIterator[Any], stopping: asyncio.Event) -> Response:
-    """Stream views as JSON Lines."""
     return StreamingResponse(_lines(views, stopping), media_type=LINES_TYPE)
 
 
 def error_response(error: Exception) -> Response:
-    """Return the response for a failed request."""
     if isinstance(error, RefusedError):
         return Response(_line(encode_error(error.error)), error.status, dict(error.headers), JSON_TYPE)
     public = _public_error(error)

@@ -33,5 +33,4 @@ def app_home(app: str) -> Path:
 
 
 def is_app_home(path: Path) -> bool:
-    """Return whether `path` is the home of an application."""
     return path.parent.name == _FOLDER

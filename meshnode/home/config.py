@@ -133,8 +133,6 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
 
 class Setting(msgspec.Struct, frozen=True):
-    """Metadata about one setting."""
-
     name: str
     default: Any
     live: bool  # applied without a restart
@@ -166,7 +164,6 @@ def find_setting(name: str) -> Setting:
 
 
 def no_such(name: str) -> str:
-    """Return the error message for an unknown setting."""
     near = difflib.get_close_matches(name, SETTINGS, n=1)
     hint = f", did you mean {near[0]!r}?" if near else f"; the settings are {', '.join(SETTINGS)}"
     return f"there is no setting {_short_repr(name)}{hint}"
@@ -199,18 +196,15 @@ def with_settings(config: Config, values: Mapping[str, Any]) -> Config:
 
 
 def require_enabled(config: Config) -> None:
-    """Raise UsageError if the `enabled` setting forbids using the network."""
     if not config.enabled:
         raise UsageError(f"{DISABLED}: {ENABLE_HINT}")
 
 
 def policy_of(config: Config) -> Policy:
-    """Return the configured replication policy."""
     return Policy(Scope(tuple(config.scope)), config.replicate_raw_ingress, config.replay_budget_days)
 
 
 def wifi_policy_of(config: Config) -> WifiPolicy:
-    """Return the configured policy for discovery on each kind of network."""
     return WifiPolicy(
         config.announce_on_untrusted_wifi,
         config.announce_on_unknown_networks,

@@ -30,8 +30,6 @@ ATTEMPTS = 5  # when another program, such as an editor, changes the file at the
 
 
 class FileChange(msgspec.Struct, frozen=True):
-    """The settings before and after an update."""
-
     before: Config
     after: ParsedConfig
 
@@ -47,12 +45,10 @@ def load_parsed_config(path: Path) -> ParsedConfig:
 
 
 def load_config(path: Path) -> Config:
-    """Return the settings in a config file."""
     return load_parsed_config(path).config
 
 
 def read_text(path: Path) -> str | None:
-    """Return the file's text, or None if it does not exist."""
     data = _read(path)
     try:
         return None if data is None else decode_config(data)

@@ -32,8 +32,6 @@ class ParsedConfig(msgspec.Struct, frozen=True):
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """An error in a config text."""
-
     line: int  # 1-based
     setting: str  # empty if a syntax error belongs to no known setting
     reason: str
@@ -52,7 +50,6 @@ def parse_config_text(text: str, source: str = "config.toml") -> ParsedConfig:
 
 
 def parse_config(text: str, source: str = "config.toml") -> Config:
-    """Return the settings in a TOML text."""
     return parse_config_text(text, source).config
 
 
@@ -169,7 +166,6 @@ def config_text(config: Config) -> str:
 
 
 def setting_description(name: str) -> str:
-    """Return the one-line description of a setting for a generated file."""
     setting = SETTINGS[name]
     return f"{setting.about[0].upper()}{setting.about[1:]}.{'' if setting.live else ' Requires a restart.'}"
 
@@ -212,7 +208,6 @@ def _set_value(text: str, name: str, value: Any) -> str:
 
 
 def value_text(value: Any) -> str:
-    """Format a value as TOML."""
     import tomlkit
 
     return str(tomlkit.item(value).as_string())

@@ -19,7 +19,6 @@ def select_interfaces(config: Config) -> Selection:
 
 
 def make_wifi_guard(config: Config) -> WifiGuard:
-    """Return the guard that suppresses discovery on untrusted networks."""
     return WifiGuard(wifi_policy_of(config), now=time.monotonic)
 
 

@@ -29,7 +29,6 @@ def missing_extra(config: Config) -> str:
 
 
 def require_extra(config: Config) -> None:
-    """Raise ConfigError if the settings enable iroh and it is not installed."""
     if reason := missing_extra(config):
         raise ConfigError(reason)
 

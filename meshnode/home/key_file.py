@@ -54,12 +54,10 @@ def read_plain_text(path: Path) -> str | None:
 
 
 def is_protected(path: Path) -> bool:
-    """Return whether a key file is protected by a passphrase."""
     return pkcs8.is_sealed(_read(path))
 
 
 def keyring_entry_name(path: Path) -> str | None:
-    """Return the keyring entry that a key file names, or None."""
     return _entry(_read(path))
 
 

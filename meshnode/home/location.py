@@ -29,7 +29,6 @@ _SYNC_MARKERS: Final = (".dropbox.cache", ".stfolder")  # at the top of a Dropbo
 
 
 def warn_if_unsafe(home: Path) -> None:
-    """Log a warning if a home's location can corrupt it."""
     if risk := location_risk(home):
         log_event(LOG, logging.WARNING, LogEvent.UNSAFE_HOME, reason=risk, advice=ADVICE)
 

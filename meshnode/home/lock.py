@@ -115,7 +115,6 @@ def is_free(path: Path) -> bool:
 
 
 def holder_of(path: Path) -> Holder | None:
-    """Return the holder recorded in the lock file, or None."""
     try:
         with path.open("rb") as file:
             return msgspec.json.decode(file.read(_HOLDER_BYTES), type=Holder)
@@ -203,14 +202,12 @@ async def acquire_lock(path: Path, command: str, *, wait_s: float = LOCK_WAIT_S,
 
 
 def busy_text(path: Path) -> str:
-    """Return the error message for a lock that is held."""
     holder = holder_of(path)
     who = f"process {holder.pid} ({holder.label})" if holder else "another process"
     return f"{who} is using the node in {path.parent}; wait for it to finish, or stop it"
 
 
 def unreachable_text(path: Path, holder: Holder) -> str:
-    """Return the error message for a node that runs in an application without a control socket."""
     return (
         f"process {holder.pid} ({holder.label}) is using the node in {path.parent} without a control socket; close "
         "that application, or have it open the node with `control=True`"

@@ -40,7 +40,6 @@ class ManifestFile(msgspec.Struct, frozen=True):
         write_private(self.path, _box(key).encrypt(data))
 
     def warn(self, error: Exception) -> None:
-        """Log that the manifest could not be updated."""
         log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work=f"updating {self.path}", reason=str(error))
 
 

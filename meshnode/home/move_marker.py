@@ -26,7 +26,6 @@ class MoveMarker(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read_move_marker(home: Home) -> MoveMarker | None:
-    """Return the marker, or None if the device has not moved."""
     mark = _read(home)
     return mark if mark is not None and not _was_interrupted(mark) else None
 
@@ -54,12 +53,10 @@ def check_not_moved(home: Home) -> None:
 
 
 def mark_moved(home: Home, mark: MoveMarker) -> None:
-    """Write the marker."""
     write_private(home.moved_path, msgspec.json.encode(mark))
 
 
 def clear_move_marker(home: Home) -> None:
-    """Remove the marker."""
     if home.moved_path.exists():
         home.moved_path.unlink()
         sync_folder(home.path)

@@ -24,14 +24,12 @@ def save_passphrase(entry: str, passphrase: str) -> None:
 
 
 def load_passphrase(entry: str) -> str | None:
-    """Return the stored passphrase, or None."""
     with _keyring() as keyring:
         stored: str | None = keyring.get_password(SERVICE, entry)
     return stored
 
 
 def delete_passphrase(entry: str) -> None:
-    """Delete the stored passphrase, if any."""
     with _keyring() as keyring:
         if keyring.get_password(SERVICE, entry) is not None:
             keyring.delete_password(SERVICE, entry)

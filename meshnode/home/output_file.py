@@ -35,7 +35,6 @@ class OutputFile:
             raise self._write_error(error) from error
 
     def write(self, data: bytes) -> None:
-        """Append bytes."""
         try:
             self._temporary.file.write(data)
         except OSError as error:

@@ -34,12 +34,10 @@ def spool_folder(home: Path) -> Iterator[Path]:
 
 
 def cannot_spool(error: OSError) -> UsageError:
-    """Describe a failure to write the copy."""
     return UsageError(f"cannot make a temporary copy of the piped data: {reason_of(error)}")
 
 
 def new_key() -> bytes:
-    """Return a key for one copy."""
     return os.urandom(_KEY_BYTES)
 
 

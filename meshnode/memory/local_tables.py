@@ -22,17 +22,14 @@ _FIELDS: Final = ", ".join(MEMORIES.columns)
 
 
 def tier_table(tier: Tier) -> str:
-    """Return the name of the table that stores a tier."""
     return f"meshnode_memory_{tier}"
 
 
 def select_ground_truths() -> str:
-    """Return a query for the ground truths with their local IDs."""
     return f"SELECT id, content_id, origin, {', '.join(GROUND_TRUTHS.columns)} FROM {_with_ids(GROUND_TRUTHS.name)}"
 
 
 def select_memories(*tiers: Tier) -> str:
-    """Return a query for the memories stored in these tiers."""
     return " UNION ALL ".join(f"SELECT * FROM {tier_table(tier)}" for tier in tiers)
 
 

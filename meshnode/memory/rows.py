@@ -21,8 +21,6 @@ _JSON_COLUMNS: Final = ("source_weights", "evidence")
 
 @dataclass(frozen=True)
 class SnapshotTable(Generic[S]):
-    """The replicated table for one kind of snapshot."""
-
     name: str
     kind: type[S]
     columns: Mapping[str, str]
@@ -82,7 +80,6 @@ TABLES: Final[tuple[SnapshotTable[Snapshot], ...]] = (MEMORIES, GROUND_TRUTHS)
 
 
 def table_of(content_id: str) -> SnapshotTable[Snapshot]:
-    """Return the table that holds this content."""
     if not (isinstance(content_id, str) and content_id.startswith((MEMORY_PREFIX, GROUND_TRUTH_PREFIX))):
         raise UsageError(f"invalid content ID {content_id!r:.80}: use `snapshot.content_id` or `memory_id(text)`")
     return MEMORIES if content_id.startswith(MEMORY_PREFIX) else GROUND_TRUTHS

@@ -29,8 +29,6 @@ class ValueEdit(NamedTuple):
 
 
 class CellHistory:
-    """The logged values of one cell."""
-
     def __init__(self, heads: RowHeads, column: str) -> None:
         """Index the logged upserts that set `column` by clock, which is how parent links name them."""
         self._column = column

@@ -40,7 +40,6 @@ class RowState(msgspec.Struct, gc=False):
         return set(filter(None, (self.tombstone, self.upsert, *self.columns.values())))
 
     def copy(self) -> RowState:
-        """Return an independent copy."""
         return RowState(self.tombstone, self.upsert, self.columns.copy())
 
     def cleared(self, names: Iterable[str]) -> list[str]:
@@ -87,8 +86,6 @@ def clock_groups(states: Sequence[bytes]) -> list[tuple[Rank | None, list[tuple[
 
 
 class RowMerge:
-    """Merges events into one row's state and tracks what changed."""
-
     __slots__ = ("_upsert_before", "cleared", "existed", "state", "tombstone_before", "tombstone_moved", "values")
 
     def __init__(self, state: RowState | None) -> None:

@@ -49,7 +49,6 @@ def first_acked(ranges: Sequence[AckRange], position: int) -> Hlc | None:
 
 
 def was_sent(ranges: Sequence[AckRange], position: int) -> bool:
-    """Return whether the event at `position` was sent to the peer in a frame that is no longer in flight."""
     return any(each.first <= position <= each.last for each in ranges)
 
 

@@ -44,7 +44,6 @@ class Blob(NamedTuple):
 
     @property
     def chunks(self) -> int:
-        """The number of chunks."""
         return -(-self.size // BLOB_CHUNK_BYTES)
 
     def chunk_size(self, number: int) -> int:
@@ -53,7 +52,6 @@ class Blob(NamedTuple):
 
 
 def split_chunks(data: bytes) -> Iterator[bytes]:
-    """Yield the chunks of some content."""
     return (data[start : start + BLOB_CHUNK_BYTES] for start in range(0, len(data), BLOB_CHUNK_BYTES))
 
 
@@ -77,7 +75,6 @@ class LargeValue:
 
     @classmethod
     def of(cls, value: str | bytes) -> LargeValue:
-        """Return the reference to a value."""
         data = content_of(value)
         digests = [blake3_256(chunk) for chunk in split_chunks(data)]
         return cls(Blob.of_digests(digests, len(data)), is_text=isinstance(value, str))
@@ -92,7 +89,6 @@ class LargeValue:
         return cls(Blob(data[1 + _SIZE_BYTES :], size), is_text=bool(data[0]))
 
     def pack(self) -> bytes:
-        """Encode the reference as an event carries it."""
         return bytes([self.is_text]) + self.blob.size.to_bytes(_SIZE_BYTES) + self.blob.hash
 
     def stands_for(self, value: object) -> bool:
@@ -141,7 +137,6 @@ class Attachment:
 
 
 def blob_of(reference: LargeValue | Attachment) -> Blob:
-    """Return the address of the content that a reference stands for."""
     if isinstance(reference, Attachment):
         return Blob(bytes.fromhex(reference.hash), reference.size)
     return reference.blob
@@ -155,7 +150,6 @@ def reference_in(value: object) -> LargeValue | Attachment | None:
 
 
 def blobs_in(values: Iterable[object]) -> set[Blob]:
-    """Return the blobs that these cells refer to."""
     return {blob_of(found) for found in map(reference_in, values) if found is not None}
 
 

@@ -29,8 +29,6 @@ _BELOW_SLOT: Final = (1 << _SLOT_SHIFT) - 1
 
 
 class Mark(NamedTuple):
-    """An event's place in its changeset."""
-
     changeset: bytes  # unique among the changesets that are in transit
     place: int
     last: bool

@@ -36,8 +36,6 @@ class Relation(Enum):
 
 
 class Status(StrEnum):
-    """The state of a conflict."""
-
     OPEN = "open"
     ACKNOWLEDGED = "acknowledged"  # the user has seen it and left the value unchanged
     RESOLVED = "resolved"  # superseded by a write whose author had seen both sides
@@ -67,12 +65,10 @@ class Side:
 
     @property
     def site(self) -> bytes:
-        """The author's site id."""
         return self.rank[SITE_OF_RANK]
 
     @property
     def event_id(self) -> bytes:
-        """The id of the event that made the write."""
         return self.rank[EVENT_ID_OF_RANK]
 
 

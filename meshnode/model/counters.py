@@ -33,13 +33,10 @@ class Counts:
         numbers[labels] = numbers.get(labels, 0) + number
 
     def read(self) -> dict[Labels, int]:
-        """Return a copy of the counters."""
         return dict(self._numbers)
 
 
 class Histogram:
-    """A histogram with inclusive upper bucket bounds."""
-
     __slots__ = ("_counts", "_sum", "bounds")
 
     def __init__(self, bounds: Sequence[float]) -> None:
@@ -48,13 +45,11 @@ class Histogram:
         self._sum = 0.0
 
     def observe(self, value: float) -> None:
-        """Record one measurement."""
         self._counts[bisect_left(self.bounds, value)] += 1
         self._sum += value
 
     @property
     def count(self) -> int:
-        """The number of measurements."""
         return sum(self._counts)
 
     def read(self) -> tuple[list[int], float]:

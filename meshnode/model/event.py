@@ -112,7 +112,6 @@ class Draft(msgspec.Struct, frozen=True, gc=False):
     ancestry: bytes | None
 
     def to_event(self, site: bytes, data: bytes) -> Event:
-        """Return the event, given its signer and its signed bytes."""
         content = (self.schema, self.table, self.key, self.key_bytes, self.columns, self.hlc, self.referring)
         return Event(site, blake3_256(data), data, *content, self.ancestry)
 
@@ -261,7 +260,6 @@ def author_event(
     store: Callable[[str | bytes], LargeValue] | None = None,
     ancestry: bytes | None = None,
 ) -> Event:
-    """Draft and sign one event."""
     return sign_drafts(key, mesh_id, [draft_event(schema, table, row_key, columns, hlc, store, ancestry)])[0]
 
 

@@ -121,10 +121,8 @@ def rank_bytes(hlc: Hlc, site: bytes, event_id: bytes) -> Rank:
 
 
 def split_clock(rank: Rank) -> tuple[int, int, bytes]:
-    """Return the physical time, logical counter and site of a rank or clock."""
     return _CLOCK.unpack_from(rank)
 
 
 def hlc_of_rank(rank: Rank) -> Hlc:
-    """Return the HLC of a rank or clock."""
     return Hlc(*_PAIR.unpack_from(rank))

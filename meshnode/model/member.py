@@ -44,7 +44,6 @@ class Member(msgspec.Struct, frozen=True):
 
     @property
     def role(self) -> str:
-        """The current role."""
         return self.roles[-1] if self.roles else MEMBER
 
     def spans(self) -> list[Span]:

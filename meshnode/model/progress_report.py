@@ -102,12 +102,10 @@ def table_tag(mesh_id: bytes, schema: str, table: str) -> bytes:
 
 
 def report_digest(data: bytes) -> bytes:
-    """Return the digest of a signed report."""
     return blake3_256(data)[:ID_BYTES]
 
 
 def sign_report(key: SiteKey, mesh_id: bytes, sequence: int, content: Report) -> SignedReport:
-    """Sign a report as the member that it describes."""
     payload = cbor.encode(msgspec.msgpack.decode(msgspec.msgpack.encode((sequence, content))))  # tuples become lists
     data = cose.seal(CONTENT_TYPE, key.site, payload, external_aad=mesh_id, sign=key.sign)
     return SignedReport(key.site, ReportVersion(sequence, report_digest(data)), content, data)

@@ -97,8 +97,6 @@ Body: TypeAlias = Vouch | Role | Retirement | Void | TransportBinding | Endpoint
 
 
 class Record(msgspec.Struct, frozen=True):
-    """One record and its exact bytes."""
-
     record_id: bytes
     signer: bytes
     data: bytes

@@ -49,8 +49,6 @@ _RULE_BYTES: Final = 32
 
 
 class SchemaRecord(msgspec.Struct, frozen=True):
-    """One schema record and its exact bytes."""
-
     record_id: bytes
     signer: bytes
     data: bytes

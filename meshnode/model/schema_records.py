@@ -28,8 +28,6 @@ _CONSTRAINTS: Final = frozenset(
 
 
 class MergeRule(StrEnum):
-    """How a column merges concurrent edits."""
-
     TEXT = "text"
     SUM = "sum"
     SET = "set"

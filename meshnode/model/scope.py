@@ -52,7 +52,6 @@ class Scope:
         return False
 
     def text(self) -> str:
-        """Return the patterns as one line."""
         return " ".join(self.patterns or _EVERYTHING)
 
     def names(self) -> tuple[set[str], set[str]]:

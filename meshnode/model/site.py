@@ -16,7 +16,6 @@ _HEX_DIGITS = frozenset("0123456789abcdef")
 
 
 def site_id_of(public_key: bytes) -> bytes:
-    """Derive a site id from its public key."""
     if len(public_key) != ed25519.PUBLIC_KEY_BYTES:
         raise IdentityError(f"a site's public key must be {ed25519.PUBLIC_KEY_BYTES} bytes, got {len(public_key)}")
     return blake3_256(public_key)[:SITE_BYTES]
@@ -54,7 +53,6 @@ class SiteKey:
 
     @classmethod
     def from_seed(cls, seed: bytes) -> SiteKey:
-        """Derive the key from a 32-byte seed."""
         public_key, secret = ed25519.secret_key_from_seed(seed)
         return cls(public_key, site_id_of(public_key), secret)
 
@@ -64,9 +62,7 @@ class SiteKey:
         return self.secret[: ed25519.SEED_BYTES]
 
     def database_key(self) -> bytes:
-        """Derive the encryption key for this device's database."""
         return derive_key(_DATABASE_CONTEXT, self.seed)
 
     def sign(self, message: bytes) -> bytes:
-        """Sign `message` as this site."""
         return ed25519.sign(self.secret, message)

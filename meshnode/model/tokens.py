@@ -18,7 +18,6 @@ _INTERNAL: Final = (_TOKEN, _PARENT, _LOST)
 
 
 def token_name(name: str) -> str:
-    """Return the replicated name of a token-keyed table."""
     return name + _TOKEN
 
 

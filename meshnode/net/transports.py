@@ -61,11 +61,9 @@ class Transports:
         return self.authenticator.links.live()
 
     def link_to(self, site: bytes) -> Link | None:
-        """Return the live link to a site, or None."""
         return self.authenticator.links.link_to(site)
 
     def rerouted(self) -> None:
-        """Handle a change of local addresses."""
         for endpoint in (self.quic, self.iroh):
             if endpoint is not None:
                 endpoint.rerouted()

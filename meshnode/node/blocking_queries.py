@@ -15,8 +15,6 @@ T = TypeVar("T")
 
 
 class BlockingTables(Threaded[N], Generic[N]):
-    """The table and query methods shared by blocking nodes and attached apps."""
-
     @overload
     def table(self, name: str) -> BlockingTable[dict[str, Any]]: ...
 

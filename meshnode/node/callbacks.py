@@ -117,7 +117,6 @@ def make_dispatcher(deliver: Deliver) -> Callable[[Call], object]:
 
 
 def log_failure(error: MeshError) -> None:
-    """Log the error that ended a subscription without a `failed` callback."""
     log_event(logger, logging.ERROR, LogEvent.FAULT, work=f"a subscription ended: {error}")
 
 

@@ -51,8 +51,6 @@ class Settings(TypedDict, total=False):
 
 
 class OpenOptions(msgspec.Struct, frozen=True):
-    """The options that a node was opened with."""
-
     config: Config | None = None  # replaces config.toml
     settings: Mapping[str, Any] = {}  # override config.toml
     database: Path | None = None

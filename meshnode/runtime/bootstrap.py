@@ -62,8 +62,6 @@ def _create_mesh(home: Home, name: str) -> MeshCreatedView:
 
 
 class JoinedMesh(msgspec.Struct, frozen=True):
-    """The result of a successful pairing handshake."""
-
     mesh_id: bytes
     founder: bytes  # the founder's public key
     inviter: bytes
@@ -92,7 +90,6 @@ def store_admission(context: Context, tx: Tx, mesh: JoinedMesh) -> None:
 
 
 def join_view(home: Home, key: SiteKey, mesh: JoinedMesh, name: str, inviter_name: str) -> JoinView:
-    """Describe a completed join."""
     return JoinView(
         site=site_text(key.site),
         short=short_text(key.site),

@@ -173,7 +173,6 @@ class Engine:
             entry.forgotten = True
 
     def close(self) -> None:
-        """Close the write connection."""
         self.context.db.close()
 
 

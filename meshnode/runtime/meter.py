@@ -58,7 +58,6 @@ class Meter:
             self.verdicts.add(result.verdict.value, result.reason or "", number=number)
 
     def record_notices(self, notices: Iterable[StoredNotice]) -> None:
-        """Count recorded notices."""
         for notice in notices:
             self.notices.add(notice.kind, number=notice.count)
 

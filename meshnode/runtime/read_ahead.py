@@ -21,8 +21,6 @@ FEW_READERS: Final = 4  # queries run per commit, for the same reason
 
 
 class WaitingQuery(msgspec.Struct, Generic[T], eq=False):
-    """A query waiting for the next change, and its result."""
-
     query: Callable[[Tx], T]
     found: T | None = None
 

@@ -105,7 +105,6 @@ def table_classes(tx: Tx) -> dict[str, str]:
 
 
 def one_row(tx: Tx, schema: str, name: str, key: Values) -> RowView | None:
-    """Return a live row, or None."""
     row = queries.Table(tx, schema, name).get(key)
     return None if row is None else row_view(row)
 
@@ -155,7 +154,6 @@ def _page(found: Iterator[queries.Row], limit: int) -> Iterator[queries.Row]:
 
 
 def table_digest(tx: Tx, schema: str, name: str) -> TableDigest:
-    """Return the digest of a table's live rows."""
     digest, rows = queries.Table(tx, schema, name).digest()
     return TableDigest(table=table_text(schema, name), digest=digest.hex(), rows=rows)
 
@@ -192,7 +190,6 @@ def row_view(row: queries.Row) -> RowView:
 
 
 def notice_view(notice: StoredNotice) -> NoticeView:
-    """Convert a stored notice to its API view."""
     return NoticeView(
         id=notice.no,
         kind=notice.kind,

@@ -23,8 +23,6 @@ _PUBLIC_KEY: Final = re.compile(r"[0-9a-fA-F]{64}")
 
 
 class NamedSite(msgspec.Struct, frozen=True):
-    """A candidate for a lookup."""
-
     site: bytes
     name: str
     current: bool = True  # False if retired; an active site of the same name takes precedence

@@ -44,7 +44,6 @@ logger = logging.getLogger("meshnode.storage")
 
 
 def wall_ms() -> int:
-    """Return the wall clock in milliseconds since the Unix epoch."""
     return time.time_ns() // 1_000_000
 
 

@@ -57,7 +57,6 @@ class VerifierProcess:
 
     @property
     def pid(self) -> int:
-        """The process id."""
         return self._process.pid
 
     def verify(self, request: VerifyRequest) -> list[Event | None]:
@@ -75,7 +74,6 @@ class VerifierProcess:
             self._restart_timeout(busy=False)
 
     def close(self) -> None:
-        """Stop the process and wait for it to exit."""
         with self._lock:
             self._kill()
 

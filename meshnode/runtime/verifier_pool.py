@@ -89,7 +89,6 @@ class VerifierPool:
 
     @property
     def pids(self) -> list[int]:
-        """The process ids of the running workers."""
         return [process.pid for slot in self._slots if (process := slot.running) is not None]
 
     def verify(self, events: Sequence[bytes], context: VerificationContext) -> Future[Sequence[VerificationResult]]:
@@ -176,7 +175,6 @@ def _verify_locally(events: Sequence[bytes], context: VerificationContext) -> Se
 
 
 def finished(checked: Sequence[VerificationResult]) -> Future[Sequence[VerificationResult]]:
-    """Wrap results in a completed future."""
     done: Future[Sequence[VerificationResult]] = Future()
     done.set_result(checked)
     return done

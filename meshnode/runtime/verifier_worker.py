@@ -30,8 +30,6 @@ _decode_answer = msgspec.msgpack.Decoder(list[_EventFields | None], ext_hook=fro
 
 
 class VerifyRequest(msgspec.Struct, frozen=True, array_like=True):
-    """A batch of events to verify."""
-
     mesh_id: bytes
     keys: list[tuple[bytes, bytes]]  # site and public key of each possible signer
     events: list[bytes]
@@ -68,7 +66,6 @@ def serve(requests: BinaryIO, answers: BinaryIO) -> None:
 
 
 def main() -> None:
-    """Run the worker on standard input and output."""
     if hasattr(os, "nice"):
         os.nice(_NICENESS)
     tune_gc()

@@ -13,7 +13,6 @@ NO_WINDOW: Final[int] = getattr(subprocess, "CREATE_NO_WINDOW", 0)
 
 
 async def start_process(*command: str, **options: Any) -> asyncio.subprocess.Process:
-    """Start a process, with the options of `asyncio.create_subprocess_exec`."""
     process = await asyncio.create_subprocess_exec(*command, creationflags=NO_WINDOW, **options)
     if sys.platform == "win32":
         from meshnode.util.windows.processes import end_with_this_process

@@ -25,7 +25,6 @@ class EarliestTimer:
             self._handle = asyncio.get_running_loop().call_at(at, self._fire)
 
     def cancel(self) -> None:
-        """Cancel the pending call, if any."""
         if self._handle is not None:
             self._handle.cancel()
             self._handle = None

@@ -24,8 +24,6 @@ async def cancel_and_wait(*tasks: asyncio.Future[Any] | None) -> None:
 
 
 class BackgroundTasks:
-    """A set of running tasks."""
-
     def __init__(self) -> None:
         self.stopped = False
         self._tasks: set[asyncio.Task[None]] = set()
@@ -41,7 +39,6 @@ class BackgroundTasks:
         task.add_done_callback(lambda _: work.close())  # avoids a "never awaited" warning if cancelled early
 
     async def stop(self) -> None:
-        """Cancel all tasks and wait for them."""
         self.stopped = True
         await cancel_and_wait(*self._tasks)
 

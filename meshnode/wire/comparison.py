@@ -105,7 +105,6 @@ class EventName(NamedTuple):
 
     @property
     def hlc(self) -> Hlc:
-        """The event's HLC."""
         return Hlc(self.physical, self.logical)
 
 

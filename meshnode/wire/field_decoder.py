@@ -75,7 +75,6 @@ u64: Final = unsigned()
 
 
 def boolean(value: Any) -> bool:
-    """Read true or false."""
     if type(value) is not bool:
         raise ProtocolError("not true or false")
     return value

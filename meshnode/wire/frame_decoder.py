@@ -345,7 +345,6 @@ def _inflate_events(value: dict[str, Any]) -> None:
 
 
 def decode_control_untrusted(data: bytes, features: frozenset[str] = NO_FEATURES) -> frames.ControlFrame:
-    """Decode a control frame, given the negotiated features."""
     reads = _readers_for(_CONTROL, _CONTROL_BY_FEATURE, features)
     tag, value = _split_tag(data, reads, CONTROL_FRAME_ITEMS)
     frame: frames.ControlFrame = _read(tag, value, reads)
@@ -366,7 +365,6 @@ def boot_in_untrusted(control: bytes) -> bytes | None:
 
 
 def decode_events_untrusted(data: bytes, features: frozenset[str] = NO_FEATURES) -> frames.EventFrame:
-    """Decode an event stream frame, given the negotiated features."""
     reads = _readers_for(_EVENTS, _EVENTS_BY_FEATURE, features)
     tag, value = _split_tag(data, reads, EVENT_FRAME_ITEMS)
     if tag == "batch" and frames.FEATURE_DEFLATE in features and "deflated" in value:
@@ -376,14 +374,12 @@ def decode_events_untrusted(data: bytes, features: frozenset[str] = NO_FEATURES)
 
 
 def decode_pairing_untrusted(data: bytes) -> frames.PairingFrame:
-    """Decode an invite pairing frame."""
     tag, value = _split_tag(data, _PAIRING, EVENT_FRAME_ITEMS)
     frame: frames.PairingFrame = _read(tag, value, _PAIRING)
     return frame
 
 
 def decode_nearby_untrusted(data: bytes) -> frames.NearbyFrame:
-    """Decode a nearby pairing frame."""
     tag, value = _split_tag(data, _NEARBY, EVENT_FRAME_ITEMS)
     frame: frames.NearbyFrame = _read(tag, value, _NEARBY)
     return frame

@@ -269,8 +269,6 @@ class DeletedResponse(Frame, frozen=True, tag="deleted-tell"):
 
 
 class Bye(Frame, frozen=True, tag="bye"):
-    """Gives the reason for closing the connection."""
-
     code: int
     reason: str
 
@@ -289,8 +287,6 @@ class Open(Frame, frozen=True, tag="open"):
 
 
 class Stage(StrEnum):
-    """The stages of a catch-up."""
-
     STATE = "state"  # the events are out of log order
     HISTORY = "history"
     DONE = "done"

@@ -23,8 +23,6 @@ _DIGITS = 6
 
 
 class PairingRole(Enum):
-    """A device's role in nearby pairing."""
-
     HOST = "host"  # the member, which accepts the connection
     GUEST = "guest"  # the joining device
 
@@ -43,7 +41,6 @@ class NearbyParties(msgspec.Struct, frozen=True):
     guest: Party
 
     def of(self, role: PairingRole) -> Party:
-        """Return the party with this role."""
         return self.host if role is PairingRole.HOST else self.guest
 
 
@@ -54,7 +51,6 @@ def commitment(ends: NearbyParties, role: PairingRole, nonce: bytes) -> bytes:
 
 
 def matches_commitment(ends: NearbyParties, role: PairingRole, committed: bytes, nonce: bytes) -> bool:
-    """Return whether the party with this role committed to this nonce."""
     return hmac.compare_digest(committed, commitment(ends, role, nonce))
 
 

@@ -49,7 +49,6 @@ class RangeTree:
 
     @classmethod
     def of(cls, items: Iterable[bytes]) -> RangeTree:
-        """Build a tree from items."""
         sums, counts = [0] * LEAVES, [0] * LEAVES
         for item in items:
             leaf = leaf_of(item)
@@ -68,12 +67,10 @@ class RangeTree:
 
 
 def leaf_of(item: bytes) -> int:
-    """Return the index of the leaf that contains an item."""
     return int.from_bytes(item[:2], "big")
 
 
 def subranges(wanted: Range) -> list[Range]:
-    """Return a range's children."""
     first = wanted.prefix * FANOUT
     return [Range(wanted.set, wanted.depth + 1, first + each) for each in range(FANOUT)]
 
@@ -85,12 +82,10 @@ def leaves_of(wanted: Range) -> range:
 
 
 def pack_total(total: Total) -> bytes:
-    """Encode a total for the wire."""
     return _TOTAL.pack(*total)
 
 
 def unpack_totals(packed: bytes) -> list[Total]:
-    """Decode concatenated totals."""
     return [Total(*each) for each in _TOTAL.iter_unpack(packed)]
 
 

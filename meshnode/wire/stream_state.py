@@ -75,8 +75,6 @@ class StagedFrame(msgspec.Struct, frozen=True):
 
 
 class OutboundStream(msgspec.Struct, frozen=True):
-    """The stored state of the stream to a peer."""
-
     epoch: bytes
     settled_no: int
     settled_digest: bytes  # of the last settled frame, empty while there is none
@@ -97,8 +95,6 @@ class Settlement(msgspec.Struct, frozen=True):
 
 
 class AdvanceResult(msgspec.Struct, frozen=True):
-    """The result of settling acks and staging frames."""
-
     settled_no: int
     frames: tuple[StagedFrame, ...]  # every staged frame that the session did not know yet
     more: bool  # there is more to stage than there was room

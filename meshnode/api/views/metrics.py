@@ -36,14 +36,12 @@ class MetricView(View, frozen=True, kw_only=True):
 
 
 def single(name: str, kind: str, help_text: str, value: float) -> MetricView:
-    """Build a metric with one sample."""
     return MetricView(name=name, kind=kind, help=help_text, samples=[Sample(value=float(value))])
 
 
 def labelled(
     name: str, kind: str, help_text: str, labels: Sequence[str], values: Mapping[tuple[str, ...], float]
 ) -> MetricView:
-    """Build a metric with one sample per combination of label values."""
     samples = [
         Sample(value=float(value), labels=dict(zip(labels, key, strict=True))) for key, value in sorted(values.items())
     ]
@@ -51,7 +49,6 @@ def labelled(
 
 
 def histogram(name: str, help_text: str, measured: Histogram) -> MetricView:
-    """Build a histogram metric."""
     upto, total = measured.read()  # the cumulative count of each bucket, and the sum of all values
     bounds = [*map(_number, measured.bounds), "+Inf"]
     samples = [
@@ -62,7 +59,6 @@ def histogram(name: str, help_text: str, measured: Histogram) -> MetricView:
 
 
 def exposition(metrics: Iterable[MetricView]) -> str:
-    """Encode metrics in the Prometheus text format."""
     lines = []
     for metric in metrics:
         lines.append(f"# HELP {metric.name} {metric.help}".replace("\\", "\\\\").replace("\n", "\\n"))

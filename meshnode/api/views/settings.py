@@ -73,16 +73,12 @@ class ReloadView(View, frozen=True, kw_only=True):
 
 
 class FaultView(View, frozen=True, kw_only=True):
-    """An error in a configuration file."""
-
     line: int
     setting: str
     reason: str
 
 
 class ConfigCheck(View, frozen=True, kw_only=True):
-    """The result of validating a configuration file."""
-
     file: str
     valid: bool
     faults: tuple[FaultView, ...] = ()

@@ -20,8 +20,6 @@ _ABOUT = 60  # maximum length of a candidate's description
 
 @dataclass(frozen=True, slots=True)
 class CommandCompletion:
-    """Completion data for one command."""
-
     name: str
     commands: tuple[tuple[str, str], ...]
     options: tuple[tuple[str, str], ...]
@@ -31,7 +29,6 @@ class CommandCompletion:
 
 
 def script(shell: str) -> str:
-    """Return the completion script for a shell."""
     table = "\n".join(line for entry in entries(build_command_tree()) for line in RENDERERS[shell](entry))
     template = files("meshnode.cli.completion").joinpath(f"template.{shell}").read_text(encoding="utf-8")
     return template.replace("@TABLE@", table)

@@ -25,7 +25,6 @@ class VectorReport(msgspec.Struct):
 
     @contextmanager
     def case(self, name: str) -> Iterator[None]:
-        """Run the block as one case."""
         try:
             yield
         except CaseFailedError as failure:
@@ -36,7 +35,6 @@ class VectorReport(msgspec.Struct):
             self.passed += 1
 
     def fail(self, text: str) -> None:
-        """Count one failure."""
         self.failed += 1
         if len(self.failures) < FAILURES_SHOWN:
             self.failures.append(text)

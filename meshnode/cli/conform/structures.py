@@ -51,7 +51,6 @@ def _tuples_to_lists(value: Any) -> Any:
 
 
 def run_frames(vectors: dict[str, Any], report: VectorReport) -> None:
-    """Check each frame's encoding, digest, framing and round trip."""
     for case in vectors["frames"]:
         with report.case(case["name"]):
             data, wire = bytes.fromhex(case["cbor"]), bytes.fromhex(case["wire"])
@@ -75,7 +74,6 @@ def _check_frame(value: dict[str, Any], data: bytes) -> None:
 
 
 def run_pairing(vectors: dict[str, Any], report: VectorReport) -> None:
-    """Check the transcript, proofs, frames and invite text."""
     part = {name: bytes.fromhex(text) for name, text in vectors.items() if name not in ("about", "frames", "invite")}
     inviter, joiner = SiteKey.from_seed(part["inviter"]), SiteKey.from_seed(part["joiner"])
     parties = proofs.PairingParties(

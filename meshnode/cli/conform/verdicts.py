@@ -20,7 +20,6 @@ _SCOPE = ("main.*", "!main.secrets")  # as the file's `about` says
 
 
 def run_events(vectors: dict[str, Any], report: VectorReport) -> None:
-    """Run each case on a fresh engine."""
     scope = parse_scope_untrusted(list(_SCOPE))
     for case in vectors["cases"]:
         with report.case(case["name"]), fresh_engine(vectors) as engine:

@@ -23,8 +23,6 @@ POLL_S = 0.05  # polling interval during startup
 
 @dataclass(slots=True)
 class DemoDevice:
-    """One demo device: its name, home and process."""
-
     name: str
     home: Path
     extra: Sequence[str] = ()
@@ -37,7 +35,6 @@ class DemoDevice:
 
     @property
     def node(self) -> ControlClient:
-        """Operations of the running node."""
         assert self._node is not None, f"{self.name} was not started"
         return self._node
 
@@ -55,7 +52,6 @@ class DemoDevice:
         return out.decode()
 
     async def command_json(self, *arguments: str) -> object:
-        """Run a command with `--output json` and return the parsed result."""
         return json.loads(await self.run_command(*arguments, "--output", "json"))
 
     async def start(self) -> None:
@@ -94,11 +90,9 @@ class DemoDevice:
 
     @property
     def running(self) -> bool:
-        """Whether the process is running."""
         return self.process is not None and self.process.returncode is None
 
     async def status(self) -> Status | None:
-        """Return the node's status, or None if it does not answer."""
         if self._node is None or not self.running:
             return None
         try:

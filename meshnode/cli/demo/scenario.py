@@ -27,8 +27,6 @@ COLUMNS = {"countries": "TEXT", "coordinates": "TEXT", "comments": "TEXT", "note
 
 @dataclass(slots=True)
 class Scenario:
-    """The devices and measurements of one demo run."""
-
     folder: Path
     screen: Screen
     started: float = field(default_factory=time.monotonic)

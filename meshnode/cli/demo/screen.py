@@ -39,7 +39,6 @@ class Screen:
 
     @contextlib.asynccontextmanager
     async def following(self, devices: list[DemoDevice]) -> AsyncIterator[None]:
-        """Refresh the table until the block ends."""
         if self._console is None or not self._console.is_terminal:
             yield
             return
@@ -84,7 +83,6 @@ def _cells(device: DemoDevice, status: Status | None) -> tuple[str, ...]:
 
 
 def summary(console: Console, result: Result, keep: str | None) -> None:
-    """Print the final state of the nodes."""
     table = Table(box=None, pad_edge=False, header_style="bold")
     for heading in ("node", "site", "rows", "events", "state digest"):
         table.add_column(heading)
@@ -103,8 +101,6 @@ def summary(console: Console, result: Result, keep: str | None) -> None:
 
 
 class NodeResult(msgspec.Struct, frozen=True):
-    """The final state of one node."""
-
     name: str
     site: str
     home: str
@@ -114,8 +110,6 @@ class NodeResult(msgspec.Struct, frozen=True):
 
 
 class Result(msgspec.Struct, frozen=True):
-    """The outcome of the demo."""
-
     converged: bool
     nodes: list[NodeResult]
     rows: int

@@ -30,8 +30,6 @@ class Option:
 
 @dataclass(frozen=True, slots=True)
 class Argument:
-    """A positional argument."""
-
     name: str
     choices: tuple[str, ...]
     about: str
@@ -66,7 +64,6 @@ def build_command_tree() -> Command:
 
 
 def all_commands(command: Command) -> Iterator[Command]:
-    """Yield a command and all its descendants."""
     yield command
     for each in command.commands:
         yield from all_commands(each)

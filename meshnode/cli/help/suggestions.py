@@ -48,7 +48,6 @@ SYNONYMS: Final = {
 
 
 def hint_for(word: str) -> str:
-    """Return the rest of the error message for an unknown command."""
     meanings = {spec.name: [spec] for spec in COMMANDS}
     for spec in COMMANDS:
         for synonym in SYNONYMS.get(spec.name, "").split():

@@ -16,8 +16,6 @@ _STILL_UNLOADING = (5, 37)
 
 
 class Launchd:
-    """Manages a per-user agent with `launchctl`."""
-
     name = "launchd"
     module = "meshnode"
     untested = "untested on macOS: the file follows the launchd documentation but has never been run"
@@ -27,11 +25,9 @@ class Launchd:
         self._domain = f"gui/{user_id}"
 
     def label(self, service: Service) -> str:
-        """Return the agent's label."""
         return f"meshnode.{service.instance}" if service.instance else "meshnode"
 
     def path(self, service: Service) -> Path:
-        """Return the agent's path in `~/Library/LaunchAgents`."""
         return self._folder / f"{self.label(service)}.plist"
 
     def text(self, service: Service) -> bytes:
@@ -80,11 +76,9 @@ class Launchd:
         return [ServiceCommand(("launchctl", "bootout", f"{self._domain}/{self.label(service)}"), optional=True)]
 
     def files(self, service: Service) -> Sequence[Path]:
-        """Return the files to delete."""
         return [self.path(service)]
 
     def cleanup(self, service: Service) -> Sequence[ServiceCommand]:
-        """Return no steps: no cleanup is needed."""
         return []
 
     def state(self, service: Service, run: ToolRunner) -> ServiceState:

@@ -17,8 +17,6 @@ _MISSING, _SLOW = 127, 124  # conventional shell exit codes
 
 @dataclass(frozen=True, slots=True)
 class ToolResult:
-    """The exit code, standard output and standard error of a tool."""
-
     code: int
     out: str = ""
     message: str = ""
@@ -85,7 +83,6 @@ class Manager(Protocol):
 
 
 def run_tool(command: Sequence[str]) -> ToolResult:
-    """Run a system tool non-interactively."""
     try:
         done = subprocess.run(  # noqa: S603 - our own arguments, no shell
             command,

@@ -47,8 +47,6 @@ _INPUT = "StandardInput=file:"
 
 
 class Systemd:
-    """Manages a user unit with `systemctl --user`."""
-
     name = "systemd"
     module = "meshnode"
     untested = ""
@@ -64,7 +62,6 @@ class Systemd:
         return f"meshnode@{service.instance}.service" if service.instance else "meshnode.service"
 
     def path(self, service: Service) -> Path:
-        """Return the unit's path in `~/.config/systemd/user`."""
         return self._folder / self.label(service)
 
     def text(self, service: Service) -> bytes:

@@ -64,11 +64,9 @@ class Windows:
         self._user = f"{domain}\\{user}" if domain else user
 
     def label(self, service: Service) -> str:
-        """Return the task's name in the meshnode task folder."""
         return f"\\meshnode\\node-{service.instance}" if service.instance else "\\meshnode\\node"
 
     def path(self, service: Service) -> Path:
-        """Return the task file's path in the node's home."""
         return Path(service.home) / "service.xml"
 
     def text(self, service: Service) -> bytes:
@@ -125,11 +123,9 @@ class Windows:
         return [end, ServiceCommand(("schtasks", "/Delete", "/TN", label, "/F"))]
 
     def files(self, service: Service) -> Sequence[Path]:
-        """Return the files to delete."""
         return [self.path(service)]
 
     def cleanup(self, service: Service) -> Sequence[ServiceCommand]:
-        """Return no steps: no cleanup is needed."""
         return []
 
     def state(self, service: Service, run: ToolRunner) -> ServiceState:

@@ -57,7 +57,6 @@ class ProjectionFollower:
         return position.seq >= written.receipt.seq or (node_restarted and self.current)
 
     async def run(self) -> None:
-        """Follow the node, reconnecting as needed, until cancelled."""
         while True:
             try:
                 client = await ControlClient.connect(self._home)

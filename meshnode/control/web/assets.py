@@ -24,16 +24,12 @@ _FOLDERS: Final = ("", "vendor")
 
 @dataclass(frozen=True, slots=True)
 class Asset:
-    """A static file of the dashboard."""
-
     url: str
     kind: str
     data: bytes
 
 
 class Assets:
-    """All files in `static/`."""
-
     def __init__(self) -> None:
         root = files("meshnode.control.web").joinpath("static")
         found = [asset for folder in _FOLDERS for asset in _assets_in(root, folder)]

@@ -52,8 +52,6 @@ INTERNAL = "Internal error. See the node's log for details."
 
 
 class Dashboard:
-    """A dashboard that is being served on a loopback port."""
-
     def __init__(self, sessions: SessionStore, port: int) -> None:
         self._sessions = sessions
         self.port = port
@@ -129,7 +127,6 @@ class ErrorLogging:
         self._app = app
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Handle one request."""
         try:
             await self._app(scope, receive, send)
         except ClientDisconnect:

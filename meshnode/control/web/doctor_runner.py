@@ -25,21 +25,16 @@ NAMES: Final = tuple(check.name for check in CHECKS)
 
 @dataclass(frozen=True, slots=True)
 class CheckResult:
-    """The findings of one check and the time that it finished."""
-
     check: str
     findings: Sequence[FindingView]
     at_ms: int
 
     @property
     def verdict(self) -> str:
-        """The worst verdict of the findings."""
         return worst(self.findings)
 
 
 class DoctorRunner:
-    """The latest results and the run in progress, if any."""
-
     def __init__(self, operations: Operations, hub: Hub, now_ms: Callable[[], int]) -> None:
         self._operations = operations
         self._hub = hub
@@ -51,12 +46,10 @@ class DoctorRunner:
 
     @property
     def running(self) -> bool:
-        """Whether a run is in progress."""
         return self._run is not None and not self._run.done()
 
     @property
     def begun(self) -> bool:
-        """Whether any run has been started."""
         return self._run is not None
 
     @property

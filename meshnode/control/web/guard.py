@@ -43,8 +43,6 @@ _SIGN_IN: Final = "To sign in, run <code>meshnode dashboard</code> on this machi
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """The status and reason for refusing a request."""
-
     status: int
     reason: str
 
@@ -97,8 +95,6 @@ def sessions_in(headers: Headers, port: int) -> list[str]:
 
 
 class Guard:
-    """ASGI middleware that checks each request and adds the security headers."""
-
     def __init__(self, app: ASGIApp, sessions: SessionStore, port: int, style: str) -> None:
         self._style = style  # stylesheet URL for error pages
         self._app = app
@@ -106,7 +102,6 @@ class Guard:
         self._port = port
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Handle one request."""
         if scope["type"] != "http":
             return
         headers = Headers(scope=scope)

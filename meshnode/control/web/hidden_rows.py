@@ -12,8 +12,6 @@ from meshnode.features.conflicts.versions import content_id_of
 
 
 class HiddenRows(NamedTuple):
-    """The hidden rows that one page of conflicts names."""
-
     reasons: dict[str, str]  # by the URL form of the row's key
     is_partial: bool = False  # older conflicts may name more
 

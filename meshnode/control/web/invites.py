@@ -29,7 +29,6 @@ class Invites:
         self._finished: dict[str, InvitedView] = {}
 
     def add(self, view: InviteView) -> None:
-        """Track a new invite."""
         self._made[view.id] = TrackedInvite(view.id, view.expires_ms, view.confirm)
         while len(self._made) > KEPT:
             oldest = next(iter(self._made))

@@ -84,7 +84,6 @@ class Hub:
 
     @property
     def full(self) -> bool:
-        """Whether the stream limit is reached."""
         return self._streams >= STREAMS
 
     @asynccontextmanager
@@ -125,7 +124,6 @@ class Hub:
         return await shielded(task)
 
     def wake(self, source: RefreshTrigger) -> None:
-        """Fire a trigger."""
         self.seen[source] += 1
         self.notifier.notify()
 
@@ -195,7 +193,6 @@ class LiveResponse(Response):
         self._alive = alive
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Serve the stream."""
         hub = self._hub
         if hub.full:
             await Response("too many open pages\n", 503, media_type="text/plain")(scope, receive, send)
@@ -295,7 +292,6 @@ class Throttle:
 
 
 def event_text(name: str, html: str) -> str:
-    """Encode HTML as one server-sent event."""
     lines = html.replace("\r\n", "\n").replace("\r", "\n").split("\n")
     return f"event: {name}\n" + "".join(f"data: {line}\n" for line in lines) + "\n"
 

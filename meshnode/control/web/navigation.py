@@ -13,8 +13,6 @@ from meshnode.features.status.summary import problems
 
 @dataclass(frozen=True, slots=True)
 class NavigationItem:
-    """One entry of the navigation."""
-
     title: str
     url: str
     key: str
@@ -45,7 +43,6 @@ def entries(pages: Sequence[Page], current: str, status: Status) -> list[Navigat
 
 
 def shell_context(pages: Sequence[Page], current: str, status: Status, now_ms: int) -> Context:
-    """Return the template variables of the shell and its two fragments."""
     return {
         "status": status,
         "state": state_of(status),

@@ -47,7 +47,6 @@ class CachedQuery(Generic[T]):
         self._cached: tuple[float, T] | None = None  # (expiry time, result)
 
     async def __call__(self) -> T:
-        """Return the cached result, refreshing it if it has expired."""
         async with self._lock:
             began_s = self._now_s()
             if self._cached is None or began_s >= self._cached[0]:  # `_cached` is (expiry time, result)
@@ -57,7 +56,6 @@ class CachedQuery(Generic[T]):
             return self._cached[1]
 
     def invalidate(self) -> None:
-        """Discard the cached result."""
         self._cached = None
 
 
@@ -97,8 +95,6 @@ class SharedReads:
 
 @dataclass(frozen=True, slots=True)
 class Web:
-    """The dependencies passed to every page."""
-
     operations: Operations
     reads: SharedReads
     render: Renderer
@@ -136,7 +132,6 @@ class Page:
 
     @property
     def url(self) -> str:
-        """The page's path."""
         return self.path or f"/{self.name}"
 
 

@@ -51,7 +51,6 @@ class Renderer:
         self._templates.globals["static"] = assets.url
 
     def __call__(self, template: str, context: Mapping[str, Any]) -> str:
-        """Render a template."""
         return self._templates.get_template(template).render(context)
 
 

@@ -27,7 +27,6 @@ class SessionStore:
         self._sessions: dict[bytes, float] = {}  # digest to idle deadline, oldest first
 
     def ticket(self) -> str:
-        """Issue a ticket."""
         text = self._secret()
         _store(self._tickets, _digest(text), self._now() + TICKET_S, TICKETS)
         return text

@@ -19,8 +19,6 @@ STALE_S: Final = 3.0  # older samples are stale
 
 @dataclass(frozen=True, slots=True)
 class Rate:
-    """Bytes per second in each direction."""
-
     sent: float = 0.0
     received: float = 0.0
 
@@ -34,19 +32,15 @@ IDLE: Final = Rate()
 
 
 class Throughput:
-    """The latest sample and rates of each connection."""
-
     def __init__(self) -> None:
         self._at_s = 0.0
         self._last: Readings = {}
         self._rates: Mapping[str, Rate] = {}
 
     def due(self, now_s: float) -> bool:
-        """Return whether it is time for another sample."""
         return now_s - self._at_s >= MIN_INTERVAL_S
 
     def take(self, metrics: Sequence[MetricView], now_s: float) -> None:
-        """Record a sample and update the rates."""
         readings = readings_of(metrics)
         apart_s = now_s - self._at_s
         if self._last:
@@ -63,12 +57,10 @@ class Throughput:
         self._at_s, self._last = now_s, readings
 
     def of(self, short: str) -> Rate:
-        """Return the rate for a peer's short id."""
         return self._rates.get(short, IDLE)
 
 
 def readings_of(metrics: Sequence[MetricView]) -> Readings:
-    """Extract the connections' byte counters."""
     return {
         (sample.labels["peer"], sample.labels["direction"]): sample.value
         for metric in metrics

@@ -100,7 +100,6 @@ class Projection:
         self._transact(lambda tx: set_indexes(tx, self._database.sqlite, name, indexes))
 
     def close(self) -> None:
-        """Save the position and close the database."""
         with suppress(StoreError):
             if self.at != self._stored:
                 with self._database.transaction() as tx:

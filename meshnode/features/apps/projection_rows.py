@@ -23,15 +23,12 @@ _AT_ONCE: Final = 256  # keys per read
 
 
 class IncomingChange(NamedTuple):
-    """A change or snapshot row received from the node."""
-
     key_bytes: bytes
     change: ChangeView
     row: RowView | None
 
     @classmethod
     def of(cls, incoming: ProjectedChange) -> IncomingChange:
-        """Wrap a received change, encoding its key."""
         return cls(cbor.encode(incoming.change.key), incoming.change, incoming.row)
 
 
@@ -49,7 +46,6 @@ class Feed:
         return Feed(self._tx, keeps=False)
 
     def add_incoming(self, table_no: int, incoming: IncomingChange) -> None:
-        """Queue a change received from the node."""
         change = incoming.change
         physical, logical = change.hlc or (0, 0)
         # A purge of revoked events can remove a row without an operation that hides it, such as a delete.
@@ -70,7 +66,6 @@ class Feed:
         self.add(table_no, effect)
 
     def add(self, table_no: int, change: RowEffect) -> None:
-        """Queue a change."""
         if self._keeps:
             self._rows.append(changes.row(self._next, table_no, change))
             self._next += 1
@@ -83,8 +78,6 @@ class Feed:
 
 
 class Rows:
-    """The rows of one table, in one transaction."""
-
     def __init__(self, tx: Tx, name: str) -> None:
         self._tx = tx
         self._table = queries.Table(tx, SCHEMA, name)

@@ -18,7 +18,6 @@ SCHEMA: Final = "main"  # regardless of the schema on the node
 
 
 def entry_of(tx: Tx, name: str) -> TableEntry:
-    """Return a table's registry entry."""
     return TableNumbers().entry(tx, SCHEMA, name)
 
 

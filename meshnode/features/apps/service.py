@@ -83,8 +83,6 @@ class AppService:
 
 
 class _Schema(NamedTuple):
-    """A validated schema name."""
-
     name: str
 
     @classmethod

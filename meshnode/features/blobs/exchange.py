@@ -49,8 +49,6 @@ logger = logging.getLogger("meshnode.network")
 
 
 class BlobExchange:
-    """The blob transfers of a running network."""
-
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
         self._tasks = BackgroundTasks()
@@ -60,12 +58,10 @@ class BlobExchange:
         self._no_source_since: dict[Blob, float] = {}  # since this time of the event loop
 
     def start(self) -> None:
-        """Start watching for changed and unavailable blobs."""
         self._tasks.spawn(self._watch())
         self._tasks.spawn(self._repeat(self._mark_unavailable))
 
     async def stop(self) -> None:
-        """Stop all transfers."""
         await self._tasks.stop()
 
     def connected(self, link: Link, offered: PeerFilter, sends_rows: Callable[[], bool], peer_links: _Links) -> None:

@@ -18,8 +18,6 @@ from meshnode.wire.blob_frames import Holding
 
 
 class Outgoing(NamedTuple):
-    """A stored blob that a peer may receive."""
-
     stored: StoredBlob
     position: int  # of the newest such event that refers to it
     author_no: int  # of that event

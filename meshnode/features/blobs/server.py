@@ -33,7 +33,6 @@ class BlobServer:
         self._pacer = pacer
 
     async def serve(self, stream: SideStream) -> None:
-        """Answer requests until the stream ends."""
         try:
             with suppress(TransportError):
                 await self._answer_all(stream)

@@ -78,7 +78,6 @@ def _append(context: Context, tx: Tx, *, at: tuple[int, int], data: bytes) -> by
 
 
 async def _chunks(source: Stream) -> AsyncIterator[bytes]:
-    """Cut pieces of any size into chunks."""
     buffer = bytearray()
     async for piece in _pieces(source):
         if not isinstance(piece, bytes | bytearray | memoryview):

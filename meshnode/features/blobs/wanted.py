@@ -96,7 +96,6 @@ def reserved_blobs(tx: Tx, wanted: Sequence[StoredBlob]) -> frozenset[int]:
 
 
 def blobs_view(tx: Tx) -> BlobsView:
-    """Summarize the blob store."""
     wanted = wanted_blobs(tx)
     needed = _worth_waiting_for(tx, wanted)
     stored = tx.execute("SELECT count(*) FROM meshnode_blobs WHERE hash NOT NULL AND NOT missing").fetchone()[0]

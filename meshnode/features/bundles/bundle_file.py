@@ -30,8 +30,6 @@ _SEAL: Final = b"\xa2atdseal"  # the CBOR prefix of a seal
 
 
 class VerifiedBundle(msgspec.Struct, frozen=True):
-    """A bundle whose seal has been verified."""
-
     head: Bundle
     frames: int  # excluding header and seal
     digest: bytes
@@ -99,15 +97,12 @@ class BundleReader:
             previous = data
 
     def tell(self) -> int:
-        """Return the number of bytes read."""
         return self._file.tell()
 
     def close(self) -> None:
-        """Close the file."""
         self._file.close()
 
     def fault(self, what: str) -> BundleError:
-        """Build the error for a bundle that is rejected as a whole."""
         return BundleError(f"nothing was imported from bundle {self.path.name}: {what}")
 
     def damaged(self, error: ProtocolError) -> BundleError:
@@ -146,12 +141,10 @@ class BundleWriter:
 
     @property
     def size(self) -> int:
-        """The number of bytes written."""
         return self._file.size
 
     @property
     def digest(self) -> bytes:
-        """The digest of the bytes written."""
         return self._digest.value()
 
     def write(self, data: bytes) -> None:

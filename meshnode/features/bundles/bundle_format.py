@@ -44,8 +44,6 @@ PROBE_SITE: Final = bytes(15) + b"\1"  # likewise for the clocks of `rollback_pr
 
 
 class Bundle(Frame, frozen=True, tag="bundle"):
-    """The header of a bundle."""
-
     tag: bytes
     site: bytes
     public_key: bytes
@@ -66,13 +64,10 @@ class BundleRequests(Frame, frozen=True, tag="asks"):
 
 
 class Seal(Frame, frozen=True, tag="seal"):
-    """The signature that ends a bundle."""
-
     record: bytes
 
 
 def encode_bundle_frame(part: Frame) -> bytes:
-    """Encode a frame with its length prefix."""
     return frame(encode_frame(part))
 
 

@@ -34,8 +34,6 @@ _NUMBER_BYTES: Final = 4
 
 
 class UnverifiedPart(NamedTuple):
-    """One part of a blob, not yet verified."""
-
     blob: Blob
     number: int
     data: bytes

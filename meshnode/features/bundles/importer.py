@@ -56,7 +56,6 @@ class BundleImporter:
 
     @property
     def head(self) -> Bundle:
-        """The bundle's header."""
         return self.sealed.head
 
     def preamble(self) -> tuple[Sequence[bytes], list[BundleRequests], Open]:
@@ -142,7 +141,6 @@ class BundleImporter:
         return BundleError(f"{used} imported from bundle {self.reader.path.name}: {what}")
 
     def view(self, *, done: bool = False) -> IntakeView:
-        """Return the progress of the import."""
         total, head = self.total, self.head
         return IntakeView(
             file=str(self.reader.path),

@@ -64,8 +64,6 @@ class ImportStart(msgspec.Struct, frozen=True):
 
 
 class IngestOutcome(msgspec.Struct):
-    """The result of committing one or more frames."""
-
     verdicts: Counter[str] = msgspec.field(default_factory=Counter)  # event counts, keyed as in notices
     records: int = 0  # newly stored
     records_dropped: int = 0
@@ -75,7 +73,6 @@ class IngestOutcome(msgspec.Struct):
     settled: bool = True  # nothing needs to be resent
 
     def add(self, other: IngestOutcome) -> None:
-        """Add another outcome to this one."""
         self.verdicts.update(other.verdicts)
         self.records += other.records
         self.records_dropped += other.records_dropped

@@ -41,7 +41,6 @@ GENESIS: Final = BundleStart()
 
 
 def start_for(context: Context, tx: Tx, peer: bytes) -> BundleStart:
-    """Return where the next bundle for this peer starts."""
     stream = stream_of(context, tx, peer, BUNDLE_PATH)
     if resend_queue.answers(tx, stream, 1):
         return GENESIS  # an open request may concern any part of the log

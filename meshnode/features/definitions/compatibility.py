@@ -48,7 +48,6 @@ def affinity(column: ColumnDefinition) -> Affinity:
 
 
 def definition_of(tx: Tx, entry: TableEntry, table: ReplicatedTable) -> TableDefinition:
-    """Return the definition of a registered table that is not adopted."""
     # A CREATE TABLE statement that does not end like the node's own was written by the application (`by_sql`).
     query = "SELECT substr(sql, -?) IS NOT ? FROM main.sqlite_master WHERE type = 'table' AND name = ?"
     (by_sql,) = tx.execute(query, (len(_GENERATED_END), _GENERATED_END, table.text)).fetchone()

@@ -69,7 +69,6 @@ class DefinitionService:
             log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work="exchanging table definitions", reason=str(error))
 
     async def follow(self) -> None:
-        """Keep the exchange current until cancelled."""
         while True:
             seen = self._known_inputs()
             await self.update()

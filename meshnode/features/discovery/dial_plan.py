@@ -74,7 +74,6 @@ class DialPlan:
     # --- targets
 
     def set_members(self, sites: Iterable[bytes], now: float) -> None:
-        """Set the active members to dial, and forget all other sites."""
         wanted = {site for site in sites if site != self._own_site}
         for target in list(self._targets):
             if isinstance(target, bytes) and target not in wanted:
@@ -100,7 +99,6 @@ class DialPlan:
             target.is_own_address = False  # find out again, since the settings have changed
 
     def set_max_links(self, max_links: int) -> None:
-        """Set the maximum number of links."""
         self._max_links = max_links
 
     def set_stored_addresses(self, site: bytes, addresses: Iterable[Address], now: float) -> None:
@@ -140,7 +138,6 @@ class DialPlan:
             target.seen = ()
 
     def network_changed(self, now: float) -> None:
-        """Reset every backoff after a network change or wake from sleep."""
         for target in self._targets.values():
             # Do not wait for an attempt from before the change to time out.
             target.supersede_attempt()
@@ -190,7 +187,6 @@ class DialPlan:
                 self._reset_backoff(target, now)
 
     def mark_responsive(self, site: bytes) -> None:
-        """Record that an unresponsive link answered again."""
         self._unresponsive.discard(site)
 
     def record_inbound_address(self, site: bytes, address: Address) -> None:
@@ -405,12 +401,10 @@ class DialPlan:
         return dict(self._site_of)
 
     def reasons(self, now: float) -> dict[bytes | DialAddress, DialReason]:
-        """Explain the current state of every target."""
         occupancy = self._occupancy()
         return {name: self._explain(name, now, occupancy) for name in self._targets}
 
     def explain(self, name: bytes | DialAddress, now: float) -> DialReason:
-        """Explain why a site or static address is or is not being dialed."""
         return self._explain(name, now, self._occupancy())
 
     def _explain(self, name: bytes | DialAddress, now: float, occupancy: _Occupancy) -> DialReason:

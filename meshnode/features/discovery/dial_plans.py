@@ -58,18 +58,15 @@ class DialPlans:
         ]
 
     async def run(self) -> None:
-        """Dial until cancelled."""
         async with asyncio.TaskGroup() as group:
             for dialer in self._dialers:
                 group.create_task(dialer.run())
 
     def wake(self) -> None:
-        """Make the dialers check their plans again."""
         for dialer in self._dialers:
             dialer.wake()
 
     def set_members(self, sites: Iterable[bytes]) -> None:
-        """Set the members that may be dialed."""
         before, self._members = self._members, set(sites)
         self._update_plans(lambda plan, now: plan.set_members(self._members, now))
         # A plan ignores the addresses of non-members, so pass on those that arrived before the membership did.
@@ -77,7 +74,6 @@ class DialPlans:
             self.set_iroh_address(site, self._iroh_addresses[site])
 
     def set_static_peers(self, texts: Iterable[str]) -> None:
-        """Give each static peer to the plan of its transport."""
         peers = [parse_peer(text) for text in texts]
         self._static_iroh = {each.id: each for each in peers if isinstance(each, IrohAddress)}
         self.quic.set_static_peers([each for each in peers if isinstance(each, Address)], time.monotonic())
@@ -110,32 +106,25 @@ class DialPlans:
         self.wake()
 
     def set_max_links(self, max_links: int) -> None:
-        """Set the maximum number of links."""
         self._update_plans(lambda plan, _now: plan.set_max_links(max_links))
 
     def linked(self, site: bytes, route: Route) -> None:
-        """Record a live link."""
         for plan in (self.quic, self._iroh) if route is Route.LAN else (self._iroh,):
             plan.linked(site, time.monotonic())
 
     def unlinked(self, site: bytes, code: CloseCode | None, why: str, *, ours: bool) -> None:
-        """Record that a site's last link ended."""
         self._update_plans(lambda plan, now: plan.unlinked(site, now, code, why, ours=ours))
 
     def redial(self, site: bytes) -> None:
-        """Redial a site without backoff."""
         self._update_plans(lambda plan, now: plan.redial(site, now))
 
     def mark_unresponsive(self, site: bytes) -> None:
-        """Redial a site whose link is silent."""
         self._update_plans(lambda plan, now: plan.mark_unresponsive(site, now))
 
     def mark_responsive(self, site: bytes) -> None:
-        """Record that a silent link answered again."""
         self._update_plans(lambda plan, _now: plan.mark_responsive(site))
 
     def network_changed(self) -> None:
-        """Reset every backoff."""
         self._update_plans(lambda plan, now: plan.network_changed(now))
 
     def reasons(self) -> dict[bytes | DialAddress, DialReason]:

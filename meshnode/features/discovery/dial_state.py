@@ -29,8 +29,6 @@ PERSISTENT_FAILURES = frozenset(
 
 
 class DialState(StrEnum):
-    """The current state of a dial target."""
-
     LINKED = "linked"  # connected, in either direction
     DIALING = "dialing"  # an attempt is running
     WAITING = "waiting"  # backing off after the last attempt
@@ -45,8 +43,6 @@ class DialState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class DialReason:
-    """A target's state and its cause."""
-
     state: DialState
     in_s: float = 0.0  # time until the next attempt
     failures: int = 0  # consecutive
@@ -56,8 +52,6 @@ class DialReason:
 
 
 class DialPolicy(msgspec.Struct, frozen=True):
-    """The dialer's delays and concurrency limits."""
-
     base_s: float = 1.0  # upper bound of the first backoff; doubles with each failure
     cap_s: float = 60.0
     lasting_s: float = 30.0  # replaces `base_s` for PERSISTENT_FAILURES
@@ -104,7 +98,6 @@ class DialTarget(msgspec.Struct):
 
     @property
     def active_attempts(self) -> int:
-        """The number of running attempts."""
         return (self.attempt is not None) + (self.superseded is not None)
 
     def supersede_attempt(self) -> None:

@@ -45,7 +45,6 @@ class Dialer:
         self._changed = asyncio.Event()
 
     def wake(self) -> None:
-        """Wake the dialer so that it checks the plan again."""
         self._changed.set()
 
     async def run(self) -> None:

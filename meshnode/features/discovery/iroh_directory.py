@@ -62,7 +62,6 @@ class IrohDirectory:
 
     @property
     def last_own_address(self) -> IrohAddress | None:
-        """This device's address as last published."""
         record = self._records.get(self._key.site)
         return None if record is None else record.address
 
@@ -81,7 +80,6 @@ class IrohDirectory:
             self._sign_own()
 
     def connected(self, session: DirectorySession) -> None:
-        """Add a connection that has agreed on the feature."""
         self._peers[session] = _Peer()
         self._send(session)
 
@@ -103,7 +101,6 @@ class IrohDirectory:
         self._due.set()
 
     async def run(self) -> None:
-        """Verify, forward and store records until cancelled."""
         while True:
             await self._due.wait()
             self._due.clear()

@@ -47,7 +47,6 @@ class LivenessProber:
             task.add_done_callback(lambda _: self._probes.pop(site, None))
 
     async def stop(self) -> None:
-        """Cancel all probes."""
         await cancel_and_wait(*self._probes.values())
 
     async def _ping_until_answered(self, site: bytes) -> None:

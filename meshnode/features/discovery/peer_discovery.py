@@ -96,7 +96,6 @@ class PeerDiscovery:
         self._discover()
 
     async def stop(self) -> None:
-        """Stop dialing and withdraw the announcement."""
         await cancel_and_wait(*self._tasks)
         # Without tasks, discovery was never started.
         if self._tasks:
@@ -155,14 +154,12 @@ class PeerDiscovery:
     # --- membership and link changes
 
     def set_members(self, sites: Iterable[bytes]) -> None:
-        """Set the members that may be dialed."""
         self.plans.set_members(sites)
         if self._discovery is not None:
             # An announcement that could not be verified may be a new member's.
             self._discovery.recheck()
 
     def linked(self, site: bytes, route: Route) -> None:
-        """Record a live link to a site."""
         self.plans.linked(site, route)
 
     def record_inbound_address(self, site: bytes, address: Address) -> None:
@@ -170,7 +167,6 @@ class PeerDiscovery:
         self.plans.quic.record_inbound_address(site, address)
 
     def redial(self, site: bytes) -> None:
-        """Redial a site without backoff."""
         self.plans.redial(site)
 
     def unlinked(self, site: bytes, code: CloseCode | None, why: str, *, ours: bool) -> None:

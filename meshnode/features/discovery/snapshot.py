@@ -38,8 +38,6 @@ class DiscoverySnapshot(msgspec.Struct, frozen=True):
 
 
 class MeshKeys(msgspec.Struct, frozen=True):
-    """The mesh identity and keyring used to verify announcements."""
-
     mesh_id: bytes
     own_site: bytes
     key_of: Callable[[bytes], bytes | None]

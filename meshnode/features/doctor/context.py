@@ -52,15 +52,12 @@ class DiagnosticContext:
         return database_of(self.home) if self.file is None else self.file
 
     async def status(self) -> Status:
-        """Return the node's status."""
         return await self._once("status", self.require_node.status)
 
     async def tables(self) -> list[TableView]:
-        """Return the registered tables."""
         return await self._once("tables", self.require_node.tables)
 
     async def discovery(self) -> DiscoverView:
-        """Return the devices discovered so far and their dial state."""
         return await self._once("discovery", partial(self.require_node.discover, seconds=0))
 
     async def _once(self, name: str, query: Callable[[], Awaitable[T]]) -> T:

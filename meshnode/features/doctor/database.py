@@ -35,8 +35,6 @@ PROBLEMS = 5  # most integrity errors to report
 
 @dataclass(frozen=True, slots=True)
 class DatabaseFacts:
-    """The result of scanning the database file."""
-
     path: str
     exists: bool = True
     encrypted: bool = False
@@ -112,7 +110,6 @@ def _counts(tx: Tx) -> tuple[int, int, int]:
 
 
 def evaluate_database(facts: DatabaseFacts) -> list[FindingView]:
-    """Check that the database opens, is intact and has a supported format."""
     check = "database"
     if not facts.exists:
         return [failed(check, f"the database {facts.path} is missing", _REPAIR)]
@@ -180,8 +177,6 @@ def _summary(facts: DatabaseFacts) -> str:
 
 @dataclass(frozen=True, slots=True)
 class PlaceFacts:
-    """One file system that the node writes to."""
-
     path: str
     free: int = 0
     writable: bool = True
@@ -197,7 +192,6 @@ class DiskFacts:
 
 
 def probe_disk(context: DiagnosticContext) -> DiskFacts:
-    """Measure free space and test write access."""
     home, database = context.home.path, context.home.database_path
     folders = [home] if database.parent == home else [home, database.parent]
     return DiskFacts(tuple(_place(folder) for folder in folders), _file_size(database))
@@ -211,7 +205,6 @@ def _place(folder: Path) -> PlaceFacts:
 
 
 def evaluate_disk(facts: DiskFacts) -> list[FindingView]:
-    """Check free space and write access."""
     room = "; ".join(f"{bytes_text(place.free)} free at {place.path}" for place in facts.places)
     return or_passed("disk", (finding for place in facts.places for finding in _disk_problems(place, facts)), room)
 
@@ -233,15 +226,12 @@ def _disk_problems(place: PlaceFacts, facts: DiskFacts) -> Iterator[FindingView]
 
 @dataclass(frozen=True, slots=True)
 class WalFacts:
-    """The size of the write-ahead log."""
-
     path: str
     bytes: int
     running: bool = False
 
 
 async def probe_wal(context: DiagnosticContext) -> WalFacts:
-    """Measure the WAL file."""
     path = context.home.database_path
     wal = path.with_name(path.name + "-wal")
     return WalFacts(str(wal), _file_size(wal), context.running)
@@ -255,7 +245,6 @@ def _file_size(path: Path) -> int:
 
 
 def evaluate_wal(facts: WalFacts) -> list[FindingView]:
-    """Warn if the WAL is so large that checkpoints seem to be blocked."""
     if facts.bytes <= WAL_LONG_BYTES:
         return passed("wal", f"{bytes_text(facts.bytes)}")
     todo = "close programs that keep the database open for reading, or have a transaction open in it"

@@ -10,17 +10,14 @@ MAX_LISTED = 5  # names listed in one finding; the rest are counted
 
 
 def passed(check: str, found: str) -> list[FindingView]:
-    """Return the findings of a check that passed."""
     return [FindingView(check=check, verdict=PASS, found=_line(found))]
 
 
 def warned(check: str, found: str, todo: str) -> FindingView:
-    """Return a finding for a problem that needs attention but does not stop the node."""
     return FindingView(check=check, verdict=WARN, found=_line(found), todo=_line(todo))
 
 
 def failed(check: str, found: str, todo: str) -> FindingView:
-    """Return a finding for something that is broken or about to break."""
     return FindingView(check=check, verdict=FAIL, found=_line(found), todo=_line(todo))
 
 
@@ -31,7 +28,6 @@ def format_list(names: Sequence[str]) -> str:
 
 
 def or_passed(check: str, findings: Iterable[FindingView], summary: str) -> list[FindingView]:
-    """Return the findings, or a passing one if there are none."""
     return list(findings) or passed(check, summary)
 
 

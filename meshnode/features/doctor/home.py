@@ -23,8 +23,6 @@ OTHERS = 0o077  # permission bits of group and others
 
 @dataclass(frozen=True, slots=True)
 class FileFacts:
-    """The permissions of an existing file or folder."""
-
     path: str
     mode: int
     owner: int
@@ -34,8 +32,6 @@ class FileFacts:
 
 @dataclass(frozen=True, slots=True)
 class HomeFacts:
-    """The home folder and the node's files in it."""
-
     path: str
     folder: FileFacts | None  # None if the path does not exist
     error: str = ""  # why the folder cannot be listed
@@ -49,7 +45,6 @@ class HomeFacts:
 
 
 def probe_home(context: DiagnosticContext) -> HomeFacts:
-    """Read the modes and owners of the home's files."""
     home, path = context.home, str(context.home.path)
     try:
         if not home.path.is_file():
@@ -173,8 +168,6 @@ def _permission_problems(facts: HomeFacts) -> Iterator[FindingView]:
 
 @dataclass(frozen=True, slots=True)
 class ConfigFacts:
-    """The state of `config.toml`."""
-
     path: str
     exists: bool = True
     error: str = ""
@@ -193,7 +186,6 @@ async def probe_config(context: DiagnosticContext) -> ConfigFacts:
 
 
 def evaluate_config(facts: ConfigFacts) -> list[FindingView]:
-    """Check that the configuration file exists and is valid."""
     if facts.error:
         if facts.unreadable:
             return [failed("config", facts.error, SEE_HOME)]

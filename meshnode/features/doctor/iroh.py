@@ -15,8 +15,6 @@ from meshnode.model.transports import PUBLIC_RELAYS, TRANSPORT_IROH
 
 @dataclass(frozen=True, slots=True)
 class IrohFacts:
-    """The settings and state of iroh."""
-
     enabled: bool
     missing: str = ""  # why the extra cannot be loaded
     relays: tuple[str, ...] = ()
@@ -26,7 +24,6 @@ class IrohFacts:
 
 
 async def probe_iroh(context: DiagnosticContext) -> IrohFacts:
-    """Read the settings, and ask a running node for its relay."""
     config = context.config
     if TRANSPORT_IROH not in config.transports:
         return IrohFacts(enabled=False)

@@ -56,8 +56,6 @@ def _stored_identity(context: DiagnosticContext) -> _Stored:
 
 @dataclass(frozen=True, slots=True)
 class KeyFacts:
-    """The site key and the site that the database belongs to."""
-
     path: str
     site: str = ""  # empty if the key cannot be read
     error: str = ""
@@ -68,7 +66,6 @@ class KeyFacts:
 
 
 def probe_key(context: DiagnosticContext) -> KeyFacts:
-    """Read the site key, using the home's passphrase if needed."""
     path, protected = context.home.site_key_path, False
     try:
         protected = is_protected(path)
@@ -91,7 +88,6 @@ def _has_wrong_permissions(path: Path) -> bool:
 
 
 def evaluate_key(facts: KeyFacts) -> list[FindingView]:
-    """Check that the site key can be read and matches the database."""
     if facts.locked:
         todo = "run doctor in a terminal, or supply the passphrase with `--passphrase-fd N`"
         return [warned("key", f"{facts.path} was not checked because it needs a passphrase", todo)]
@@ -108,15 +104,12 @@ def evaluate_key(facts: KeyFacts) -> list[FindingView]:
 
 @dataclass(frozen=True, slots=True)
 class RecoveryFacts:
-    """Whether the recovery key is in the home."""
-
     path: str
     in_home: bool
     protected: bool = False
 
 
 async def probe_recovery(context: DiagnosticContext) -> RecoveryFacts:
-    """Look for the recovery key in the home."""
     path = context.home.recovery_key_path
     try:
         return RecoveryFacts(str(path), path.exists(), path.exists() and is_protected(path))
@@ -125,7 +118,6 @@ async def probe_recovery(context: DiagnosticContext) -> RecoveryFacts:
 
 
 def evaluate_recovery(facts: RecoveryFacts) -> list[FindingView]:
-    """Warn if the recovery key is on this device, since it outranks every authority."""
     if not facts.in_home:
         found = "the recovery key is not in this node's home; the mesh's creator should keep it in a safe place"
         return passed("recovery", found)

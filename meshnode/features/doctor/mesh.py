@@ -20,21 +20,17 @@ FRESH_MS = 24 * 3_600_000  # older clock offsets are ignored
 
 @dataclass(frozen=True, slots=True)
 class ClockFacts:
-    """The local wall clock and HLC, and the clock offsets measured from peers' hello frames."""
-
     now_ms: int
     hlc_ms: int
     peers: tuple[PeerView, ...] = ()
 
 
 async def probe_clock(context: DiagnosticContext) -> ClockFacts:
-    """Read the local clocks and the peers' offsets."""
     status = await context.status()
     return ClockFacts(context.now_ms, status.hlc[0], tuple(status.peers))
 
 
 def evaluate_clock(facts: ClockFacts) -> list[FindingView]:
-    """Check that clocks are close enough for devices to accept each other's writes."""
     # An offset that was measured long ago may have been corrected since.
     reported = [
         peer
@@ -92,8 +88,6 @@ def _own_clock_problems(facts: ClockFacts, reported: Sequence[PeerView]) -> Iter
 
 @dataclass(frozen=True, slots=True)
 class Reachability:
-    """The connection state of a member or configured address."""
-
     who: str
     linked: bool
     why: str  # the dialer's explanation of that state
@@ -104,8 +98,6 @@ class Reachability:
 
 @dataclass(frozen=True, slots=True)
 class LinkFacts:
-    """The connection state of all active members."""
-
     running: bool
     online: bool = True
     members: tuple[Reachability, ...] = ()
@@ -117,7 +109,6 @@ class LinkFacts:
 
 
 async def probe_links(context: DiagnosticContext) -> LinkFacts:
-    """Read each peer's connection and dial state."""
     status = await context.status()
     # The node runs inside an application, without a control socket.
     if not status.reachable:
@@ -195,8 +186,6 @@ def evaluate_links(facts: LinkFacts) -> list[FindingView]:
 
 @dataclass(frozen=True, slots=True)
 class MembershipFacts:
-    """Members, invites and join requests."""
-
     members: tuple[MemberView, ...] = ()
     expired_invites: int = 0  # expired without being used
     open_invites: int = 0
@@ -204,7 +193,6 @@ class MembershipFacts:
 
 
 async def probe_membership(context: DiagnosticContext) -> MembershipFacts:
-    """Read the members and invites."""
     status = await context.status()
     return MembershipFacts(
         tuple(await context.require_node.members()),
@@ -215,7 +203,6 @@ async def probe_membership(context: DiagnosticContext) -> MembershipFacts:
 
 
 def evaluate_membership(facts: MembershipFacts) -> list[FindingView]:
-    """Check that this device is a member and that the mesh has enough authorities."""
     own = next((member for member in facts.members if member.own), None)
     active = [member for member in facts.members if not member.retired]
     role = "none" if own is None else own.role

@@ -22,8 +22,6 @@ IPV6_MTU = 1280  # the minimum for IPv6, in bytes (RFC 8200 §5)
 
 @dataclass(frozen=True, slots=True)
 class InterfaceFacts:
-    """A network interface and whether discovery can use it."""
-
     name: str
     reason: str = ""  # why it is unused; empty if it is used
     refused: str = ""  # why multicast fails on a used interface
@@ -34,14 +32,11 @@ class InterfaceFacts:
 
 @dataclass(frozen=True, slots=True)
 class InterfacesFacts:
-    """All network interfaces."""
-
     every: tuple[InterfaceFacts, ...]
     private: bool = False  # the node is configured to listen on loopback only
 
 
 async def probe_interfaces(context: DiagnosticContext) -> InterfacesFacts:
-    """Inspect each network interface."""
     every = await asyncio.to_thread(_interfaces, await _selection(context))
     return InterfacesFacts(every, ip_address(context.config.listen).is_loopback)
 
@@ -76,7 +71,6 @@ def _interfaces(selected: Selection) -> tuple[InterfaceFacts, ...]:
 
 
 def evaluate_interfaces(facts: InterfacesFacts) -> list[FindingView]:
-    """List used and unused interfaces, and warn about problems with the used ones."""
     # `reason` says why an interface is not used.
     used = [each for each in facts.every if not each.reason]
     skipped = [each for each in facts.every if each.reason]
@@ -119,8 +113,6 @@ def _problems(interface: InterfaceFacts) -> Iterator[FindingView]:
 
 @dataclass(frozen=True, slots=True)
 class MdnsFacts:
-    """The state of mDNS discovery."""
-
     enabled: bool
     running: bool
     state: str = "on"  # reported by the node, or probed if it is stopped

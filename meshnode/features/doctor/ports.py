@@ -24,8 +24,6 @@ _PROCESSES = 8192  # most processes to search
 
 @dataclass(frozen=True, slots=True)
 class NodeFacts:
-    """The running node, or the process that locks the home."""
-
     running: bool
     pid: int | None = None
     software: str = ""
@@ -62,8 +60,6 @@ def evaluate_node(facts: NodeFacts) -> list[FindingView]:
 
 @dataclass(frozen=True, slots=True)
 class PortFacts:
-    """The UDP port of this node."""
-
     port: int  # the configured port, or 0 if none was chosen
     listen: str = "::"
     running: bool = False

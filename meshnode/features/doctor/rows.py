@@ -22,8 +22,6 @@ DRIFT = "schema-drift"  # notice kind: peers write columns that are missing loca
 
 @dataclass(frozen=True, slots=True)
 class TableFacts:
-    """The registered tables and the events that are not yet applied."""
-
     tables: tuple[TableView, ...] = ()
     drift: tuple[NoticeView, ...] = ()  # notices that peers write columns which are missing here
     unresolved: tuple[NoticeView, ...] = ()  # notices of events whose key does not fit the table
@@ -37,7 +35,6 @@ class TableFacts:
 
 
 async def probe_tables(context: DiagnosticContext) -> TableFacts:
-    """Read the registered tables and the events held for missing ones."""
     status = await context.status()
     return TableFacts(
         tuple(await context.tables()),
@@ -144,7 +141,6 @@ def evaluate_withheld(facts: TableFacts) -> list[FindingView]:
 
 
 async def probe_conflicts(context: DiagnosticContext) -> ConflictCounts:
-    """Count unresolved conflicts."""
     return (await context.status()).conflicts
 
 
@@ -159,7 +155,6 @@ def evaluate_conflicts(counts: ConflictCounts) -> list[FindingView]:
 
 
 async def probe_streams(context: DiagnosticContext) -> Sequence[SyncStateView]:
-    """Read the delivery state for each active member."""
     status = await context.status()
     retired = {peer.site for peer in status.peers if peer.retired}
     return [state for state in await context.require_node.sync_state() if state.site not in retired]
@@ -190,7 +185,6 @@ def _stream_problems(state: SyncStateView) -> Iterator[FindingView]:
 
 
 async def probe_notices(context: DiagnosticContext) -> Sequence[NoticeView]:
-    """Read the unacknowledged notices, except those that a user's command caused."""
     return [notice for notice in (await context.status()).notices if not notice.is_expected]
 
 

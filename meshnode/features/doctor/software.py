@@ -31,8 +31,6 @@ _OTHER_TABLES = (
 
 @dataclass(frozen=True, slots=True)
 class VersionFacts:
-    """The software versions of the process that runs the check."""
-
     python: tuple[int, int, int]
     sqlite: tuple[int, int, int]
     meshnode: str
@@ -41,7 +39,6 @@ class VersionFacts:
 
 
 async def probe_versions(context: DiagnosticContext) -> VersionFacts:
-    """Read the software versions of this process."""
     # An encrypted database uses SQLCipher's copy of SQLite.
     sqlite = sqlite3 if context.file is None else context.file.sqlite
     return VersionFacts(
@@ -74,7 +71,6 @@ def _version(name: str) -> str:
 
 
 def evaluate_versions(facts: VersionFacts) -> list[FindingView]:
-    """Check the versions of Python, SQLite and the dependencies."""
     packages = ", ".join(f"{name} {version}" for name, version in facts.packages if version)
     bug_note = "" if _has_wal_reset_fix(facts.sqlite) else " (has the WAL-reset bug, harmless with a single writer)"
     summary = f"Python {_text(facts.python)}, SQLite {_text(facts.sqlite)}{bug_note}, {packages}"

@@ -90,7 +90,6 @@ class Channel:
 
 
 def channels(folder: Path, mesh_id: bytes, own: SiteKey, peer_key: bytes) -> tuple[Channel, Channel]:
-    """Return the channels to and from the device with this public key."""
     # X25519 gives both devices the same secret. The order of the public keys separates the two directions.
     shared = sodium.crypto_box_beforenm(
         sodium.crypto_sign_ed25519_pk_to_curve25519(peer_key), sodium.crypto_sign_ed25519_sk_to_curve25519(own.secret)

@@ -47,8 +47,6 @@ _PEER_CAUSES: Final = {
 
 
 class Completeness:
-    """The gaps in one table's history."""
-
     def __init__(
         self, tx: Tx, table: TableEntry, membership: Membership, definitions: Iterable[TableDefinition]
     ) -> None:

@@ -75,7 +75,6 @@ def stream(command: list[str], job: Job) -> Generator[Any]:
 
 
 def main() -> None:
-    """Run the job on standard input, as the child process."""
     job: Job = pickle.load(sys.stdin.buffer)  # noqa: S301 - written by the parent
     for sqlite in job.modules:  # the limit applies to the whole library, so any connection can set it
         with closing(sqlite.connect(":memory:")) as connection:

@@ -30,7 +30,6 @@ class Orphans:
         self._new_parents: dict[RowId, list[RowId]] = {}
 
     def add(self, step: RevertStep) -> None:
-        """Note what a step does to the references between rows."""
         row = step.table_no, step.key_bytes
         if step.view.action == "delete":
             self._deleted.add(row)
@@ -57,8 +56,6 @@ class Orphans:
 
 
 class Tally:
-    """Counts the rows of a revert, and keeps the first ones."""
-
     def __init__(self, scope: RevertScope) -> None:
         self._table, self._to_ms, self._position = scope.table, scope.to_ms, scope.position
         self._history_warnings: dict[str, None] = {}
@@ -81,7 +78,6 @@ class Tally:
         self._history_warnings.update(dict.fromkeys(warnings))
 
     def report(self, warnings: Sequence[str] = ()) -> RevertReport:
-        """Return the report."""
         skips = [f"skipping {pluralize(count, 'row')}: {reason}" for reason, count in self._reasons.items()]
         return RevertReport(
             table=self._table,

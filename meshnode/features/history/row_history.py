@@ -85,7 +85,6 @@ def cell_changes(names: Sequence[str], old: Mapping[str, Any], new: Mapping[str,
 
 
 def changes_size(changes: Sequence[CellChange]) -> int:
-    """Estimate the size of changes in bytes."""
     return sum(values_size({"old": each.old, "new": each.new}) for each in changes)
 
 

@@ -30,8 +30,6 @@ _HIDDEN: Final = "left out {} that the adopted file hides; `meshnode conflicts` 
 
 
 class Search(NamedTuple):
-    """The arguments of `find_rows`."""
-
     table: str
     condition: Condition
     order_by: Sequence[str]

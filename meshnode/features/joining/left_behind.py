@@ -79,7 +79,6 @@ def _carried_cells(context: Context, tx: Tx, table_no: int, key: bytes) -> Itera
 
 
 def check_no_foreign_rows(context: Context, tx: Tx) -> None:
-    """Raise UsageError if a merge would leave rows behind."""
     for entry, _, _, _ in _foreign_rows(context, tx):
         raise UsageError(
             f"table {entry.text!r} has rows that only their origin can bring into another mesh, so they would remain "

@@ -73,7 +73,6 @@ def own_schema(context: Context, tx: Tx) -> list[SchemaBody]:
 
 
 def sign_schema(context: Context, tx: Tx, bodies: Sequence[SchemaBody]) -> None:
-    """Publish the result of `own_schema`."""
     for body in bodies:
         publish(context, tx, body)
 

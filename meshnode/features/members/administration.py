@@ -54,7 +54,6 @@ def vouch(engine: Engine, subject: str, name: str, recovery: SiteKey | None) -> 
 
 
 def set_role(engine: Engine, subject: str, role: str, recovery: SiteKey | None) -> RecordView:
-    """Change a member's role."""
     if role not in ROLES:
         raise UsageError(f"unknown role {quoted(role)}: choose one of {', '.join(sorted(ROLES))}")
     return _signed(

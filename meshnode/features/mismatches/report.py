@@ -39,7 +39,6 @@ RECENT_MS: Final = 30 * DAY_MS  # reports of ignored columns expire, since an ol
 
 
 def find_mismatches(mesh: MeshSnapshot) -> list[MismatchView]:
-    """Return all mismatches, ordered by table and member."""
     mismatches: list[MismatchView] = []
     try:
         published, schemas = _published(mesh), cache(lambda: MeshSchema(mesh.tx))

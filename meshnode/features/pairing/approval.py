@@ -38,7 +38,6 @@ class Candidate(msgspec.Struct, frozen=True):
 
 
 def candidates(tx: Tx, now_ms: int) -> list[Candidate]:
-    """Return the candidates awaiting approval, oldest first."""
     return [each for each in map(Candidate.of, invite_store.awaiting_approval(tx, now_ms)) if each is not None]
 
 

@@ -30,8 +30,6 @@ class PairingLink(Protocol):
 
 
 class LinkClosedError(Exception):
-    """The connection was closed by the peer or lost."""
-
     def __init__(self, code: CloseCode | None, reason: str) -> None:
         super().__init__(reason)
         self.code = code
@@ -52,7 +50,6 @@ class FrameStream:
             self._closed(link.ending.code, link.ending.reason, link.ending.local)
 
     def send(self, cbor: bytes) -> None:
-        """Send one frame."""
         self._link.send_control(frame(cbor))
 
     async def next(self) -> bytes:

@@ -60,7 +60,6 @@ class Invite:
 
     @property
     def invite_id(self) -> bytes:
-        """The id that the joiner sends in `pair-hello`."""
         return invite_id(self.secret)
 
     def expired(self, now_ms: int) -> bool:

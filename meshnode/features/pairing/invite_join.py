@@ -77,7 +77,6 @@ async def _join(home: Home, invite: Invite, name: str, timeout_s: float, tell: P
 
 
 def check_not_expired(invite: Invite) -> None:
-    """Raise PairingError if the invite has expired."""
     if invite.expired(wall_ms()):
         raise PairingError("this invite has expired: make a new one with `meshnode invite`, or set this device's clock")
 

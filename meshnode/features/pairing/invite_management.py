@@ -39,7 +39,6 @@ def open_invite(
     role: str = MEMBER,
     iroh: IrohAddress | None = None,
 ) -> InviteView:
-    """Create an invite in a new transaction."""
     from meshnode.features.pairing.invite_validation import create_invite  # loads the engine
 
     with engine.context.transaction() as tx:
@@ -81,13 +80,11 @@ def founder_public_key(engine: Engine) -> bytes:
 
 
 def decide(engine: Engine, named: str, *, approve: bool) -> CandidateView:
-    """Approve or deny a candidate in a new transaction."""
     context = engine.context
     return _candidate_view(context.transact(lambda tx: approval.decide(context, tx, named, approve=approve)))
 
 
 def pending_candidates(tx: Tx, now_ms: int) -> list[CandidateView]:
-    """Return the candidates awaiting approval."""
     return [_candidate_view(each) for each in approval.candidates(tx, now_ms)]
 
 

@@ -28,7 +28,6 @@ class StoredInvite:
     role: str
 
     def alive(self, now_ms: int) -> bool:
-        """Return False if the invite is expired, withdrawn, denied or out of attempts."""
         # Withdrawing or denying an invite uses up its tries.
         return now_ms <= self.expires_ms and self.tries < limits.INVITE_TRIES
 
@@ -43,16 +42,13 @@ class StoredInvite:
 
     @property
     def withdrawn(self) -> bool:
-        """Whether the user withdrew the invite."""
         return self.tries >= _WITHDRAWN
 
     def awaits_approval(self, now_ms: int) -> bool:
-        """Return whether a candidate is awaiting approval."""
         return self.open(now_ms) and self.candidate is not None
 
 
 def add(tx: Tx, invite_id: bytes, secret: bytes, expires_ms: int, *, confirm: bool = False, role: str = MEMBER) -> None:
-    """Store a new invite."""
     tx.execute(
         "INSERT INTO meshnode_invites (invite_id, secret, expires_ms, confirm, role) VALUES (?, ?, ?, ?, ?)",
         (invite_id, secret, expires_ms, confirm, role),
@@ -60,23 +56,19 @@ def add(tx: Tx, invite_id: bytes, secret: bytes, expires_ms: int, *, confirm: bo
 
 
 def get(tx: Tx, invite_id: bytes) -> StoredInvite | None:
-    """Return the invite with this id, or None."""
     row = tx.execute(f"SELECT {_COLUMNS} FROM meshnode_invites WHERE invite_id = ?", (invite_id,)).fetchone()  # noqa: S608
     return StoredInvite(*row) if row else None
 
 
 def record_failed_attempt(tx: Tx, invite_id: bytes) -> None:
-    """Count a wrong proof against the invite."""
     tx.execute("UPDATE meshnode_invites SET tries = tries + 1 WHERE invite_id = ?", (invite_id,))
 
 
 def invalidate(tx: Tx, invite_id: bytes) -> None:
-    """Use up the invite's remaining attempts."""
     tx.execute("UPDATE meshnode_invites SET tries = ? WHERE invite_id = ?", (limits.INVITE_TRIES, invite_id))
 
 
 def withdraw(tx: Tx, invite_id: bytes) -> None:
-    """Mark the invite as withdrawn."""
     tx.execute("UPDATE meshnode_invites SET tries = ? WHERE invite_id = ?", (_WITHDRAWN, invite_id))
 
 
@@ -87,7 +79,6 @@ def list_open(tx: Tx, now_ms: int) -> list[StoredInvite]:
 
 
 def request_approval(tx: Tx, invite_id: bytes, public_key: bytes, name: str, now_ms: int) -> None:
-    """Reserve the invite for this joiner until the user decides."""
     tx.execute(
         "UPDATE meshnode_invites SET candidate = ?, candidate_name = ?, candidate_ms = ? WHERE invite_id = ?",
         (public_key, name, now_ms, invite_id),
@@ -103,7 +94,6 @@ def awaiting_approval(tx: Tx, now_ms: int) -> list[StoredInvite]:
 
 
 def consume(tx: Tx, invite_id: bytes, public_key: bytes) -> None:
-    """Mark the invite as used by this joiner."""
     tx.execute("UPDATE meshnode_invites SET consumed_by = ? WHERE invite_id = ?", (public_key, invite_id))
 
 
@@ -113,7 +103,6 @@ def remove_expired(tx: Tx, now_ms: int) -> None:
 
 
 def open_count(tx: Tx, now_ms: int) -> int:
-    """Count the open invites."""
     row = tx.execute(
         "SELECT count(*) FROM meshnode_invites WHERE expires_ms >= ? AND tries < ? AND consumed_by IS NULL",
         (now_ms, limits.INVITE_TRIES),
@@ -122,7 +111,6 @@ def open_count(tx: Tx, now_ms: int) -> int:
 
 
 def expired_count(tx: Tx, now_ms: int) -> int:
-    """Count the stored invites that were still open when they expired."""
     row = tx.execute(
         "SELECT count(*) FROM meshnode_invites WHERE expires_ms < ? AND tries < ? AND consumed_by IS NULL",
         (now_ms, limits.INVITE_TRIES),

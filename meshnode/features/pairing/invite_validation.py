@@ -36,8 +36,6 @@ _ITEM_HEAD_BYTES = 5  # the largest CBOR header of a record
 
 @dataclass(frozen=True, slots=True)
 class InviterReply:
-    """The inviter's reply to a valid proof."""
-
     mac: bytes = field(repr=False)
     records: tuple[bytes, ...]
 
@@ -168,7 +166,6 @@ def cannot_admit_reason(context: Context, public_key: bytes) -> CloseCode | None
 
 
 def may_admit(context: Context) -> bool:
-    """Return whether this device may add members now."""
     # Authority depends on the time, so check it at the clock that a new vouch would have.
     issued = context.next_hlc(context.env.wall_ms())
     return context.membership.may_sign(own_key(context).site, issued)

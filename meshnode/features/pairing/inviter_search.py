@@ -80,7 +80,6 @@ class InviterSearch:
             await self._transports.close(CloseCode.DONE, "")
 
     async def reach(self) -> Link:
-        """Dial every address repeatedly, and return the first connection to the inviter."""
         while True:
             change = self._found.listen()
             link = await self._race(list(self._addresses))

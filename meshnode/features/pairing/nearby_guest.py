@@ -76,7 +76,6 @@ class Nearby:
         return self._disabled_reason or self._discovery.state.reason
 
     def devices(self) -> list[NearbyDeviceView]:
-        """Return the open devices, sorted by name."""
         return sorted(map(_view, self._seen.values()), key=lambda each: (each.name.casefold(), each.site))
 
     async def find(self, named: str, timeout_s: float) -> DiscoveredSite:

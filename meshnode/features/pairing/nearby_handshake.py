@@ -54,8 +54,6 @@ class NearbyStore(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class HostResult:
-    """The outcome of one guest's handshake."""
-
     name: str
     compared: bool  # a code was shown, so pairing must be reopened for another guest
     joined: bool = False
@@ -64,8 +62,6 @@ class HostResult:
 
 @dataclass(frozen=True, slots=True)
 class HostContext:
-    """The host's inputs to a handshake."""
-
     mesh_id: bytes
     founder: bytes
     name: str

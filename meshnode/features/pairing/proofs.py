@@ -46,12 +46,10 @@ def transcript(ends: PairingParties, nonce_i: bytes, nonce_j: bytes) -> bytes:
 
 
 def joiner_mac(secret: bytes, t: bytes) -> bytes:
-    """Return the joiner's proof that it holds the invite's secret."""
     return keyed_hash(derive_key(_KEY_CONTEXT, secret), t + b"joiner")
 
 
 def inviter_mac(secret: bytes, t: bytes) -> bytes:
-    """Return the inviter's proof that it holds the invite's secret."""
     return keyed_hash(derive_key(_KEY_CONTEXT, secret), t + b"inviter")
 
 

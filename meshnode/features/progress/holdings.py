@@ -22,15 +22,11 @@ from meshnode.store.sqlite.database import Tx
 
 
 class KnownTable(NamedTuple):
-    """A table's name, and how many days back this node replicates it."""
-
     name: tuple[str, str]
     days: float
 
 
 class Holdings(msgspec.Struct, frozen=True):
-    """A snapshot of the events and records that this node holds."""
-
     mesh_id: bytes
     scope: Scope
     tables: dict[bytes, KnownTable]  # by tag
@@ -53,7 +49,6 @@ class Holdings(msgspec.Struct, frozen=True):
 
 
 def read_holdings(tx: Tx) -> Holdings:
-    """Summarize the store."""
     mesh_id, policy = meta.read_bytes(tx, meta.MESH_ID), policies.read(tx)
     tags, tables = {}, {}
     for number, schema, name, table_class in tx.execute("SELECT no, schema, name, class FROM meshnode_tables"):

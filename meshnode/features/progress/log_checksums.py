@@ -27,8 +27,6 @@ _SUM_CHUNK: Final = (
 
 
 class GroupSum(NamedTuple):
-    """Summary of one group's applied and held events."""
-
     events: int
     checksum: int
     newest: Hlc

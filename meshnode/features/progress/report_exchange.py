@@ -76,7 +76,6 @@ class ReportExchange:
             self._storage.changed.notify()  # wakes `run`, which stores the received reports
 
     async def run(self) -> None:
-        """Exchange reports until cancelled."""
         while True:
             changed = self._storage.changed.listen()
             postponed = self._postpone_signing()

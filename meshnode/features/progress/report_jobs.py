@@ -28,7 +28,6 @@ from meshnode.store.sqlite.database import Tx
 
 
 def active_sites(membership: Membership) -> frozenset[bytes]:
-    """Return the members that are not retired."""
     return frozenset(site for site, member in membership.by_site.items() if member.cutoff is None)
 
 

@@ -25,8 +25,6 @@ from meshnode.wire.stream_state import GroupName, PeerWatermark
 
 
 class ReportedLag(msgspec.Struct, frozen=True):
-    """The difference between a member's report and this node."""
-
     behind: int  # events and records that the report does not confirm
     ahead: int  # groups and records in which the member has more
     watermarks: Mapping[GroupName, PeerWatermark]  # its applied watermarks

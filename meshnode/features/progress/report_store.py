@@ -12,8 +12,6 @@ _parse = lru_cache(maxsize=64)(parse_report_untrusted)  # `wait` reads the same 
 
 
 class StoredReport(NamedTuple):
-    """A verified report and how it arrived."""
-
     signed: SignedReport
     via: bytes | None  # the relay; None if this node was connected to the member itself
     received_ms: int
@@ -31,7 +29,6 @@ def read_all(tx: Tx) -> dict[bytes, StoredReport]:
 
 
 def write(tx: Tx, report: SignedReport, via: bytes | None, now_ms: int) -> None:
-    """Replace a member's report."""
     tx.execute(
         "INSERT OR REPLACE INTO meshnode_reports VALUES (?, ?, ?, ?, ?, ?)",
         (report.site, via, now_ms, cursor_sum(tx, report.site), report.version.digest, report.data),
@@ -39,7 +36,6 @@ def write(tx: Tx, report: SignedReport, via: bytes | None, now_ms: int) -> None:
 
 
 def remove(tx: Tx, site: bytes) -> None:
-    """Delete a member's report."""
     tx.execute("DELETE FROM meshnode_reports WHERE site = ?", (site,))
 
 

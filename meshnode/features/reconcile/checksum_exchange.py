@@ -56,8 +56,6 @@ class _Step(IntEnum):
 
 
 class _Peer(msgspec.Struct):
-    """The exchange on one connection."""
-
     round: asyncio.Task[RowComparison] | None = None
     awaited: dict[bytes, asyncio.Future[ChecksumsResponse | None]] = {}
     differences: dict[_Name, ChecksumDifference] = {}  # found in the last round
@@ -67,8 +65,6 @@ class _Peer(msgspec.Struct):
 
 
 class ChecksumExchange:
-    """Asks for and answers with checksums on a node's connections."""
-
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
         self._storage = runtime.storage
@@ -114,7 +110,6 @@ class ChecksumExchange:
                 answer.set_result(None)
 
     async def stop(self) -> None:
-        """Stop all rounds and answers."""
         await cancel_and_wait(*self._rounds)
         await self._tasks.stop()
 

@@ -28,7 +28,6 @@ class DifferenceKind(IntEnum):
 
     @property
     def text(self) -> str:
-        """The name used in reports."""
         return self.name.lower()
 
 
@@ -57,8 +56,6 @@ class DifferingRow(msgspec.Struct):
 
 
 class Divergence(msgspec.Struct):
-    """All the differences of one comparison."""
-
     differences: list[DifferingRow] = []  # most severe first
     moved: int = 0  # items that changed or vanished before they could be identified
     missing: tuple[list[bytes], list[bytes]] = msgspec.field(default_factory=lambda: ([], []))
@@ -66,7 +63,6 @@ class Divergence(msgspec.Struct):
 
 
 def classify_differences(search: RangeSearch, agreement: Agreement) -> Divergence:
-    """Group the results of a range search by row and classify each row."""
     divergence = Divergence()
     rows: dict[tuple[int, bytes], DifferingRow] = {}
     for side, ours in ((search.ours, True), (search.theirs, False)):

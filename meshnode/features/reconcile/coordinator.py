@@ -45,8 +45,6 @@ logger = logging.getLogger("meshnode.node")
 
 
 class ComparisonCoordinator:
-    """Routes frames to the comparisons of a running node."""
-
     def __init__(self, runtime: Runtime) -> None:
         self._storage = runtime.storage
         self._checksums = ChecksumExchange(runtime)
@@ -115,7 +113,6 @@ class ComparisonCoordinator:
             driver.send_comparison(CompareEnd(frame.id, "unknown comparison id"))
 
     def ended(self, driver: SessionDriver) -> None:
-        """Abort the comparisons on a closed connection."""
         self._checksums.ended(driver)
         self._deleted_rows.ended(driver)
         # The peer may already have a newer connection, whose comparisons go on.
@@ -127,7 +124,6 @@ class ComparisonCoordinator:
             self._cancel_responder(responder)
 
     async def stop(self) -> None:
-        """Abort the comparisons that this node is answering."""
         for responder in list(self._responders.values()):
             self._cancel_responder(responder)
         await self._checksums.stop()
@@ -172,7 +168,6 @@ class ComparisonCoordinator:
                 responder.driver.send_comparison(CompareEnd(responder.id, reason))
 
     def _cancel_responder(self, responder: ComparisonResponder) -> None:
-        """Cancel a comparison that this node is answering, including its scan."""
         responder.scan_task.is_cancelled = True  # the scan runs on a thread, which cancelling the task does not stop
         self._responders.pop(responder.driver.peer, None)
         if responder.task is not None:

@@ -24,8 +24,6 @@ from meshnode.wire.frames import Compare, CompareEnd, CompareFrame, CompareReque
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """The result of a completed comparison."""
-
     search: RangeSearch  # the finished search, with the events and rows that only one side has
     agreement: Agreement
     pairs: Sequence[tuple[TableDescriptor, TableDescriptor]]  # ours and theirs, for each agreed table
@@ -113,7 +111,6 @@ class ComparisonInitiator:
         return Outcome(search, agreement, pairs, advertised, excluded)
 
     async def run_search(self, search: RangeSearch, agreement: Agreement) -> None:
-        """Run the search until it has no more queries."""
         while (step := search.step()) is not None:
             own = asyncio.ensure_future(self._ask_locally(step.own, agreement))
             theirs = asyncio.ensure_future(self._ask_peer(step.theirs))

@@ -36,8 +36,6 @@ from meshnode.wire.comparison import Agreement, EventName, Name, RowName
 
 
 class ItemLookup:
-    """Lookups within one database snapshot."""
-
     def __init__(
         self, tx: Tx, agreement: Agreement, stream: Stream, membership: Membership, is_replicated: Sequence[bool]
     ):

@@ -21,8 +21,6 @@ from meshnode.wire.frames import Compare, CompareFrame, CompareRequest, CompareR
 
 
 class ComparisonResponder:
-    """Agrees on tables, scans them, and answers the peer's requests in order."""
-
     def __init__(self, storage: Storage, driver: SessionDriver, opening: Compare, scan_task: ScanTask) -> None:
         self.id = opening.id
         self.driver = driver

@@ -178,7 +178,6 @@ def _restrict_clocks(groups: _Groups, kept: Collection[str]) -> _Groups:
 
 
 def pages(table: ComparedTable) -> Iterator[list[ComparedRow]]:
-    """Yield all rows, a page at a time."""
     after = b""
     while page := table.page(after):
         yield page

@@ -68,7 +68,6 @@ class _Sums:
         self.sizes = [0] * tables
 
     def add(self, table: int, items: Sequence[int]) -> None:
-        """Add items that belong to one table."""
         leaves, counts, total = self.leaves, self.counts, 0
         for item in items:
             leaf = item >> _LEAF_SHIFT
@@ -107,8 +106,6 @@ class _SliceIndex:
 
 
 class SnapshotScan:
-    """The totals and item index of one database snapshot."""
-
     def __init__(self, tx: Tx, agreement: Agreement, on_progress: OnProgress) -> None:
         self.agreement = agreement
         self._last_position = meta.read_counter(tx, meta.NEXT_POSITION) - 1
@@ -130,7 +127,6 @@ class SnapshotScan:
     # --- queries
 
     def totals(self) -> tuple[TableTotals, ...]:
-        """Return the totals of each agreed table."""
         return self._totals
 
     def children(self, wanted: Range) -> bytes:

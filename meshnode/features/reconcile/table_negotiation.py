@@ -27,8 +27,6 @@ _TABLE_OVERHEAD: Final = 64  # encoded size of a descriptor without its names
 
 
 class AdvertisedTables(msgspec.Struct, frozen=True):
-    """This side's opening state for a comparison."""
-
     hlc: Hlc
     thinned: bool  # superseded events may be missing
     tables: tuple[TableDescriptor, ...]

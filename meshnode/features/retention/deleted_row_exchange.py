@@ -42,8 +42,6 @@ _SERVED: Final = 4  # requests at once on one connection
 
 
 class DeletedRowExchange:
-    """Asks and answers on a node's connections."""
-
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
         self._storage = runtime.storage
@@ -58,7 +56,6 @@ class DeletedRowExchange:
         self._tasks.spawn(self._fetch_in_background())
 
     async def stop(self) -> None:
-        """Stop fetching and answering."""
         await self._tasks.stop()
 
     async def fetch(self, driver: SessionDriver) -> bool:

@@ -48,8 +48,6 @@ class _Table(NamedTuple):
 
 
 class DeletedRows:
-    """The deleted rows of one snapshot."""
-
     def __init__(self, tx: Tx) -> None:
         self._tx = tx
         self._numbers = TableNumbers()
@@ -71,7 +69,6 @@ class DeletedRows:
         return [row for row in self.wanted() if fetched_rows.read(self._tx, row.tombstone) is None]
 
     def lacking(self, rows: Sequence[DeletedRow]) -> list[DeletedRow]:
-        """Return those of the rows that are deleted here too, and whose last values may not all be here."""
         lacking = []
         for row in rows:
             table = self._table(row)

@@ -32,12 +32,10 @@ def erasure_due(tx: Tx) -> str | None:
 
 
 def record_erasure(tx: Tx, due: str) -> None:
-    """Store the next erasure step."""
     meta.write(tx, _ERASURE, due)
 
 
 def erasure_done(tx: Tx) -> None:
-    """Mark the erasure as complete."""
     meta.remove(tx, _ERASURE)
 
 
@@ -84,7 +82,6 @@ def _deflated_contains(frame: bytes, key_bytes: bytes) -> bool:
 
 
 def remove_changes(tx: Tx, table_no: int, key_bytes: bytes) -> None:
-    """Remove the row's entries from the change feed."""
     candidates = tx.execute(
         "SELECT seq, change FROM meshnode_changes WHERE table_no = ? AND instr(change, ?) > 0", (table_no, key_bytes)
     )

@@ -82,7 +82,6 @@ def pending(
 
 
 def finish_eviction(context: Context, schema: str, name: str) -> None:
-    """Mark a table's eviction as complete."""
     with context.transaction() as tx:
         pending_evictions.finish(tx, context.tables.number(tx, _require_registered(context, tx, schema, name)))
 
@@ -116,7 +115,6 @@ def rehydrate(context: Context, schema: str, name: str) -> int:
 
 
 def _eviction_sweep(context: Context, entry: TableEntry, unconfirmed: Hlc | None, *, everything: bool) -> Sweep:
-    """Return the sweep that removes the events below a table's horizon."""
     horizon = entry.horizon  # a later horizon gets its own sweep
 
     def should_remove(event: Event, row: RowFacts) -> bool:

@@ -17,8 +17,6 @@ _PIN: Final = "meshnode_pin_rowids_"
 
 
 class SpaceUsage(NamedTuple):
-    """Size of the database, and the part of it in free pages."""
-
     total_bytes: int
     free_bytes: int
 

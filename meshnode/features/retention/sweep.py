@@ -51,8 +51,6 @@ _NAME_BYTES: Final = 8
 
 
 class RowFacts(msgspec.Struct, frozen=True):
-    """Facts about an event's row that a `Choice` can use."""
-
     needed: bool  # a future state of the row, or restoring it after a delete, may depend on this event
     only_in_log: bool  # the row is withheld, waits for content, or is deleted and a conflict may bring it back
 

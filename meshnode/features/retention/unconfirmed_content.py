@@ -28,8 +28,6 @@ from meshnode.store.sqlite.u64 import to_sql
 
 
 class UnconfirmedContent:
-    """Selects the events of one table, within one transaction."""
-
     def __init__(self, context: Context, tx: Tx, entry: TableEntry) -> None:
         assert entry.no is not None
         self._context = context

@@ -63,7 +63,6 @@ class EffectiveConfig(msgspec.Struct, frozen=True):
 
     @property
     def pending(self) -> tuple[str, ...]:
-        """The changed settings that require a restart."""
         return tuple(
             name
             for name, setting in SETTINGS.items()
@@ -83,7 +82,6 @@ class EffectiveConfig(msgspec.Struct, frozen=True):
         return FILE if name in loaded.named else DEFAULT
 
     def view(self, name: str) -> SettingView:
-        """Describe one setting for display."""
         setting = SETTINGS[name]
         return SettingView(
             setting=name,

@@ -157,6 +157,5 @@ class LiveConfig:
 
 
 def log_reload(result: ReloadView) -> None:
-    """Log the result of a reload."""
     changed, waiting = ",".join(result.changed), ",".join(result.restart_required)
     log_event(LOG, logging.INFO, LogEvent.CONFIG_RELOADED, changed=changed, restart_required=waiting)

@@ -38,8 +38,6 @@ class ConfigSource(Protocol):
 
 
 class SettingsService:
-    """Implements the settings and policy operations, for a running or a stopped node."""
-
     def __init__(self, runtime: Runtime, source: ConfigSource) -> None:
         self._runtime = runtime
         self._source = source
@@ -100,7 +98,6 @@ class StoredConfig:
 
 
 def file_settings(home: Home) -> SettingsService:
-    """Return the settings service of a stopped node, without opening its database."""
     runtime = Runtime(home)
     return SettingsService(runtime, StoredConfig(runtime))
 

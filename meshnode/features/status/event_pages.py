@@ -29,7 +29,6 @@ _NO_SITE: Final = -1
 
 
 def event_page(tx: Tx, membership: Membership, query: EventQuery, after: int, limit: int) -> EventPage:
-    """Return a page of the events after a log position."""
     found = search.entries_after(tx, after, _log_filter(tx, membership, query), limit, PAGE_BYTES)
     page, views, before = _Page(tx, membership, query), [], after
     for entry in found.entries:
@@ -39,7 +38,6 @@ def event_page(tx: Tx, membership: Membership, query: EventQuery, after: int, li
 
 
 def event_page_back(tx: Tx, membership: Membership, query: EventQuery, before: int, limit: int) -> EventPage:
-    """Return a page of the events before a log position, newest first."""
     found = search.entries_before(tx, before, _log_filter(tx, membership, query), limit, PAGE_BYTES)
     page, views, older = _Page(tx, membership, query), [], found.position
     # Build them oldest first, because each view counts the events removed since the one before it.

@@ -41,8 +41,6 @@ _NO_PEER_STATE: Final = PeerState()
 
 
 class LinkMetrics(msgspec.Struct, frozen=True):
-    """The traffic counters of one peer connection."""
-
     in_flight: int  # frames that the peer has not acknowledged
     uncommitted_bytes: int  # received but not yet on disk
     unacknowledged_bytes: int  # sent but not acknowledged at the QUIC level
@@ -73,8 +71,6 @@ class RuntimeMetrics(msgspec.Struct, frozen=True):
 
 
 class StoredMetrics(msgspec.Struct, frozen=True):
-    """The gauges read from one snapshot of the store."""
-
     events: int
     held: int
     ignored: list[int]  # the number of values for each ignored column

@@ -81,7 +81,6 @@ class StatusService:
 
 
 def mdns_off_reason(effective: EffectiveConfig) -> str:
-    """Return why mDNS is disabled, or an empty string if it is enabled."""
     from meshnode.features.discovery.snapshot import DISABLED_AT_START, MDNS_OFF  # loads mDNS
 
     if effective.config.mdns_enabled:

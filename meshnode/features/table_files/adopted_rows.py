@@ -24,8 +24,6 @@ from meshnode.store.tables.queries import presentable
 
 
 class AdoptedRows:
-    """One adopted table within one snapshot."""
-
     def __init__(self, history: TableHistory) -> None:
         self._history = history
         self._unwritten = UnwrittenCells(history)

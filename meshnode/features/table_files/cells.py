@@ -28,8 +28,6 @@ def holds_numbers(column: ColumnView) -> bool:
 
 
 class Converter:
-    """Converts the rows of one file for one table."""
-
     def __init__(self, table: TableView, options: ImportOptions) -> None:
         self._table = table
         self._options = options

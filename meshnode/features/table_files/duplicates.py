@@ -24,5 +24,4 @@ class SeenKeys:
         return int(self._database.execute("SELECT line FROM seen WHERE digest = ?", (digest,)).fetchone()[0])
 
     def close(self) -> None:
-        """Delete the database."""
         self._database.close()

@@ -17,5 +17,4 @@ _EXTENSIONS: Final = {**{f".{name}": name for name in IMPORT_FORMATS}, ".tab": "
 
 
 def format_of(name: str) -> str | None:
-    """Return the format that a file name's extension stands for, or None."""
     return _EXTENSIONS.get(PurePath(name).suffix.lower())

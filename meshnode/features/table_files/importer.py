@@ -67,7 +67,6 @@ async def import_file(
 
 
 async def write_batches(write: WriteRows, file: CheckedFile, report: TableImportBuilder) -> AsyncGenerator[None]:
-    """Write each batch in its own transaction."""
     async for batch in _on_thread(file.batches()):
         await write_batch(write, batch, report)
         yield

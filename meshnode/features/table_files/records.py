@@ -24,8 +24,6 @@ class UnreadableError(UsageError):
 
 
 class FileRecord(msgspec.Struct):
-    """One row of cells in a delimited file or a worksheet."""
-
     line: int  # on which it starts
     cells: list[Any]
     quoted: list[bool] | None = None  # which cells were in quotes, if any was
@@ -44,8 +42,6 @@ class RawRow(msgspec.Struct):
 
 
 class BadRow(msgspec.Struct, frozen=True):
-    """A row that cannot be imported."""
-
     line: int
     problem: str
     once: bool = False  # one flag fixes every row with this problem, so list only the first

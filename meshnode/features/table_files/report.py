@@ -14,8 +14,6 @@ DUPLICATES_LISTED: Final = 10
 
 
 class TableImportBuilder(msgspec.Struct):
-    """Collects the fields of `TableImport`."""
-
     table: str
     checked: int = 0  # rows read by the check that precedes writing
     total: int = 0  # valid rows in the file

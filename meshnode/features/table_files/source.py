@@ -30,7 +30,6 @@ _UNSUPPORTED: Final = {
 
 
 def check_options(options: ImportOptions) -> None:
-    """Raise UsageError for an invalid option."""
     for name, allowed in (("format", IMPORT_FORMATS), ("decimal", (".", ",")), ("footer", ("skip", "keep"))):
         if getattr(options, name) not in (None, *allowed):
             raise UsageError(f"{name} must be one of {', '.join(map(repr, allowed))}")
@@ -53,7 +52,6 @@ class Source:
         self.delimiter: str | None = None  # known once a delimited file has been read
 
     def rows(self, columns: ColumnMatcher) -> Iterator[RawRow | BadRow]:
-        """Return the file's rows from its start."""
         if self._format == "xlsx":
             return self._worksheet_rows(columns)
         if self._format in ("json", "jsonl"):

@@ -27,8 +27,6 @@ _QUOTED_LINES: Final = re.compile(r'[^"]*+(?:""[^"]*+)*+' + _LINE.pattern)
 
 
 class TooLongError(Exception):
-    """A line exceeded the limit and was skipped."""
-
     def __init__(self, limit: str = "") -> None:
         super().__init__(f"the line is longer than {limit or f'{LINE_CHARACTERS} characters'}")
 

@@ -49,7 +49,6 @@ class Workbook:
         self.visible: list[str] = [sheet.name for sheet, _ in worksheets if sheet.state == "visible"]
 
     def records(self, sheet: str) -> Generator[FileRecord, None, None]:
-        """Yield the rows of a worksheet."""
         with _reading(1):
             scan = self._archive.scan(self._parts[sheet])
         # Programs that cannot calculate store 0 for every formula, and ask the next program to calculate.
@@ -86,8 +85,6 @@ class Workbook:
 
 
 class _RowReader:
-    """Reads the rows of one worksheet, in order."""
-
     def __init__(self, cells: CellReader, *, calculated: bool) -> None:
         self._cells, self._calculated = cells, calculated
         self._uncalculated: dict[int, int] = {}  # by column, the last line that a formula without a result fills

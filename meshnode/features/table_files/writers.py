@@ -16,7 +16,6 @@ DELIMITERS: Final = {"csv": ",", "tsv": "\t"}
 
 
 def check_format(format: str) -> None:
-    """Raise UsageError unless a table can be exported in this format."""
     if format not in EXPORT_FORMATS:
         raise UsageError(f"cannot export as {format!r}: choose one of {', '.join(EXPORT_FORMATS)}")
 

@@ -38,8 +38,6 @@ class RowPlace(NamedTuple):
 
 
 class ChangeCursor(NamedTuple):
-    """A subscriber's position."""
-
     seq: int  # the last change delivered
     rows: RowPlace | None = None
 
@@ -54,7 +52,6 @@ def begin(tx: Tx, since: int | None) -> ChangeCursor:
 
 
 def snapshot_cursor() -> ChangeCursor:
-    """Return a cursor that starts with a snapshot of all rows."""
     return ChangeCursor(_NEEDS_SNAPSHOT)
 
 

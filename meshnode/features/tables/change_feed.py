@@ -71,7 +71,6 @@ class ChangeFeed:
 
 
 def check_sequence_number(since: int | None) -> None:
-    """Raise UsageError unless `since` is a sequence number or None."""
     if since is not None and not isinstance(since, int):
         raise UsageError(f"`since` must be a sequence number such as `change.seq`, not {since!r}")
 

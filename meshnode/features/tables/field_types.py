@@ -105,7 +105,6 @@ def path_codec(python: type[PurePath]) -> FieldCodec:
 
 
 def type_name(hint: Any) -> str:
-    """Return a type as an error message shows it."""
     return hint.__name__ if isinstance(hint, type) else str(hint)
 
 

@@ -43,8 +43,6 @@ Params: TypeAlias = Sequence[Any] | Mapping[str, Any]
 
 
 class QueryHost(Protocol):
-    """The part of a node that a live query uses."""
-
     @property
     def storage(self) -> Storage: ...
 
@@ -57,8 +55,6 @@ class QueryHost(Protocol):
 
 
 class QueryLimits(NamedTuple):
-    """Limits on the run time of a query, and on the size of its result."""
-
     seconds: float
     bytes: int
     value_bytes: int | None = None  # for one value, if less than `bytes`
@@ -266,13 +262,11 @@ class LiveQuery:
         return [name if name in fields else field_of_column.get(name, name) for name in self.columns]
 
     def interrupt(self) -> None:
-        """Abort the running query."""
         self._ended = True
         with suppress(self._file.sqlite.ProgrammingError):  # it is closed between polls
             self._reader.interrupt()
 
     def close(self) -> None:
-        """Close the connection."""
         self._reader.close()
 
     def _may_differ(self, tx: Tx, before: _VersionCounters, now: _VersionCounters) -> bool:
@@ -397,7 +391,6 @@ def _rows_equal(before: list[tuple[Any, ...]], now: list[tuple[Any, ...]]) -> bo
 
 
 def short_sql(sql: str) -> str:
-    """Return the query shortened and quoted for error messages."""
     return repr(_short(sql))
 
 

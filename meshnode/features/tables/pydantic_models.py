@@ -18,7 +18,6 @@ _CONSTRAINED: Final[Mapping[str, type]] = {
 
 
 def is_model(python: Any) -> bool:
-    """Return whether this is a subclass of pydantic 2's BaseModel."""
     pydantic = sys.modules.get("pydantic")
     is_subclass = pydantic is not None and isinstance(python, type) and issubclass(python, pydantic.BaseModel)
     # The models of pydantic 1 have no `model_fields`.

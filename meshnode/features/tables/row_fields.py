@@ -32,8 +32,6 @@ _NONE: Final = type(None)
 
 
 class Field(msgspec.Struct, frozen=True):
-    """A field of a row type and its column."""
-
     name: str  # the attribute name
     column: str
     kind: FieldCodec
@@ -55,7 +53,6 @@ class Field(msgspec.Struct, frozen=True):
 
 
 def is_row_class(python: type) -> bool:
-    """Return whether `fields_of` supports this class."""
     return issubclass(python, msgspec.Struct) or dataclasses.is_dataclass(python) or pydantic_models.is_model(python)
 
 

@@ -60,8 +60,6 @@ _EARLIER_SAVES: Final = EarlierSaves()
 
 
 class Intent(Enum):
-    """The kind of write."""
-
     PUT = "put"  # write all given columns
     UPSERT = "upsert"  # write only the columns that differ
     PATCH = "patch"  # like PUT, but the row must exist
@@ -203,8 +201,6 @@ class _Planned(NamedTuple):
 
 
 class _Plan:
-    """Plans each write against the row as the earlier writes left it."""
-
     def __init__(self, context: Context, tx: Tx) -> None:
         self.unseen = UnseenWrites(context, tx)
         self._context = context
@@ -411,7 +407,6 @@ def _with_defaults(
 
 
 def _split_key(destination: ReplicatedTable, write: RequestedWrite) -> tuple[dict[str, Any], Mapping[str, Scalar]]:
-    """Return a write's key and its other columns."""
     if write.key is not None:
         return named_key(destination, write.key), write.columns
     names = destination.key_names

@@ -155,7 +155,6 @@ class TableService:
         return RemovedTableView(table=table_text(schema, name), warnings=warnings)
 
     async def _changed_table(self, text: str) -> TableView:
-        """Describe a table that was just added or altered, and log its warnings."""
         view = next((view for view in await self._queries.tables() if view.table == text), None)
         if view is None:
             raise NotFoundError(f"table {text!r} was removed meanwhile")

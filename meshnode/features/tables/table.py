@@ -33,8 +33,6 @@ _ROWS_ON_THE_LOOP: Final = 64  # larger batches are converted on a thread, to ke
 
 
 class TableHost(Protocol):
-    """The part of a node that a table uses."""
-
     @property
     def storage(self) -> Storage: ...
 

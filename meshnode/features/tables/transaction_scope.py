@@ -11,8 +11,6 @@ from meshnode.errors import UsageError
 
 
 class TransactionScope:
-    """Tracks which tasks are inside a `transaction()` block."""
-
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[Any] | None] = set()
 

@@ -35,7 +35,6 @@ def linux_device(name: str, index: int, root: Path = SYSFS) -> Device:
 
 
 def mtu_of(name: str) -> int | None:
-    """Return an interface's MTU in bytes, or None if it is unavailable."""
     text = _read_attribute(SYSFS / name / "mtu")
     return int(text) if text.isascii() and text.isdigit() else None
 

@@ -26,7 +26,6 @@ class Address(msgspec.Struct, frozen=True):
 
     @property
     def label(self) -> str:
-        """The form for messages."""
         return self.text()
 
     def text(self) -> str:

@@ -103,7 +103,6 @@ class Rules(msgspec.Struct, frozen=True):
     deny: tuple[str, ...] = ()  # takes precedence over `allow`
 
     def allowing(self, names: Iterable[str]) -> Rules:
-        """Return a copy that also allows these names."""
         return Rules((*self.allow, *names), self.deny)
 
 
@@ -149,7 +148,6 @@ class Selection(msgspec.Struct, frozen=True):
 
 
 def select(interfaces: Iterable[Interface], rules: Rules = NO_RULES) -> Selection:
-    """Select interfaces by their type and the configured rules."""
     every = tuple(sorted(interfaces, key=lambda interface: interface.order))
     reasons = {interface.name: _skip_reason(interface, rules) for interface in every}
     eligible = [interface for interface in every if interface.addresses and not reasons[interface.name]]

@@ -62,7 +62,6 @@ class InterfaceCache(Generic[T]):
         return found
 
     def forget(self) -> None:
-        """Invalidate the cache."""
         self._found = None
 
 
@@ -90,7 +89,6 @@ class NetlinkMonitor:
         return self._sock is not None
 
     def close(self) -> None:
-        """Stop listening."""
         if self._sock is not None:
             self._loop.remove_reader(self._sock)
             self._sock.close()

@@ -21,7 +21,6 @@ TOOLS = {"darwin": "ipconfig", "win32": "netsh"}
 
 
 def platform_reader(platform: str = sys.platform) -> Reader:
-    """Return the network reader for a platform."""
     if platform == "darwin":
         return read_macos
     if platform == "win32":

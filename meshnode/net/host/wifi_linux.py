@@ -25,7 +25,6 @@ def wireless(interface: str) -> bool:
 async def read_linux(
     interfaces: Iterable[str], *, run: ToolRunner = run_tool, is_wireless: Callable[[str], bool] = wireless
 ) -> dict[str, Network]:
-    """Return the network that each interface is connected to."""
     try:
         ssids_by_interface = parse_joined_untrusted(await run(COMMAND))
         why_unknown = NOT_LISTED

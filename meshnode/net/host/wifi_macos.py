@@ -22,7 +22,6 @@ HIDDEN = "macOS hides it from programs without location permission"
 
 
 async def read_macos(interfaces: Iterable[str], *, run: ToolRunner = run_tool) -> dict[str, Network]:
-    """Return the network that each interface is connected to."""
     try:
         ports = parse_ports(await run(PORTS))
     except TransportError as error:

@@ -29,7 +29,6 @@ _ROW_BYTES, _INDEX_AT, _TYPE_AT = 860, 512, 516  # the layout of MIB_IFROW
 
 
 async def read_windows(interfaces: Iterable[str], *, run: ToolRunner = run_tool) -> dict[str, Network]:
-    """Return the network that each interface is connected to."""
     try:
         joined = parse_joined_untrusted(await run(COMMAND), _console_encoding())
     except TransportError as error:

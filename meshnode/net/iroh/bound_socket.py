@@ -40,7 +40,6 @@ class IrohSocket:
         self._accepting = asyncio.create_task(self._accept_all(self._raw))
 
     async def stop_accepting(self) -> None:
-        """Stop passing on connection attempts."""
         accepting, self._accepting = self._accepting, None
         await cancel_and_wait(accepting)
 

@@ -59,11 +59,9 @@ class IrohEndpoint:
 
     @property
     def port(self) -> int:
-        """The UDP port."""
         return self.socket.port
 
     def rerouted(self) -> None:
-        """Handle a change of local addresses."""
         self._addresses_changed.set()
 
     async def dial(

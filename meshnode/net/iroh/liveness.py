@@ -17,8 +17,6 @@ _RESEND_S = 0.25  # datagrams are not retransmitted
 
 
 class Liveness:
-    """Sends and answers pings on one connection."""
-
     def __init__(self, raw: iroh.Connection, config: EndpointConfig) -> None:
         self._raw = raw
         self._config = config
@@ -32,7 +30,6 @@ class Liveness:
 
     @property
     def unanswered_s(self) -> float:
-        """Seconds for which a ping has been unanswered."""
         return 0.0 if self._unanswered_since is None else self._now() - self._unanswered_since
 
     def record_written(self) -> None:
@@ -70,7 +67,6 @@ class Liveness:
                 self._changed.notify()
 
     def stop(self) -> None:
-        """Fail all pending pings."""
         self._stopped = True
         self._changed.notify()
 

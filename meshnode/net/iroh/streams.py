@@ -34,7 +34,6 @@ class SendQueue:
         self._changed = asyncio.Event()
 
     def put(self, data: bytes) -> None:
-        """Queue bytes."""
         self.pending += data
         self._changed.set()
 

@@ -37,8 +37,6 @@ class DiscoveredSite(msgspec.Struct, frozen=True):
 
 
 class SiteLost(msgspec.Struct, frozen=True):
-    """The last announcement of a site went away."""
-
     site: bytes
 
 
@@ -100,7 +98,6 @@ class AnnouncementCache:
         return [*(entry.seen() for entry in self._instances.values()), *self._rejected.values()]
 
     def contains(self, instance: str) -> bool:
-        """Return whether the instance is cached, as accepted or rejected."""
         return instance in self._instances or instance in self._rejected
 
     def would_keep(self, announcement: Announcement) -> bool:
@@ -113,11 +110,9 @@ class AnnouncementCache:
         return announcement.instance in self._instances or self._evictions_for(entry) is not None
 
     def can_list_rejected(self, instance: str) -> bool:
-        """Return whether there is room to list the instance as rejected."""
         return instance in self._rejected or len(self._rejected) < REFUSED_ANNOUNCEMENTS
 
     def add_malformed(self, instance: str, port: int, addresses: tuple[str, ...], reason: str) -> list[DiscoveryEvent]:
-        """Record an instance that could not be parsed."""
         changes = self.remove(instance)
         self._list_rejected(
             SeenAnnouncement(instance, AnnouncementStatus.MALFORMED, reason, port=port, addresses=addresses)
@@ -125,7 +120,6 @@ class AnnouncementCache:
         return [*changes, IgnoredAnnouncement(None, reason)]
 
     def add(self, announcement: Announcement) -> list[DiscoveryEvent]:
-        """Add or update a resolved instance."""
         instance, site = announcement.instance, announcement.site
         affected_sites = {site}
         known = self._instances.get(instance)
@@ -149,7 +143,6 @@ class AnnouncementCache:
         return self._changes(affected_sites)
 
     def remove(self, instance: str) -> list[DiscoveryEvent]:
-        """Remove an instance that was withdrawn or stopped answering."""
         self._rejected.pop(instance, None)
         return self._changes(self._forget(instance))
 

@@ -8,8 +8,6 @@ import msgspec
 
 
 class AnnouncementStatus(StrEnum):
-    """The result of verifying an announcement."""
-
     VERIFIED = "verified"  # signed by a member, so its addresses are dialed
     UNKNOWN_SITE = "unknown-site"  # not from a member, so it cannot be verified
     OTHER_MESH = "other-mesh"  # not from a member, and has another mesh's tag

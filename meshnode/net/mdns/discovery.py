@@ -144,7 +144,6 @@ class Discovery:
             await self.stop()
 
     def update(self, service: AnnouncedService) -> None:
-        """Replace the announced service."""
         self._service = service
         self._announcement_outdated = True
         self._wakeup.set()
@@ -155,7 +154,6 @@ class Discovery:
         self._wakeup.set()
 
     def rescan(self) -> None:
-        """Select the interfaces again."""
         self._wakeup.set()
 
     def recheck(self) -> None:
@@ -175,7 +173,6 @@ class Discovery:
 
     @property
     def listening(self) -> frozenset[str]:
-        """The names of the interfaces in use."""
         return frozenset() if self._paths is None else self._paths.names
 
     @property
@@ -224,7 +221,6 @@ class Discovery:
                 await self._wait(backoff_s * (0.5 + self._random() / 2))
 
     async def _wait(self, seconds: float) -> None:
-        """Sleep until woken, for at most `seconds`."""
         await ChangeNotifier.wait(self._wakeup, seconds)
         self._wakeup.clear()
 

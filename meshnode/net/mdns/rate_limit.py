@@ -33,11 +33,9 @@ class TimeBudget:
         self._hosts: dict[str, _Bucket] = {}
 
     def admits(self, host: str, now: float) -> bool:
-        """Return whether a datagram from this host is within budget."""
         return _refilled(self._all, CORE, now).left_s > 0 and self._bucket(host, now).left_s > 0
 
     def spent(self, host: str, seconds: float, now: float) -> None:
-        """Charge the time spent on a datagram."""
         for bucket in (self._all, self._bucket(host, now)):
             bucket.left_s -= seconds
 
@@ -82,7 +80,6 @@ class RateLimitedProtocol(asyncio.DatagramProtocol):
         self._on_error = on_error
 
     def datagram_received(self, data: bytes, addr: Any) -> None:
-        """Forward the datagram if its host is within budget."""
         host, begun = str(addr[0]), self._clock()
         if self._budget.admits(host, begun):
             try:

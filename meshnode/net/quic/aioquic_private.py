@@ -84,7 +84,6 @@ class ReceiveWindow(Limit):
 
     @property
     def value(self) -> int:
-        """The highest number of bytes that the peer may send on all streams together."""
         return self._granted
 
     @value.setter
@@ -110,7 +109,6 @@ class StreamSlots(Limit):
 
     @property
     def value(self) -> int:
-        """The number of streams that the peer may open over the connection's lifetime."""
         return self._granted
 
     @value.setter
@@ -243,11 +241,9 @@ class MutualConnection(QuicConnection):
         return sum(len(space.sent_packets) for space in self._spaces.values())
 
     def has_stream(self, stream_id: int) -> bool:
-        """Return whether either side has opened the stream."""
         return stream_id in self._streams
 
     def stream(self, stream_id: int) -> QuicStream:
-        """Return an open stream."""
         return self._streams[stream_id]
 
     def may_open(self, stream_id: int) -> bool:
@@ -275,7 +271,6 @@ class MutualConnection(QuicConnection):
             stream.max_stream_data_local_sent = limit
 
     def unacknowledged(self, stream_id: int) -> int:
-        """Return the number of unacknowledged bytes on a stream."""
         stream = self._streams.get(stream_id)
         return 0 if stream is None else len(stream.sender._buffer)
 
@@ -316,7 +311,6 @@ class MutualConnection(QuicConnection):
 
     @property
     def datagram_bytes(self) -> int:
-        """The maximum datagram size on the current path."""
         return self._max_datagram_size
 
     def refused(self, size: int, now: float) -> None:

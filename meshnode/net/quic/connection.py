@@ -49,8 +49,6 @@ _CONFIRM_S = 1.0  # how long a refusing dialer waits for handshake confirmation 
 
 
 class Owner(Protocol):
-    """The endpoint that a connection belongs to."""
-
     def send_all(self, flight: list[tuple[bytes, Address]]) -> list[int]:
         """Send datagrams in order. Return the sizes of those too large for the interface."""
 
@@ -140,7 +138,6 @@ class Connection:
         self._driver.transmit()
 
     def rerouted(self) -> None:
-        """Handle a change of local addresses."""
         self.quic.rerouted(self._loop.time())
         self._wake()
 
@@ -153,7 +150,6 @@ class Connection:
         self._deadline.set(seconds, lambda: self.close(code, reason))
 
     def cancel_deadline(self) -> None:
-        """Cancel a pending `abandon_after` or `close_after`."""
         self._deadline.cancel()
 
     def abandon(self, reason: str) -> None:
@@ -179,7 +175,6 @@ class Connection:
 
     @property
     def remote_address(self) -> str:
-        """The peer's address as `host:port`."""
         return address_text(self.address)
 
     @property
@@ -199,7 +194,6 @@ class Connection:
 
     @property
     def unanswered_s(self) -> float:
-        """Seconds without an acknowledgement while one was outstanding."""
         return self.keepalive.unanswered_s
 
     async def ping(self, seconds: float) -> bool:
@@ -244,7 +238,6 @@ class Connection:
             self.close(CloseCode.LIMIT, "too much unread data on the control stream")
 
     def send_events(self, data: bytes) -> None:
-        """Write to this side's event stream."""
         self._write(self._own_events, data)
 
     def consumed(self, size: int) -> None:
@@ -254,12 +247,10 @@ class Connection:
 
     @property
     def control_unacknowledged(self) -> int:
-        """Bytes of control frames that the peer has not acknowledged."""
         return len(self._control_backlog) + self.quic.unacknowledged(_CONTROL)
 
     @property
     def events_unacknowledged(self) -> int:
-        """Bytes of event frames that the peer has not acknowledged."""
         return self.quic.unacknowledged(self._own_events)
 
     # --- Event processing.

@@ -75,7 +75,6 @@ class Driver:
         self._set_timer()
 
     def stop(self) -> None:
-        """Stop transmitting and cancel the timer."""
         self._stopped = True
         self._close_flight = []
         self._timer.cancel()

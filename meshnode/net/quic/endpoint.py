@@ -125,7 +125,6 @@ class Endpoint:
 
     @property
     def port(self) -> int:
-        """The UDP port."""
         return self._socket.port
 
     def links(self) -> list[Link]:
@@ -133,7 +132,6 @@ class Endpoint:
         return self.authenticator.links.live()
 
     def link_to(self, site: bytes) -> Link | None:
-        """Return the live link to a site, or None."""
         return self.authenticator.links.link_to(site)
 
     def rerouted(self) -> None:
@@ -197,7 +195,6 @@ class Endpoint:
             self._turn_due = self._loop.call_soon(self._run_turn)
 
     def add_connection_id(self, connection: Connection, connection_id: bytes) -> None:
-        """Route datagrams with this id to the connection."""
         connection.connection_ids.add(connection_id)
         self._by_id[connection_id] = connection
 

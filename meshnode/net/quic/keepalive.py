@@ -26,15 +26,12 @@ class Keepalive:
         self._stopped = False
 
     def record_received(self) -> None:
-        """Record that a datagram arrived."""
         self._received_at = self._loop.time()
 
     def start(self) -> None:
-        """Start sending keep-alives."""
         self._timer = self._loop.call_later(self._interval_s, self._on_timer)
 
     def stop(self) -> None:
-        """Stop sending keep-alives and fail all pending PINGs."""
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()
@@ -56,7 +53,6 @@ class Keepalive:
 
     @property
     def unanswered_s(self) -> float:
-        """Seconds without an acknowledgement while data or a PING was in flight."""
         since = self._quic.unanswered_since
         return 0.0 if since is None else self._loop.time() - since
 

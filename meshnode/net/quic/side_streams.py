@@ -142,8 +142,6 @@ class QuicSideStream:
 
 
 class SideStreams:
-    """The side streams of one connection."""
-
     def __init__(self, quic: MutualConnection, wake: Callable[[], None], *, opened_by_us: bool) -> None:
         self._quic = quic
         self._wake = wake

@@ -104,7 +104,6 @@ class Authenticator:
         return Counter(pending.source for pending in self._unadmitted if pending.address_proven)
 
     def stop(self) -> None:
-        """Stop activating links."""
         self.links.stop()
 
     def track_incoming(self, connection: Connection) -> None:
@@ -131,7 +130,6 @@ class Authenticator:
         return opened
 
     def on_authentication_failed(self, connection: Connection, error: TransportError) -> None:
-        """Refuse a peer whose transport binding is missing or invalid."""
         self._refuse(connection, None, error.code or CloseCode.NOT_AUTHENTICATED, str(error))
 
     def on_authenticated(self, connection: Connection, peer: AuthenticatedPeer, alpn: str, own_spki: bytes) -> None:

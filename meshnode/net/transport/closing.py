@@ -30,7 +30,6 @@ FULL_HERE = "this node has reached its connection limit (max_links)"
 
 
 def describe_close(ending: CloseInfo) -> str:
-    """Describe to the user why a connection ended."""
     if ending.code is CloseCode.LIMIT and ending.reason == TOO_MANY_PEERS:
         return FULL_HERE if ending.local else PEER_FULL
     if ending.unreachable:  # no handshake was completed, so nobody refused
@@ -41,7 +40,6 @@ def describe_close(ending: CloseInfo) -> str:
 
 
 def close_code_of(number: int) -> CloseCode | None:
-    """Return the close code with this number, or None if it is unknown."""
     try:
         return CloseCode(number)
     except ValueError:
@@ -49,7 +47,6 @@ def close_code_of(number: int) -> CloseCode | None:
 
 
 def closed_error(ending: CloseInfo) -> TransportError:
-    """Return the error for an operation on a connection that has ended."""
     return TransportError(f"connection closed: {ending.reason}", ending.code)
 
 
@@ -60,12 +57,10 @@ class Deadline:
         self._timer: asyncio.TimerHandle | None = None
 
     def set(self, seconds: float, action: Callable[[], None]) -> None:
-        """Run `action` after `seconds`."""
         self.cancel()
         self._timer = asyncio.get_running_loop().call_later(seconds, action)
 
     def cancel(self) -> None:
-        """Cancel the pending action, if any."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -15,8 +15,6 @@ PAIRING_ALPNS = frozenset({ALPN_PAIRING, ALPN_NEARBY})
 
 
 class Admission(Enum):
-    """The node's decision about an authenticated site."""
-
     MEMBER = "member"  # in the keyring with that key and not retired
     UNKNOWN = "unknown"  # may introduce itself (ssp/1) or pair (ssp-pair/1, ssp-near/1)
     RETIRED = "retired"
@@ -60,8 +58,6 @@ class EndpointConfig:
 
 @dataclass(frozen=True, slots=True)
 class IrohOptions:
-    """The identity and settings of an iroh endpoint."""
-
     secret: bytes = field(repr=False)
     relays: tuple[str, ...] = ()  # URLs, or PUBLIC_RELAYS
     discovery: bool = False

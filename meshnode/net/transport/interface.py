@@ -16,8 +16,6 @@ from meshnode.net.transport.closing import CloseInfo
 
 
 class Route(StrEnum):
-    """How a connection reaches its peer."""
-
     LAN = "lan"  # the QUIC endpoint
     DIRECT = "direct"  # iroh, without a relay
     RELAYED = "relayed"  # iroh, through a relay

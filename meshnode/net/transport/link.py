@@ -85,12 +85,10 @@ class Link:
 
     @property
     def opened_by_us(self) -> bool:
-        """Whether this node dialed."""
         return self.connection.opened_by_us
 
     @property
     def route(self) -> Route:
-        """The current kind of path."""
         return self.connection.route
 
     @property
@@ -100,7 +98,6 @@ class Link:
 
     @property
     def closed(self) -> bool:
-        """Whether the connection is closed."""
         return self.ending is not None
 
     @property
@@ -110,7 +107,6 @@ class Link:
 
     @property
     def control_backlog(self) -> int:
-        """Unacknowledged bytes on the control stream."""
         return self.connection.control_unacknowledged
 
     @property
@@ -167,7 +163,6 @@ class Link:
 
     @property
     def unanswered_s(self) -> float:
-        """Seconds without an acknowledgement while one was outstanding."""
         return self.connection.unanswered_s
 
     def pause(self) -> None:
@@ -232,7 +227,6 @@ class Link:
 
     @property
     def handed_over(self) -> bool:
-        """Whether the node has received this link."""
         return self._before_handover is None
 
     def hand_over(self) -> None:

@@ -72,11 +72,9 @@ class LinkRegistry:
         self._stopped = False
 
     def live(self) -> list[Link]:
-        """Return all live links."""
         return list(self._live.values())
 
     def link_to(self, site: bytes) -> Link | None:
-        """Return the live link to a site, or None."""
         return self._live.get(site)
 
     def allow(self, most: int) -> None:

@@ -42,7 +42,6 @@ def excess_links(own: bytes, linked: Collection[bytes], most: int) -> list[bytes
 
 
 def distances(own: bytes, sites: Iterable[bytes]) -> dict[bytes, int]:
-    """Return the ring distance from `own` to each site."""
     ring = sorted({own, *sites})
     at = ring.index(own)
     return {site: min(abs(at - place), len(ring) - abs(at - place)) for place, site in enumerate(ring)}

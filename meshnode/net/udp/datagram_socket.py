@@ -108,7 +108,6 @@ class DatagramSocket:
         self._closed = False
 
     async def start(self) -> None:
-        """Start reading."""
         with contextlib.suppress(OSError, AttributeError):
             if ipaddress.ip_address(self._sock.getsockname()[0]).is_unspecified:
                 self._sources = SourceAddresses(self._sock)  # to reply from the dialed address, where supported
@@ -122,12 +121,10 @@ class DatagramSocket:
 
     @property
     def port(self) -> int:
-        """The UDP port that was bound."""
         return int(self._sock.getsockname()[1])
 
     @property
     def raw(self) -> socket.socket:
-        """The underlying socket."""
         return self._sock
 
     def send(self, data: bytes, address: Address) -> bool:
@@ -186,7 +183,6 @@ class DatagramSocket:
             self._sources.forget()
 
     def close(self) -> None:
-        """Stop reading and release the port."""
         if self._closed:
             return
         self._closed = True

@@ -45,7 +45,6 @@ class Segmentation:
             self.receives = True
 
     def sent(self) -> None:
-        """Record a successful segmented send."""
         self._failures = 0
 
     def failed(self, number: int | None) -> None:
@@ -60,7 +59,6 @@ class Segmentation:
 
 
 def _supports_option(sock: socket.socket, option: int) -> bool:
-    """Return whether the kernel supports a UDP socket option."""
     if sys.platform != "linux":
         return False
     try:

@@ -29,7 +29,6 @@ class SourceAddresses:
         self._packet_info: dict[Address, bytes] = {}  # by peer, the packet info that selects our source address
 
     def note(self, address: Address, ancillary: Iterable[tuple[int, int, bytes]]) -> None:
-        """Record the local address on which a peer's datagram arrived."""
         # Of the ancillary items, only the packet info (IP_PKTINFO or IPV6_PKTINFO) holds that address.
         for level, kind, info in ancillary:
             if level == self._level and kind == self._kind:
@@ -55,7 +54,6 @@ class SourceAddresses:
         self._sock.sendto(data, address)
 
     def forget(self) -> None:
-        """Forget all source addresses after the local addresses changed."""
         self._packet_info.clear()
 
     def _remember(self, address: Address, info: bytes) -> None:

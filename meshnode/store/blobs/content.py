@@ -31,7 +31,6 @@ class Problem(StrEnum):
 
     @property
     def text(self) -> str:
-        """The problem in words for the user."""
         return _TEXTS.get(self, "")
 
 
@@ -58,7 +57,6 @@ class StoredBlob(NamedTuple):
 
 
 def find(tx: Tx, blob: Blob) -> StoredBlob | None:
-    """Return a blob's state, or None if it is unknown."""
     row = tx.execute("SELECT no, missing, problem FROM meshnode_blobs WHERE hash = ? AND size = ?", blob).fetchone()
     return None if row is None else StoredBlob(row[0], blob, row[1], Problem(row[2]))
 
@@ -78,7 +76,6 @@ def expect(tx: Tx, blob: Blob) -> int:
 
 
 def put(tx: Tx, blob: Blob, data: bytes) -> None:
-    """Store the whole content of a blob."""
     number = expect(tx, blob)
     chunks = ((number, at, blake3_256(chunk), chunk) for at, chunk in enumerate(split_chunks(data)))
     tx.executemany("INSERT OR REPLACE INTO meshnode_blob_chunks VALUES (?, ?, ?, ?)", chunks)
@@ -108,7 +105,6 @@ def put_digests(tx: Tx, stored: StoredBlob, verified: Sequence[bytes]) -> None:
 
 
 def missing_chunks(tx: Tx, stored: StoredBlob) -> list[int]:
-    """Return the numbers of the chunks that are not stored, in order."""
     rows = tx.execute("SELECT no FROM meshnode_blob_chunks WHERE blob_no = ? AND typeof(data) = 'blob'", stored[:1])
     return sorted(set(range(stored.blob.chunks)).difference(number for (number,) in rows))
 
@@ -167,7 +163,6 @@ def drop_chunks(tx: Tx, stored: StoredBlob, numbers: Sequence[int]) -> None:
 
 
 def set_missing(tx: Tx, number: int, chunks: int) -> None:
-    """Record how many of a blob's chunks are missing."""
     tx.execute("UPDATE meshnode_blobs SET missing = ?, problem = '' WHERE no = ?", (chunks, number))
     if not chunks:  # complete, so it can be served, and rows that wait for it can be merged
         tx.blobs_touched = True

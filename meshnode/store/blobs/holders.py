@@ -13,7 +13,6 @@ _SUPPORT: Final = "blob_peer_{}"  # meta key, per site number: see `supported_si
 
 
 def add(tx: Tx, site_no: int, blob_numbers: Iterable[int]) -> None:
-    """Record that a peer needs none of these blobs."""
     sql = "INSERT OR IGNORE INTO meshnode_blob_holders SELECT no, ? FROM meshnode_blobs WHERE no = ?"
     tx.executemany(sql, [(site_no, number) for number in blob_numbers])
 
@@ -35,7 +34,6 @@ def lacks_any(tx: Tx, site_no: int, position: int) -> bool:
 
 
 def clear(tx: Tx, blob_no: int) -> None:
-    """Forget who has a blob."""
     tx.execute("DELETE FROM meshnode_blob_holders WHERE blob_no = ?", (blob_no,))
 
 

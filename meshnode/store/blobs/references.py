@@ -12,8 +12,6 @@ from meshnode.store.sqlite.database import Tx
 
 
 class BlobReference(NamedTuple):
-    """An event's reference to a blob."""
-
     position: int
     table_no: int
     physical: int | bytes  # the event's time, as the log stores it
@@ -66,7 +64,6 @@ def at(tx: Tx, position: int) -> set[Blob]:
 
 
 def exist(tx: Tx) -> bool:
-    """Return whether any event refers to a blob."""
     return tx.execute("SELECT 1 FROM meshnode_blob_refs LIMIT 1").fetchone() is not None
 
 

@@ -36,7 +36,6 @@ def read(tx: Tx) -> BlobSettings:
 
 
 def write(tx: Tx, settings: BlobSettings) -> None:
-    """Store the settings if they have changed."""
     if read(tx) != settings:
         meta.write(tx, _KEY, msgspec.json.encode(settings))
         tx.blobs_touched = True  # the settings decide which blobs are downloaded
@@ -61,7 +60,6 @@ def unstarted_bytes(tx: Tx, numbers: Collection[int]) -> int:
 
 
 def check_quota(tx: Tx, size: int) -> None:
-    """Raise NoRoomError if storing this many more bytes would exceed the quota."""
     quota = read(tx).quota_bytes
     if quota and (used := used_bytes(tx)) + size > quota:
         raise NoRoomError(

@@ -11,7 +11,6 @@ from meshnode.store.sqlite.database import Tx
 
 
 def begin(tx: Tx, now_ms: int) -> int:
-    """Start a blob, and return its number."""
     sql = "INSERT INTO meshnode_blobs (size, missing, kept_until_ms) VALUES (0, 0, ?)"
     return int(tx.execute(sql, (now_ms + UNUSED_ATTACHMENT_MS,)).lastrowid)
 

@@ -22,7 +22,6 @@ def exist(tx: Tx, table_no: int | None = None) -> bool:
 
 
 def keys(tx: Tx, table_no: int) -> set[bytes]:
-    """Return the keys of a table's waiting rows."""
     return {key for (key,) in tx.execute("SELECT key FROM meshnode_waiting WHERE table_no = ?", (table_no,))}
 
 
@@ -40,7 +39,6 @@ def add(tx: Tx, table_no: int, key: bytes, events: Iterable[Rank], blob_no: int 
 
 
 def remove(tx: Tx, table_no: int, key: bytes) -> None:
-    """End a row's wait."""
     tx.execute("DELETE FROM meshnode_waiting WHERE table_no = ? AND key = ?", (table_no, key))
 
 

@@ -152,13 +152,11 @@ class _Tracked:
     unregister: weakref.finalize[Any, Any]
 
     def register(self) -> None:
-        """Register the connection's file."""
         inode = _inode(Path(self.execute("PRAGMA database_list").fetchone()[2]))  # type: ignore[attr-defined]
         _encrypted_here[inode] += 1
         self.unregister = weakref.finalize(self, _forget_encrypted, inode)
 
     def close(self) -> None:
-        """Close the connection and unregister its file."""
         super().close()  # type: ignore[misc]
         # A connection that failed to open, for example with a wrong key, was never registered.
         if hasattr(self, "unregister"):

@@ -93,12 +93,10 @@ class Tx:
         self.manifest_touched = False  # whether anything that store/tables/manifest.py copies has changed
 
     def execute(self, sql: str, parameters: Sequence[Any] = ()) -> Any:
-        """Run one statement and return its cursor."""
         self._fault(sql)
         return self._connection.execute(sql, parameters)
 
     def executemany(self, sql: str, rows: Iterable[Sequence[Any]]) -> Any:
-        """Run one statement for every row."""
         self._fault(sql)
         return self._connection.executemany(sql, rows)
 
@@ -370,7 +368,6 @@ class Database:
         self._key = key
 
     def close(self) -> None:
-        """Close the write connection."""
         with suppress(StoreError):
             self._check_files()
             # Unlocking lets SQLite checkpoint and delete the WAL, which it must not do to another writer's files.

@@ -26,7 +26,6 @@ class SiteNumbers:
         self._sites: dict[int, bytes] = {}
 
     def find(self, tx: Tx, site: bytes) -> int | None:
-        """Return the site's number, or None if it has none."""
         number = self._numbers.get(site)
         if number is None:
             row = tx.execute("SELECT no FROM meshnode_sites WHERE site = ?", (site,)).fetchone()
@@ -44,7 +43,6 @@ class SiteNumbers:
         return number
 
     def site_of(self, tx: Tx, number: int) -> bytes:
-        """Return the site id for an existing number."""
         site = self._sites.get(number)
         if site is None:
             site = bytes(tx.execute("SELECT site FROM meshnode_sites WHERE no = ?", (number,)).fetchone()[0])
@@ -127,7 +125,6 @@ class TableNumbers:
         return self._entries.get((schema, name))
 
     def numbered(self, tx: Tx, number: int) -> TableEntry:
-        """Return the entry for an existing table number."""
         return self.entry(
             tx, *tx.execute("SELECT schema, name FROM meshnode_tables WHERE no = ?", (number,)).fetchone()
         )
@@ -152,7 +149,6 @@ class TableNumbers:
         return [self.entry(tx, *row) for row in rows]
 
     def mark_registered(self, tx: Tx, entry: TableEntry, *, own_numbers: bool) -> None:
-        """Register a table for replication."""
         # Have the manifest rewritten, from which a damaged database is rebuilt.
         tx.manifest_touched = True
         number = self.number(tx, entry)

@@ -31,7 +31,6 @@ _PAIR: Final = struct.Struct(">QQ")
 
 
 def read(tx: Tx, name: str) -> Any:
-    """Return the value of `name`, or None if it is not set."""
     row = tx.execute("SELECT value FROM meshnode_meta WHERE name = ?", (name,)).fetchone()
     return row[0] if row else None
 
@@ -45,12 +44,10 @@ def read_bytes(tx: Tx, name: str) -> bytes:
 
 
 def write(tx: Tx, name: str, value: int | str | bytes) -> None:
-    """Set the value of `name`."""
     tx.execute("INSERT OR REPLACE INTO meshnode_meta (name, value) VALUES (?, ?)", (name, value))
 
 
 def remove(tx: Tx, name: str) -> None:
-    """Delete `name`."""
     tx.execute("DELETE FROM meshnode_meta WHERE name = ?", (name,))
 
 
@@ -65,7 +62,6 @@ def read_counter(tx: Tx, name: str) -> int:
 
 
 def read_clock(tx: Tx) -> Hlc:
-    """Return the saved HLC."""
     value = read(tx, CLOCK)
     if value is None:
         return ZERO
@@ -91,7 +87,6 @@ def read_stride(tx: Tx) -> Stride:
 
 
 def write_stride(tx: Tx, stride: Stride) -> None:
-    """Save the clock stride."""
     write(tx, STRIDE, _PAIR.pack(*stride))
 
 

@@ -81,7 +81,6 @@ def format_of(tx: Tx) -> int:
 
 
 def is_present(tx: Tx) -> bool:
-    """Return whether the database has meshnode's tables."""
     found = tx.execute("SELECT name FROM pragma_table_info('meshnode_meta', 'main')").fetchall()
     # The columns are checked too, since an application's table could have this name.
     return [name for (name,) in found] == ["name", "value"]

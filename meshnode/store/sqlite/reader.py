@@ -145,5 +145,4 @@ class Reader:
         self._connection.interrupt()
 
     def close(self) -> None:
-        """Close the connection."""
         self._connection.close()

@@ -32,17 +32,14 @@ _CANDIDATES: Final = """
 
 
 def entry(position: int, table_no: int, key_bytes: bytes) -> tuple[int, int, int]:
-    """Return the index entry of an event."""
     return position >> RANGE_BITS, _hash(table_no, key_bytes), position
 
 
 def add(tx: Tx, entries: Iterable[tuple[int, int, int]]) -> None:
-    """Store index entries."""
     tx.executemany("INSERT OR IGNORE INTO meshnode_log_rows VALUES (?, ?, ?)", entries)
 
 
 def has(tx: Tx, wanted: tuple[int, int, int]) -> bool:
-    """Return whether the index has this entry."""
     sql = "SELECT 1 FROM meshnode_log_rows WHERE range_no = ? AND row_hash = ? AND position = ?"
     return tx.execute(sql, wanted).fetchone() is not None
 

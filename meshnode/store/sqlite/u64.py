@@ -10,10 +10,8 @@ _SIGNED_END = 2**63
 
 
 def to_sql(value: int) -> int | bytes:
-    """Encode an unsigned 64-bit integer for storage."""
     return value if value < _SIGNED_END else value.to_bytes(8, "big")
 
 
 def from_sql(stored: int | bytes) -> int:
-    """Decode a stored unsigned 64-bit integer."""
     return stored if isinstance(stored, int) else int.from_bytes(stored, "big")

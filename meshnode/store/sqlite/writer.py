@@ -42,7 +42,6 @@ class Turns(Generic[J]):
         return len(self._own), sum(map(len, self._peers.values()))
 
     def add(self, job: J, lane: bytes | None) -> None:
-        """Append a job to its lane."""
         if lane is OWN:
             self._own.append(job)
         else:
@@ -58,7 +57,6 @@ class Turns(Generic[J]):
             del self._peers[lane]
 
     def peek(self) -> J:
-        """Return the next job without removing it."""
         return self._own[0] if self._is_own_turn() else next(iter(self._peers.values()))[0]
 
     def reset(self) -> None:
@@ -97,7 +95,6 @@ class Job(msgspec.Struct, frozen=True):
             return partial(self.future.set_exception, error)
 
     def run(self) -> None:
-        """Run the work and complete the future."""
         complete = self.attempt()
         complete()
 

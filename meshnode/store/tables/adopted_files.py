@@ -117,7 +117,6 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @cached_property
     def profile(self) -> Profile:
-        """The profile in effect."""
         return overlay(self.chosen.profile.with_renamed_tables(self._unknown_to_profile), self.flags)
 
     @property
@@ -276,7 +275,6 @@ def read_all(tx: Queryable, *, released: bool = False) -> list[AdoptedFile]:
 
 
 def find(tx: Queryable, home: Path, path: Path, *, released: bool = False) -> AdoptedFile | None:
-    """Return the adopted file at a path, or None."""
     return next(
         (each for each in read_all(tx, released=released) if (home / each.path).resolve() == path.resolve()), None
     )
@@ -320,7 +318,6 @@ def save(tx: Tx, path: str, options: FileOptions, state: FileState) -> AdoptedFi
 
 
 def save_state(tx: Tx, file_no: int, state: FileState) -> None:
-    """Replace a file's state."""
     tx.execute("UPDATE meshnode_files SET state = ? WHERE no = ?", (msgspec.msgpack.encode(state), file_no))
 
 

@@ -15,8 +15,6 @@ from meshnode.model.event import Cell, KeyValue
 
 
 class Affinity(StrEnum):
-    """The five column affinities."""
-
     INTEGER = "INTEGER"
     TEXT = "TEXT"
     BLOB = "BLOB"

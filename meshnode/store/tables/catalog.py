@@ -37,7 +37,6 @@ _decode = msgspec.msgpack.Decoder(Catalog).decode
 
 
 def read_now(tx: Tx) -> Catalog:
-    """Return the current catalog."""
     found = tx.execute(
         "SELECT rowid, CASE WHEN type = 'table' AND rootpage = 0 THEN 'virtual' ELSE type END, name, tbl_name, sql "
         "FROM main.sqlite_master WHERE name NOT LIKE 'sqlite#_%' ESCAPE '#'"
@@ -47,12 +46,10 @@ def read_now(tx: Tx) -> Catalog:
 
 
 def version_now(tx: Tx) -> int:
-    """Return SQLite's `schema_version`."""
     return int(tx.execute("PRAGMA main.schema_version").fetchone()[0])
 
 
 def read_seen(tx: Tx) -> Catalog | None:
-    """Return the catalog against which the tables were last checked, or None."""
     stored = meta.read(tx, _SEEN)
     try:
         return None if stored is None else _decode(stored)

@@ -41,7 +41,6 @@ def in_effect(tx: Tx, table_no: int | None, aliases: Mapping[str, str]) -> dict[
 
 
 def write(tx: Tx, table_no: int, declarations: Mapping[str, Declaration]) -> None:
-    """Replace a table's declarations."""
     meta.write(tx, _key(table_no), msgspec.msgpack.encode(declarations))
 
 

@@ -14,13 +14,10 @@ from meshnode.store.tables.renames import with_current_names
 
 
 def quote(name: str) -> str:
-    """Quote any name as an SQL identifier."""
     return '"' + name.replace('"', '""') + '"'
 
 
 class Column(msgspec.Struct, frozen=True):
-    """A column of a replicated table, as declared in SQLite."""
-
     name: str
     declared: str
     affinity: Affinity

@@ -18,8 +18,6 @@ _PREFIX: Final = "fetched_row_"  # in `meshnode_meta`; the rank of the delete fo
 
 
 class FetchedRow(msgspec.Struct, frozen=True, array_like=True):
-    """The result of asking for one row."""
-
     ranks: tuple[Rank, ...] = ()  # the events that the record is about
     whole: bool = False  # a member has supplied all of the row's last values
     sources: tuple[bytes, ...] = ()  # the members that have nothing to add
@@ -27,12 +25,10 @@ class FetchedRow(msgspec.Struct, frozen=True, array_like=True):
 
 
 def read(tx: Tx, tombstone: Rank) -> FetchedRow | None:
-    """Return the record of the row with this delete, or None."""
     return _decode_if_current(tx, meta.read(tx, _PREFIX + tombstone.hex()))
 
 
 def write(tx: Tx, tombstone: Rank, record: FetchedRow) -> None:
-    """Replace the record of the row with this delete."""
     meta.write(tx, _PREFIX + tombstone.hex(), msgspec.msgpack.encode(record))
 
 

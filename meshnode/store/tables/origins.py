@@ -25,7 +25,6 @@ _decode = msgspec.msgpack.Decoder(dict[int, Origin]).decode
 
 
 def read(tx: Tx) -> dict[int, Origin]:
-    """Return the origins by table number."""
     stored = meta.read(tx, ORIGINS)
     try:
         return {} if stored is None else _decode(stored)
@@ -34,5 +33,4 @@ def read(tx: Tx) -> dict[int, Origin]:
 
 
 def write(tx: Tx, origins: Mapping[int, Origin]) -> None:
-    """Replace the origins."""
     meta.write(tx, ORIGINS, msgspec.msgpack.encode(origins))

@@ -27,7 +27,6 @@ ALONE: Final = b""
 
 
 def by_table(rows: Iterable[RowId]) -> dict[int, list[bytes]]:
-    """Return the keys of these rows, by table."""
     keys: dict[int, list[bytes]] = {}
     for table_no, key in rows:
         keys.setdefault(table_no, []).append(key)
@@ -64,7 +63,6 @@ def add_first(tx: Tx, row: RowId, changeset: bytes) -> None:
 
 
 def add_table(tx: Tx, table_no: int) -> None:
-    """Queue every row of a table."""
     tx.files_touched = True
     tx.execute(
         "INSERT OR IGNORE INTO meshnode_pending (table_no, key, changeset)"
@@ -113,7 +111,6 @@ def of_file(tx: Tx, file_no: int) -> Iterable[RowId]:
 
 
 def rows_of(tx: Tx, changeset: bytes) -> list[RowId]:
-    """Return a changeset's queued rows."""
     # The second condition lets SQLite use the partial index on `changeset`.
     sql = "SELECT table_no, key FROM meshnode_pending WHERE changeset = ? AND changeset <> x''"
     return list(tx.execute(sql, (changeset,)))
@@ -151,5 +148,4 @@ def remove_alone(tx: Tx, rows: Iterable[RowId]) -> None:
 
 
 def remove(tx: Tx, rows: Iterable[RowId]) -> None:
-    """Take rows off the queue."""
     tx.executemany("DELETE FROM meshnode_pending WHERE table_no = ? AND key = ?", rows)

@@ -40,8 +40,6 @@ ROWS_COUNTED: Final = 10_000  # limit across all tables, because counting rows n
 
 
 class Row(NamedTuple):
-    """One live row."""
-
     key: dict[str, Any]
     columns: dict[str, Any]  # written values, and None for cleared columns
     key_bytes: bytes
@@ -60,8 +58,6 @@ class StoredRow(NamedTuple):
 
 
 class FeedEntry(NamedTuple):
-    """An entry of the change feed."""
-
     seq: int
     schema: str
     table: str
@@ -228,7 +224,6 @@ class Table:
 
 
 def key_of(key_bytes: bytes) -> dict[str, Any]:
-    """Decode a row key."""
     key: Any = cbor.decode_untrusted(key_bytes)
     return key  # type: ignore[no-any-return]
 

@@ -30,7 +30,6 @@ class RebuildBuffer:
         tx.execute(f"CREATE TABLE {self._table} (key BLOB PRIMARY KEY, merge BLOB) WITHOUT ROWID")
 
     def drop(self, tx: Tx) -> None:
-        """Drop the table."""
         tx.execute(f"DROP TABLE IF EXISTS {self._table}")
 
     def expect(self, tx: Tx, keys: Iterable[bytes]) -> None:
@@ -43,7 +42,6 @@ class RebuildBuffer:
         return None if found is None else _unpacked(found[0])
 
     def save(self, tx: Tx, key: bytes, merge: RowMerge) -> None:
-        """Save a row's state and values."""
         stored = _encode((merge.state.pack(), merge.values))
         tx.execute(f"INSERT OR REPLACE INTO {self._table} VALUES (?, ?)", (key, stored))  # noqa: S608
 

@@ -92,8 +92,6 @@ def written_cells(columns: Mapping[str, Cell]) -> Mapping[str, Cell]:
 
 
 class HeadReader:
-    """Reads the heads of one table's rows, within one transaction."""
-
     def __init__(self, tx: Tx, sites: SiteNumbers, table: ReplicatedTable, periods: Periods) -> None:
         self._tx = tx
         self._sites = sites

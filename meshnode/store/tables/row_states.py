@@ -45,7 +45,6 @@ def load_packed(tx: Tx, table_no: int, keys: Sequence[bytes]) -> list[PackedRow]
 
 
 def get(tx: Tx, table_no: int, key: bytes) -> RowState | None:
-    """Return one row's state, or None."""
     found = tx.execute("SELECT state FROM meshnode_rows WHERE table_no = ? AND key = ?", (table_no, key)).fetchone()
     return None if found is None else unpack_state(found[0])
 
@@ -148,7 +147,6 @@ def resurrected(tx: Tx, table_no: int) -> list[tuple[bytes, RowState]]:
 
 
 def withheld(tx: Tx, table_no: int) -> list[bytes]:
-    """Return the keys of the table's withheld rows."""
     found = tx.execute(
         "SELECT key FROM meshnode_rows WHERE table_no = ? AND reason IS NOT NULL ORDER BY key", (table_no,)
     )
@@ -156,7 +154,6 @@ def withheld(tx: Tx, table_no: int) -> list[bytes]:
 
 
 def any_withheld(tx: Tx, table_no: int) -> bool:
-    """Return whether the table has a withheld row."""
     found = tx.execute("SELECT 1 FROM meshnode_rows WHERE table_no = ? AND reason IS NOT NULL LIMIT 1", (table_no,))
     return found.fetchone() is not None
 

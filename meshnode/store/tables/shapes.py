@@ -40,7 +40,6 @@ _progress = msgspec.msgpack.Decoder(RebuildProgress).decode
 
 
 def shape_of(destination: ReplicatedTable) -> Shape:
-    """Return a table's current shape."""
     return Shape(
         [(column.name, _key_declaration(destination, column)) for column in destination.key],
         {column.name: _declaration(column) for column in destination.columns.values()},

@@ -46,7 +46,6 @@ def exist(tx: Tx, table_no: int) -> bool:
 
 
 def remove(tx: Tx, row: RowId) -> None:
-    """Delete a row's periods."""
     if meta.read(tx, _name(row)) is not None:
         meta.remove(tx, _name(row))
 

@@ -71,8 +71,6 @@ class MergedRow(msgspec.Struct, gc=False):
 
 
 class TableWriter:
-    """Writes a batch of rows to one table, setting `reason` on each row that is withheld."""
-
     def __init__(
         self,
         tx: Tx,

@@ -84,5 +84,4 @@ def is_plain_key(table: ReplicatedTable, key: Mapping[str, KeyValue]) -> bool:
 
 
 def _is_id(value: object) -> bool:
-    """Return whether a value is an integer that fits SQLite's 64 bits."""
     return type(value) is int and -_INT_MAX - 1 <= value <= _INT_MAX

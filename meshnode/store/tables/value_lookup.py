@@ -79,7 +79,6 @@ def waiting_events(tx: Tx, sites: SiteNumbers, table_no: int, key: bytes) -> lis
 
 
 def lookup_event(tx: Tx, sites: SiteNumbers, rank: Rank) -> Event | None:
-    """Return the event with this rank, or None if it is not in the log."""
     site_no = sites.find(tx, rank[SITE_OF_RANK])
     if site_no is None:
         return None

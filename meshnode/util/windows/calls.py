@@ -32,7 +32,6 @@ if sys.platform == "win32":
 
     @contextmanager
     def closing_handle(handle: wintypes.HANDLE) -> Iterator[wintypes.HANDLE]:
-        """Close a handle after the block."""
         try:
             yield handle
         finally:

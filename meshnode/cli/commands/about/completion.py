@@ -25,7 +25,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print the script, or the candidates that it requests."""
     if options.words is not None:  # a hidden option: the script calls back with, for example, `--words tables`
         from meshnode.cli.completion.words import completion_words
 

@@ -21,7 +21,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print the help or write the pages."""
     if options.man is not None:
         if options.words:
             raise UsageError("--man writes all pages and cannot be combined with a command")

@@ -32,7 +32,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Write the backup and describe it."""
     from meshnode.features.backup.backup import backup
 
     if options.file == "-":
@@ -65,7 +64,6 @@ def _print(view: BackupView) -> None:
 
 
 def adopted_lines(paths: Sequence[str]) -> str:
-    """Return a line for each adopted file."""
     return "".join(f"Adopted file: {printable(path)}\n" for path in paths)
 
 
@@ -86,13 +84,11 @@ def add_passphrase_flag(parser: argparse.ArgumentParser) -> None:
 
 
 def backup_passphrase(options: argparse.Namespace) -> str | None:
-    """Read `--backup-passphrase-fd`, if it was given."""
     number = options.backup_passphrase_fd
     return None if number is None else read_descriptor(number, "--backup-passphrase-fd")
 
 
 def describe(view: BackupView) -> str:
-    """Name the device in a backup."""
     return f"{printable(view.name)!r} (site {view.short}, {pluralize(view.events, 'event')})"
 
 

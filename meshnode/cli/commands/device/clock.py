@@ -25,7 +25,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Show or repair the clock."""
     view = connect.run_with(connect.open_for_inspection(options), lambda node: node.clock())
     result: ClockStatus | ClockRepair = view
     if options.repair:

@@ -20,7 +20,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Compact the log and print the report."""
     if options.table is not None:
         parse_table(options.table)  # reject an invalid name before opening the node
     print_report(connect.write(options, "compact", lambda node: node.compact(options.table)), options.output)

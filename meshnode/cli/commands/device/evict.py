@@ -31,7 +31,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Evict the events and print the report."""
     parse_table(options.table)  # reject an invalid name before opening the node
     before_ms = parse_time(options.before)
     report = connect.write(

@@ -23,7 +23,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Forget the row and print the report."""
     report = connect.run(_forget(options))
     print_one(report, options.output)
     for copy in report.copies:

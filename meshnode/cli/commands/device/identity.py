@@ -69,7 +69,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Run the subcommand and print its result."""
     action: Action = {
         "protect": _protect,
         "unprotect": _unprotect,

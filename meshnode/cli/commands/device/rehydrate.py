@@ -14,7 +14,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Request the history."""
     parse_table(options.table)  # reject an invalid name before opening the node
     print_one(connect.write(options, "rehydrate", lambda node: node.rehydrate(options.table)), options.output)
     return 0

@@ -40,7 +40,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Restore the backup and describe the result."""
     from meshnode.features.backup.restore import restore
 
     with step_progress() as report:

@@ -42,7 +42,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Run the benchmark and print the results."""
     from meshnode.bench.plan import FULL, QUICK
     from meshnode.bench.runner import measure, select_scenarios
     from meshnode.util.gc_tuning import tune_gc

@@ -27,7 +27,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Check or repair the database and print the report."""
     if options.rejoin and not options.repair:
         raise UsageError("--rejoin needs --repair")
     report = connect.run(_repair(options, _invite(options)) if options.repair else _check(options))

@@ -36,7 +36,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Run the vectors and print the results."""
     results = run_folder(Path(options.folder))
     if options.output in ("json", "jsonl"):
         print(json_line(results))
@@ -63,7 +62,6 @@ def run_folder(folder: Path) -> dict[str, VectorReport]:
 
 
 def run_file(file: Path) -> VectorReport:
-    """Run one vector file."""
     report = VectorReport()
     if file.name not in _RUNNERS:
         report.fail(f"no runner for this file; supported files: {', '.join(_RUNNERS)}")

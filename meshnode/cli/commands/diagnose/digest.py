@@ -15,7 +15,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print the digests."""
     print_many(connect.run(_digest(options)), options.output, ("table", "digest", "rows"))
     return 0
 

@@ -38,7 +38,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Run the checks and print the findings."""
     select_checks(options.checks)  # reject an unknown name before opening the node
     with status_line() as show:
         report = connect.run(_doctor(options, lambda name: show(name and f"checking {name} …")))

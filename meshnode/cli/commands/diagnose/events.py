@@ -43,7 +43,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print the matching events."""
     if options.limit is not None and options.limit < 0:
         raise UsageError("--limit must not be negative")
     if options.bytes and options.output not in ("json", "jsonl"):

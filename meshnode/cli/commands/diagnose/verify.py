@@ -34,7 +34,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Compare with the peer and print the differences."""
     if options.table is not None:
         parse_table(options.table)  # reject an invalid name before opening the node
     report = connect.run(_verify(options))

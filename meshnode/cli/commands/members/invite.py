@@ -63,7 +63,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Create an invite, or run the given action."""
     if options.action is not None:
         if options.role is not None:
             raise UsageError(f"--role applies only to a new invite, not to `invite {options.action}`")
@@ -75,7 +74,6 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _answer(options: argparse.Namespace) -> None:
-    """Approve or deny the pending device that the command line names."""
     if options.named is None:
         raise UsageError(f"invite {options.action} needs a device; `meshnode status` shows pending requests")
     approve = options.action == "approve"
@@ -179,7 +177,6 @@ async def _no_answer() -> bool | None:
 
 
 def candidate_label(who: CandidateView) -> str:
-    """Name a device that wants to join."""
     return f"{printable(repr(who.name))} (site {who.short})"
 
 

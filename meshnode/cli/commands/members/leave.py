@@ -18,7 +18,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Ask for confirmation, then leave the mesh."""
     sole_authority = only_authority(connect.read(options, lambda node: node.members()))
     warning = f" {LAST_AUTHORITY_WARNING}" if sole_authority is not None and sole_authority.own else ""
     require_yes(options, f"Leave the mesh permanently? This device can rejoin only with a new identity.{warning}")

@@ -20,7 +20,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print the members."""
     views = connect.read(options, lambda node: node.members())
     if options.output in ("json", "jsonl"):
         print_many(views, options.output)
@@ -32,7 +31,6 @@ def run(options: argparse.Namespace) -> int:
 
 
 def print_acknowledgements(view: MemberView | RecordView) -> None:
-    """Print which members have acknowledged a device's retirement and which have not."""
     subject = f"Retirement of {printable(view.name)!r} ({view.short})"
     if view.acknowledged:
         print(f"{subject} acknowledged by: {printable(', '.join(view.acknowledged))}.")

@@ -39,7 +39,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """List nearby devices, or open this one to pairing."""
     if not (math.isfinite(options.minutes) and 0 < options.minutes <= _LONGEST_MINUTES):
         raise UsageError(f"--minutes takes a number above 0 and at most {_LONGEST_MINUTES}")
     if not (math.isfinite(options.seconds) and 0 < options.seconds <= 60):

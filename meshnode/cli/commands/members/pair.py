@@ -22,7 +22,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Pair with the device."""
     from meshnode.features.pairing.nearby_guest import pair_nearby
 
     check_timeout(options)

@@ -40,7 +40,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Ask for confirmation, then retire the device."""
     at_ms = None if options.at is None else parse_time(options.at)
     views = connect.read(options, lambda node: node.members())
     member = find_member_view(options.site, views)

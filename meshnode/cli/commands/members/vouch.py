@@ -21,7 +21,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Vouch for the device."""
     view = connect.write(
         options, "vouch", lambda node: node.vouch(options.site, name=options.name, **recovery_from_options(options))
     )

@@ -23,7 +23,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Request a sign-in URL and open it."""
     view = connect.run(_open(options))
     if options.output in ("json", "jsonl"):
         print_one(view, options.output)

@@ -27,7 +27,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Search the network and print the results."""
     found = connect.run(_discover(options, _seconds(options.seconds)))
     if options.output == "json":
         print_one(found, options.output)
@@ -110,7 +109,6 @@ def _print(found: DiscoverView, unreachable: str) -> None:
 
 
 def _empty_reason(found: DiscoverView) -> str:
-    """Explain why no device was found."""
     if found.deaf:  # why announcements cannot be received
         return f"Could not search the network: {printable(found.deaf)}."
     if found.own:  # receiving its own announcement shows that multicast works

@@ -19,7 +19,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print the counter of each site."""
     print_many(connect.read(options, lambda node: node.frontier(options.peer)), options.output, _COLUMNS)
     if options.output not in ("json", "jsonl"):
         print("Ordering evidence only: these counters do not measure trust or sync progress.", file=sys.stderr)

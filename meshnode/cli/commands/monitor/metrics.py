@@ -21,7 +21,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print the metrics."""
     metrics = connect.read(options, lambda node: node.metrics())
     if options.output is None:
         sys.stdout.write(exposition(metrics))

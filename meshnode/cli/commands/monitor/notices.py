@@ -35,7 +35,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """List, follow or acknowledge notices."""
     if options.action:
         has_one_selection = bool(options.ids) != options.all
         if not has_one_selection or options.follow or options.kind:

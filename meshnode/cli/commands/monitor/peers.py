@@ -21,7 +21,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print the peers."""
     peers = connect.read(options, lambda node: node.peers())
     if options.output not in ("json", "jsonl"):
         peers.sort(key=lambda peer: peer.retired)

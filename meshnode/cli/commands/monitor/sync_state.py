@@ -19,7 +19,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print the delivery state."""
     states = connect.read(options, lambda node: node.sync_state(options.peer))
     if options.output in ("json", "jsonl"):
         print_many(states, options.output)

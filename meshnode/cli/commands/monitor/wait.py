@@ -32,7 +32,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Wait, then report any members that are behind."""
     if not math.isfinite(options.timeout) or options.timeout < 0:
         raise UsageError("--timeout takes a number of seconds")
     result = connect.run(_wait(options))

@@ -19,7 +19,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Create the mesh and print the next steps."""
     created, words = connect.run(_create(options))
     if options.output in ("json", "jsonl"):
         print_one(created, options.output)

@@ -43,7 +43,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Pair with the inviter."""
     check_timeout(options)
     text, from_stdin = invite_text(options)
     invite = parse_invite_untrusted(text)
@@ -62,7 +61,6 @@ def run(options: argparse.Namespace) -> int:
 
 
 def add_join_flags(parser: argparse.ArgumentParser, whom: str, seconds: int) -> None:
-    """Declare the flags shared by `join` and `pair`."""
     parser.add_argument("--name", default="", help="device name shown to other members (default: the hostname)")
     parser.add_argument(
         "--timeout",
@@ -82,7 +80,6 @@ def add_join_flags(parser: argparse.ArgumentParser, whom: str, seconds: int) -> 
 
 
 def check_timeout(options: argparse.Namespace) -> None:
-    """Raise UsageError unless --timeout is positive and finite."""
     if not math.isfinite(options.timeout) or options.timeout <= 0:
         raise UsageError("--timeout takes a number of seconds above 0")
 

@@ -69,7 +69,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Run the subcommand with the system's tools."""
     return act(options, manager_of(options.manager), run_tool)
 
 
@@ -100,7 +99,6 @@ def act(options: argparse.Namespace, manager: Manager, tool: ToolRunner) -> int:
 
 
 def manager_of(name: str) -> Manager:
-    """Return the named service manager for the current user."""
     user_home = Path.home()
     if name == "launchd":
         from meshnode.cli.service.launchd import Launchd

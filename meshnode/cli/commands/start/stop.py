@@ -21,7 +21,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Stop the node."""
     stopped = connect.run(_stop(options))
     print_result({"stopped": stopped}, options.output, "The node has stopped." if stopped else "No node is running.")
     return 0

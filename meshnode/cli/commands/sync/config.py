@@ -80,7 +80,6 @@ def _action(actions: Any, name: str, summary: str) -> argparse.ArgumentParser:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Run the subcommand."""
     if options.action == "show":
         return _show(options)
     if options.action == "check":
@@ -126,7 +125,6 @@ async def _view(options: argparse.Namespace) -> ConfigView:
 
 
 def _offline_config(home: Home) -> SettingsService:
-    """Return the settings service of a stopped node."""
     from meshnode.features.settings.service import file_settings
 
     return file_settings(home)

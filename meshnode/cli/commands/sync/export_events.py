@@ -36,7 +36,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Write the bundle and print a summary."""
     if options.file != "-":
         view = connect.run(_export(options, Path(options.file), force=options.force))
         print_result(view, options.output, _text(view))

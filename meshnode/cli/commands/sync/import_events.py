@@ -25,7 +25,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Import the bundle and print a summary."""
     if options.file == "-":
         from meshnode.home.spool import cannot_spool, spool_folder, write_spool
 

@@ -33,7 +33,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Show or change the policy."""
     if options.action == "show":
         policy = connect.read(options, lambda node: node.policy())
     else:

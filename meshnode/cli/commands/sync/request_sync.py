@@ -21,7 +21,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Queue the requests and print them."""
     if options.table is not None:
         parse_table(options.table)  # reject an invalid name before opening the node
     receipt = connect.write(options, "request-sync", lambda node: node.request_sync(options.peer, table=options.table))

@@ -57,7 +57,6 @@ def _action(
 
 
 def run(options: argparse.Namespace) -> int:
-    """Add, save or download the attachment, and describe it."""
     if options.action == "add":
         attachment = connect.run(_add(options))
     else:

@@ -80,7 +80,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """List conflicts, or show, resolve or acknowledge them."""
     if options.action is None:
         _print_list(options)
     elif options.action == "show":

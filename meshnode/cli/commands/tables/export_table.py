@@ -30,7 +30,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Export the table and print how many rows were written."""
     export = _to_stdout if options.file == "-" else _to_file
     connect.run_with(connect.open_for_rows(options, "export"), lambda operations: export(operations, options))
     return 0

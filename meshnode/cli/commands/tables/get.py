@@ -31,7 +31,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print the row or its explanation."""
     found = connect.run(_get(options))
     if found is None:
         raise NotFoundError(f"no row {' '.join(options.fields)} in table {options.table}")

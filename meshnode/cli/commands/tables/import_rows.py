@@ -54,7 +54,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Import the file and print how many rows were written and refused."""
     source_name = "standard input" if options.file == "-" else options.file
     result = connect.run(_import(options, source_name))
     for each in (*result.warnings, *result.problems):

@@ -23,7 +23,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Write the row."""
     receipt = connect.run(_put(options))
     print_warnings(receipt.warnings)
     if options.output in ("json", "jsonl"):

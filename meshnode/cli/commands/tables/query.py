@@ -19,7 +19,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def add_timeout(parser: argparse.ArgumentParser, action: str) -> None:
-    """Declare --timeout."""
     parser.add_argument(
         "--timeout",
         type=float,
@@ -30,7 +29,6 @@ def add_timeout(parser: argparse.ArgumentParser, action: str) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print the result."""
     result = connect.read(options, lambda node: node.run_query(options.sql, timeout_s=options.timeout))
     print_many(result.rows, options.output, result.columns)
     return 0

@@ -18,7 +18,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Release the database and print the affected tables."""
     path = None if options.database is None else Path(options.database).absolute()
     view = connect.write(options, "release", lambda node: node.release_file(path))
     if options.output in ("json", "jsonl"):

@@ -16,7 +16,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Delete the row."""
     receipt = connect.run(_remove(options))
     if options.output in ("json", "jsonl"):
         print_one(receipt, options.output)

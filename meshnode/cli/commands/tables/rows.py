@@ -38,7 +38,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print the rows."""
     if options.limit is not None and options.limit < 0:
         raise UsageError("--limit must not be negative")
     connect.run(_rows(options))

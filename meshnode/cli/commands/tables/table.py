@@ -92,7 +92,6 @@ def _add_merge_option(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Run the subcommand."""
     # Reject an invalid name or class before opening the node.
     if options.action != "list":
         parse_table(options.table)

@@ -20,7 +20,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print changes until interrupted."""
     if options.since is not None and options.since < 0:
         raise UsageError("--since must not be negative")
     connect.run(_watch(options))

@@ -24,8 +24,6 @@ THIN: Final = 1.5  # line width of an idle connection
 
 @dataclass(frozen=True, slots=True)
 class Canvas:
-    """The dimensions of one version of the diagram."""
-
     name: str
     width: int
     height: int
@@ -41,8 +39,6 @@ NARROW: Final = Canvas("narrow", 340, 340, few=6, label=11, ring_label=8)
 
 @dataclass(frozen=True, slots=True)
 class Spot:
-    """A member's position and label."""
-
     x: float
     y: float
     name: str
@@ -57,8 +53,6 @@ class Spot:
 
 @dataclass(frozen=True, slots=True)
 class Edge:
-    """The line between this node and a member."""
-
     x1: float
     y1: float
     x2: float
@@ -74,8 +68,6 @@ class Edge:
 
 @dataclass(frozen=True, slots=True)
 class Picture:
-    """A complete diagram."""
-
     name: str
     width: int
     height: int

@@ -12,8 +12,6 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class ListPage(Generic[T]):
-    """One page of a list."""
-
     items: Sequence[T]
     previous: str  # a URL, or empty
     next: str

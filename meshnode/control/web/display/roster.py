@@ -21,7 +21,6 @@ ROLE_DESCRIPTIONS: Final = {
 
 
 def member_state(member: MemberView) -> State:
-    """Return a member's connection state."""
     if member.retired:
         return State("idle", "retired")
     if member.own:
@@ -43,7 +42,6 @@ def rank_of(member: MemberView) -> str:
 
 
 def own_of(members: Sequence[MemberView]) -> MemberView | None:
-    """Return this device, or None if it is not a member."""
     return next((each for each in members if each.own), None)
 
 
@@ -92,5 +90,4 @@ def is_only_authority(members: Sequence[MemberView]) -> bool:
 
 
 def find_member(members: Sequence[MemberView], site: str) -> MemberView | None:
-    """Return the member with this site id, or None."""
     return next((each for each in members if each.site == site), None)

@@ -9,8 +9,6 @@ from meshnode.api.views.common import Status
 
 @dataclass(frozen=True, slots=True)
 class SiteLabel:
-    """The name and ids shown for a site."""
-
     site: str
     short: str
     name: str
@@ -18,8 +16,6 @@ class SiteLabel:
 
 
 class SiteLabels:
-    """Labels indexed by site id."""
-
     def __init__(self, status: Status) -> None:
         own = SiteLabel(status.site, status.short, status.name, own=True)
         self.all = [own, *(SiteLabel(peer.site, peer.short, peer.name) for peer in status.peers)]

@@ -65,7 +65,6 @@ def size(number: float) -> str:
 
 
 def rate(number: float) -> str:
-    """Format bytes per second."""
     return f"{size(number)}/s"
 
 

@@ -33,8 +33,6 @@ _BADGES: Final = {PASS: "good", WARN: "warn", FAIL: "bad"}
 
 @dataclass(frozen=True, slots=True)
 class CheckRow:
-    """One check in the list."""
-
     name: str
     result: CheckResult | None  # None until it has run
     current: bool  # running now
@@ -94,7 +92,6 @@ def summary_of(doctor: DoctorRunner) -> str:
 
 
 async def _run(web: Web, request: Request, form: Form) -> Response:
-    """Start the check that the form names, or all checks if it names none."""
     name = form.get("check", "")
     if not web.doctor.begin([name] if name else []):
         return action_response(web, request, "Checks are already running. Results appear here.", back="/doctor")

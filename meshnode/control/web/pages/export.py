@@ -38,7 +38,6 @@ class Download(StreamingResponse):
         self._rest = rest
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Send the file."""
         async with aclosing(self._rest):  # type: ignore[type-var]
             await super().__call__(scope, receive, send)
 

@@ -31,8 +31,6 @@ _WHY: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Attention:
-    """An entry in the "Needs attention" list."""
-
     kind: str  # bad, warn, info
     text: str
 

@@ -27,8 +27,6 @@ PATH: Final = "/notices"
 
 @dataclass(frozen=True, slots=True)
 class NoticeLine:
-    """A notice, formatted for display."""
-
     view: NoticeView
     kind: NoticeHelp
     name: str  # the device concerned, if any

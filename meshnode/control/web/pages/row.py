@@ -57,8 +57,6 @@ async def _history(web: Web, query: Query) -> Context:
 
 @dataclass(frozen=True, slots=True)
 class Authorship:
-    """The author and time of a write."""
-
     by: SiteLabel
     ms: int
     logical: int
@@ -67,8 +65,6 @@ class Authorship:
 
 @dataclass(frozen=True, slots=True)
 class DisplayedCell:
-    """One column of a row, formatted for display."""
-
     name: str
     mark: str
     state: str
@@ -135,7 +131,6 @@ def _cell(query: Query, cell: CellView, labels: SiteLabels, room: int) -> Displa
 
 
 def _authorship(clock: ClockView | None, labels: SiteLabels) -> Authorship | None:
-    """Return the author and time of a write, or None if there is no such write."""
     return None if clock is None else Authorship(labels.of(clock.site), *clock.hlc, clock.event)
 
 

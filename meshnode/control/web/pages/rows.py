@@ -34,8 +34,6 @@ PATH: Final = "/tables/rows"
 
 @dataclass(frozen=True, slots=True)
 class DisplayedRow:
-    """One row of the page."""
-
     mark: str
     href: str  # empty if the key is too long for a URL
     cells: list[DisplayValue]

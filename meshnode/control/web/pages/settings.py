@@ -26,8 +26,6 @@ _json: Final = partial(json.dumps, ensure_ascii=False)
 
 @dataclass(frozen=True, slots=True)
 class SettingField:
-    """A setting as a form field."""
-
     view: SettingView
     control: str
     text: str  # the value to edit: the one after a restart, if that differs
