@@ -1,6 +1,6 @@
 """Describes how far this node and its peers are behind (SSP/1 §14.2).
 
-A *group* is one author's events in one table. Its *gap* is the time between the watermarks of two devices.
+A group's *gap* is the time between the watermarks of two devices.
 """
 
 from __future__ import annotations

@@ -1,15 +1,12 @@
 """Find the edits that a cell's winner lacks, so that its merge rule can apply them (profile §27.6).
 
 Merging two heads against a common ancestor is not enough: merges get merged again, and an edit would count twice. So
-writes name their *parents*. An *edit* names the write whose value it changed. A *write-back*, which stores the result
-of a merge, names the latest edits in it. Following those links from a losing head, as far as the winner's ancestry,
-gives each missing edit exactly once.
+writes name their *parents*. An edit names the write whose value it changed. A write-back names the latest edits in it.
+Following those links from a losing head, as far as the winner's ancestry, gives each missing edit exactly once.
 
 Any other write, such as an insert, a migration or the resolution of a conflict, sets a value rather than changing one.
 Nothing is merged across it, unless both sides have set the same value, and that is not a sum which may hold an
 increment.
-
-A write *includes* the earlier ones that its author had seen. A *head* is a write that no other includes.
 """
 
 from __future__ import annotations

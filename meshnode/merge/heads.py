@@ -1,8 +1,7 @@
 """Find a row's conflicts from the ancestry of its events (profile §27.4).
 
-A write *includes* the version of a cell that its author was looking at, and all that this version included. A cell's
-*heads* are the writes that no other includes. The merge shows the last writer, so any other head with another value
-has lost without being seen:
+A write includes the version of a cell that its author was looking at, and all that this version included. The merge
+shows the last writer, so any other head with another value has lost without being seen:
 
 | A head that                                     | Is in conflict with | About    |
 |-------------------------------------------------|---------------------|----------|
@@ -11,9 +10,9 @@ has lost without being seen:
 | Lost to a delete                                | The delete          | The row  |
 | Won, and the delete below it is a head as well  | The delete          | The row  |
 
-A write's *claims* say what it includes in each column, and a delete counts as a write to every column. An *annotation*
-is an event that changes no cell. It holds the claims of a delete (as that delete's *carrier*), a value that had lost
-before it was signed, or a decision to keep the winner, with its value. A *write-back* stores a merge rule's result.
+A delete counts as a write to every column. An *annotation* is an event that changes no cell. It holds the claims of a
+delete (as that delete's *carrier*), a value that had lost before it was signed, or a decision to keep the winner, with
+its value.
 
 Inclusion is transitive, so the result is the same for any set of events that has the heads. That lets every device
 agree, whatever it has compacted. A write without ancestry counts as including all earlier ones, and is never listed as
@@ -75,10 +74,7 @@ class Write(msgspec.Struct, eq=False):
         return claim.parents if claim and claim.is_write_back and claim.parents else (self.rank[:CLOCK_BYTES],)
 
     def adds_nothing_to(self, other: Write, column: str) -> bool:
-        """Return whether nothing is lost if a concurrent write is shown instead of this one.
-
-        `other` is the concurrent write. An *edit* is a write whose change the column's merge rule can apply.
-        """
+        """Return whether nothing is lost if a concurrent write is shown instead of this one."""
         if column not in self.cells:
             return True
         if self.kind is Kind.ANNOTATION and other.rank in self.included(column):  # it may be a decision to keep `other`

@@ -1,7 +1,7 @@
 """Merge events into a row: per-column last-writer-wins, bounded by the tombstone (SSP/1 §13.1 to §13.3, profile §5).
 
-The state keeps only the ranks that can still matter. A column ranked below the tombstone is dropped (*cleared*), since
-the tombstone alone defeats late writes below it. A row therefore exists exactly if it has a rank above its tombstone.
+The state keeps only the ranks that can still matter. A column ranked below the tombstone is dropped, since the
+tombstone alone defeats late writes below it. A row therefore exists exactly if it has a rank above its tombstone.
 Columns ranked above a delete keep their ranks, so resurrecting a row needs no rebuild from the log.
 """
 

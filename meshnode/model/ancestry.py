@@ -1,11 +1,10 @@
 """How an event says which earlier writes it replaces (profile §27).
 
-For each column, an event *includes* a set of earlier writes, given as ranges of each author's clock. That is a version
-vector with exceptions: a gap between two ranges holds a write that the author had not seen.
+For each column, the included writes are given as ranges of each author's clock. That is a version vector with
+exceptions: a gap between two ranges holds a write that the author had not seen.
 
 Most events include just their author's earlier writes. That is the default and takes no bytes, so a site announces the
-*periods* in which its events have ancestry. An event's statement of what it includes is its *claim*. Any claim but the
-default travels in one extra cell. A *reading* is an HLC value as one integer.
+*periods* in which its events have ancestry. Any claim but the default travels in one extra cell.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Check whether a membership record would take effect before signing it, and find who could sign it (profile §9).
 
-A record's *subject* is the site that it is about. Only present and former authorities have a `path`, the chain of
-promotions from the founder, which is the recovery key. The path that sorts first is senior.
+A record's *subject* is the site that it is about. `membership.py` explains paths and seniority.
 """
 
 from __future__ import annotations

@@ -12,8 +12,6 @@ decide between records. Seniority does:
 
 A retirement lists the records of the retired site that it *honours*. No other counts, even if it is dated before the
 cutoff, so a retired authority cannot admit a device by backdating.
-
-A *vouch* admits a site. A *void* cancels what its signer dated while its clock was ahead (profile §16).
 """
 
 from __future__ import annotations

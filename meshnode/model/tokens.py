@@ -1,7 +1,7 @@
 """The names under which birth tokens replicate (profile §5.10).
 
-SQLite numbers rows on each device, so two devices can give different rows one id. The replicated key of such a table is
-the id together with a *token* that is chosen when the row is created. Users see neither the token nor these names.
+SQLite numbers rows on each device, so two devices can give different rows one id. The replicated key of such a table
+therefore has a token, chosen when the row is created. Users see neither the token nor these names.
 """
 
 from __future__ import annotations

@@ -77,10 +77,7 @@ class Transports:
         timeout: float | None = None,  # noqa: ASYNC109 - applies to QUIC, where the addresses of one host share it
         on_proven: Callable[[], None] | None = None,
     ) -> Link:
-        """Connect over the address's transport. Raises TransportError, with the close code if there was one.
-
-        `on_proven` is called once the peer is authenticated.
-        """
+        """Connect over the address's transport. Raises TransportError, with the close code if there was one."""
         if isinstance(address, IrohAddress) and self.iroh is not None:
             return await self.iroh.dial(address, alpn=alpn, expect_site=expect_site, on_proven=on_proven)
         if isinstance(address, Address) and self.quic is not None:

@@ -62,8 +62,8 @@ def table_view(
 ) -> TableView:
     """Describe one registered table, counting up to `rows_counted` rows.
 
-    For the table numbers in `in_files`, also count the *hidden* rows: those that the adopted file cannot show. Adopted
-    tables get no warnings about column types, which their application has chosen.
+    For the table numbers in `in_files`, also count the hidden rows. Adopted tables get no warnings about column types,
+    which their application has chosen.
     """
     # Events below the horizon may have been evicted. It is zero if the table has none.
     horizon = (entry.horizon.physical, entry.horizon.logical) if any(entry.horizon) else None

@@ -1,8 +1,4 @@
-"""The values exchanged between a session and the delivery store: streams, staged frames and acks (profile §8).
-
-A stream is the numbered frames of one *epoch*. A frame is *staged* (stored) before it is sent, and *settled* by its
-ack.
-"""
+"""The values exchanged between a session and the delivery store: streams, staged frames and acks (profile §8)."""
 
 from __future__ import annotations
 

@@ -243,10 +243,7 @@ class LiveResponse(Response):
 
 
 class Throttle:
-    """Rate-limits the fragments of one stream and suppresses unchanged ones.
-
-    `seen` arguments count how often each trigger has fired.
-    """
+    """Rate-limits the fragments of one stream and suppresses unchanged ones."""
 
     def __init__(self, fragments: Sequence[LiveFragment]) -> None:
         self._fragments = fragments

@@ -3,8 +3,8 @@
 Each page is committed together with its position, so the app resumes correctly after a crash. Commits are not synced to
 disk, because the node resends whatever a power failure loses. Other tables in the file belong to the app.
 
-A *snapshot* is a full copy of the rows. `page.rows` says which part of one a page is, and is empty in a page of
-changes. The copy is *erasing* from when the node erases a row until a snapshot has shown which row that was.
+`page.rows` says which part of a snapshot a page is, and is empty in a page of changes. The copy is *erasing* from when
+the node erases a row until a snapshot has shown which row that was.
 """
 
 from __future__ import annotations

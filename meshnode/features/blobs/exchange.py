@@ -1,6 +1,5 @@
 """Run the blob tasks of every connection: serving, fetching and confirming (profile §24.3).
 
-A blob is the content of a large value or attachment. A peer *confirms* one by answering that it no longer needs it.
 `offered` is the peer's table scope and protocol features.
 """
 

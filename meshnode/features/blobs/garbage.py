@@ -1,6 +1,6 @@
 """Remove the blobs that nothing refers to any more.
 
-A blob's *address* is its hash and size. One without a hash is being uploaded, or is partly removed.
+A blob without a hash is being uploaded, or is partly removed.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Read, verify and store the parts in which a blob travels, on a connection or in a bundle.
 
-Part 0 lists the digests of the chunks, and part N is chunk N - 1. A blob's *address*, its hash and size, verifies the
-digests, and they verify the chunks.
+A blob's address verifies the digests in part 0, and they verify the chunks.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Work out which blobs a row needs, as opposed to those that only its history refers to.
-
-A *waiting* value belongs to a logged event that is not merged into its row until its content has arrived.
-"""
+"""Work out which blobs a row needs, as opposed to those that only its history refers to."""
 
 from __future__ import annotations
 

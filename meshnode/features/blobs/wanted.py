@@ -1,6 +1,6 @@
 """Decide which missing blobs this node downloads, and which of them `wait` waits for.
 
-A *blob* is the content of a large value or an attachment. It has a `problem` if its download has stalled.
+A blob has a `problem` if its download has stalled.
 """
 
 from __future__ import annotations

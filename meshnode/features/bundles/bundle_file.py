@@ -46,10 +46,7 @@ class Input(Protocol):
 
 
 class BundleReader:
-    """An open bundle. Not thread-safe. Raises NotFoundError or UsageError if the file cannot be opened.
-
-    The *seal* is the last frame: the writer's signature over the digest of everything before it.
-    """
+    """An open bundle. Not thread-safe. Raises NotFoundError or UsageError if the file cannot be opened."""
 
     def __init__(self, path: Path, file: Input | None = None) -> None:
         self.path = path

@@ -1,8 +1,6 @@
 """Carry blobs in a bundle, and the list of those that its writer wants (profile §24.4).
 
 Both travel in extra `introduce` frames before the real one. A reader without blobs keeps only the last of those.
-
-A *blob* is a large value or an attachment. Its *parts* are its list of chunk hashes and its chunks.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Find the future-dated data in a store, and decide whether it is safe to reissue without asking (profile §16).
-
-To *reissue* an event or membership record is to sign it again with a corrected date, and void the original.
-"""
+"""Find the future-dated data in a store, and decide whether it is safe to reissue without asking (profile §16)."""
 
 from __future__ import annotations
 

@@ -1,8 +1,4 @@
-"""Recover from a clock that was ahead: void and reissue what it dated, and rewind the HLC (profile §16).
-
-Peers reject future-dated events and membership records. *Reissuing* signs them again with corrected dates, and a *void*
-record cancels the originals by their range of HLC values, or *readings*.
-"""
+"""Recover from a clock that was ahead: void and reissue what it dated, and rewind the HLC (profile §16)."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
 """Decide which peers to dial, at which addresses and when. No I/O (profile §7.5, §11).
 
-A target is a member site, or a static peer address whose site may be unknown. Each target has its own exponential
-backoff with full jitter, so that a mesh does not reconnect all at once after an outage. New information about a target
-resets its backoff.
+Each target has its own exponential backoff with full jitter, so that a mesh does not reconnect all at once after an
+outage. New information about a target resets its backoff.
 
 When two members see each other, the larger site id *yields*: it waits a moment for the other to dial. With more members
 than `max_links`, a node prefers its neighbours on the *ring* of sorted site ids. A target's `name` is its site id or
@@ -49,8 +48,7 @@ class _Occupancy(msgspec.Struct, frozen=True):
 class DialPlan:
     """The state of every target. Time and randomness are arguments.
 
-    A target has three kinds of address: `seen` in an mDNS announcement, `fixed` in the settings, and those that
-    `worked` before. A site that has no target is not an active member, and is ignored.
+    A site that has no target is not an active member, and is ignored.
     """
 
     def __init__(

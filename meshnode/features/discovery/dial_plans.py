@@ -1,9 +1,6 @@
 """One dial plan and dialer per transport, each with its own backoff (profile §7.7).
 
 The QUIC plan ignores iroh links, so it keeps looking for a LAN path. The iroh plan counts every link.
-
-An iroh address is a permanent id with *hints* of where to reach it: a relay and direct addresses. *Static* peers are
-those in the setting `peers`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Checks of the site key, the recovery key and copies of this device (profile §3, §8, §9). No fact holds a secret.
-
-The *incarnation* is a random id kept in both the home and the database. If they differ, the database may be a copy.
-"""
+"""Checks of the site key, the recovery key and copies of this device (profile §3, §8, §9). No fact holds a secret."""
 
 from __future__ import annotations
 

@@ -90,8 +90,8 @@ def _unresolved(each: NoticeView) -> FindingView:
 def evaluate_held(facts: TableFacts) -> list[FindingView]:
     """Report events that are held, rejected or missing.
 
-    An event is *held* while its table is missing or unusable. `waiting` counts those by table, so they are skipped in
-    `lagging`, which lists every author and table with unapplied events.
+    `waiting` counts the held ones by table, so they are skipped in `lagging`, which lists every author and table with
+    unapplied events.
     """
     unusable = {each.table for each in facts.tables if each.unusable}
     findings = [_held_finding(table, events, table in unusable) for table, events in facts.waiting.items()]

@@ -1,6 +1,6 @@
 """Blobs in the folder. Each has its own file, so that replacing a bundle does not upload them again.
 
-A file holds length-prefixed *parts*: the list of the chunks' digests, and then each chunk.
+A file holds the blob's parts, each with a length prefix.
 """
 
 from __future__ import annotations

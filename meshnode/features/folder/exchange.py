@@ -1,8 +1,8 @@
 """Reading one peer's files, and keeping the files for it current (profile §8.13).
 
-Bundles are numbered. In a `FolderState`, `written` is our latest, `read` is the peer's latest that we have imported,
-and `read_by_peer` is our latest that it has. A *reply* is a bundle that acknowledges another. `due` is what the peer
-has yet to get, and its `summary` is a digest of the requests, blobs and settings in that.
+In a `FolderState`, `written` is our latest, `read` is the peer's latest that we have imported, and `read_by_peer` is
+our latest that it has. `due` is what the peer has yet to get, and its `summary` is a digest of the requests, blobs and
+settings in that.
 """
 
 from __future__ import annotations

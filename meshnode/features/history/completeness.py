@@ -1,8 +1,5 @@
 """Decide whether the log can be trusted for a table's past values.
 
-A `Gap` says that events dated up to its `until_ms` may be missing, for example after compaction. Rows replayed from the
-remaining events are still right from its `exact_from_ms` on.
-
 An adopted file that is not current matters too: the log may lack its writes, and a revert cannot reach it.
 """
 

@@ -1,8 +1,4 @@
-"""Find the cells in which a merge rule has combined edits, so that one of them cannot be reverted alone.
-
-If two devices concurrently add 1 and 2 to a summed cell, a *write-back* event stores the combined value. A write
-*includes* the earlier writes that its value builds on. Its ancestry records both facts, in one *claim* per column.
-"""
+"""Find the cells in which a merge rule has combined edits, so that one of them cannot be reverted alone."""
 
 from __future__ import annotations
 

@@ -9,8 +9,6 @@ difference from the current row as a new event:
 | Present  | Deleted, or only a remainder  | Restore all of its columns        |
 | Present  | Present                       | Update the columns that differ    |
 
-A *remainder* is what an offline edit brings back of a deleted row: only the edited columns.
-
 A row is reverted whole or not at all, since a partial revert would make a row that never existed. If its past is
 uncertain or cannot be written, it is skipped with one of the reasons below.
 

@@ -6,8 +6,6 @@ same on every device.
 
 An adopted file does not record its commits, and all that was written while the node could not read it becomes one
 changeset. Its events keep their times, so it is split wherever the application paused.
-
-A *changeset mark* is stored in an event's clock. It identifies the commit, and gives the event's place in it.
 """
 
 from __future__ import annotations

@@ -2,8 +2,6 @@
 
 Two files that were used apart give the same ids to unrelated rows. Such tables are not signed again from the store.
 They are adopted afresh, as with `adopt --existing merge`, which gives colliding rows new ids.
-
-In the store, such a row's key is its id plus a *token*, a number that tells rows with the same id apart.
 """
 
 from __future__ import annotations

@@ -1,8 +1,6 @@
 """Sign a device's rows and schema records for its new mesh (profile §10.5).
 
 The tables keep their values and the change feed gets no entries: only the ranks in the row states change.
-
-The *winners* are the old events, reduced to the cells that nothing has overwritten (`winners.py`).
 """
 
 from __future__ import annotations

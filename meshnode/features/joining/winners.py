@@ -1,8 +1,7 @@
 """Collect the writes that still decide a row, so that a joining device can sign them again for its new mesh.
 
-Signatures are bound to a mesh, so the old events are of no use there. Only the *winners* are taken along: each event
-reduced to the cells that nothing has overwritten. They come from the log or, where events were evicted, from the
-tables. They are found row by row but signed in clock order, and may not fit in memory, hence the temporary tables.
+The winners come from the log or, where events were evicted, from the tables. They are found row by row but signed in
+clock order, and may not fit in memory, hence the temporary tables.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Create, validate and redeem invites. Each step runs in one write transaction (profile §10).
-
-To *vouch* is to sign the record that makes a device a member.
-"""
+"""Create, validate and redeem invites. Each step runs in one write transaction (profile §10)."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
 """Decide when to sign a progress report and which reports each peer needs. No I/O.
 
-A report is a member's signed summary of the events that it has. Peers relay it, so that devices that never connect
-still learn each other's progress. To *refresh* is to sign a new report of our own if its content has changed.
+To *refresh* is to sign a new report of our own if its content has changed.
 
 A node has one `Gossip` for all its connections. In each round, its driver runs `next_job` through
 `features.progress.report_jobs.update_reports`, passes the result to `finished`, and sends every peer its `frame_for`.

@@ -1,7 +1,4 @@
-"""The events and records that this node holds, in the terms of a progress report.
-
-A report names a table by a *tag*: the hashes of its schema and name. A *group* is one author's events in one table.
-"""
+"""The events and records that this node holds, in the terms of a progress report."""
 
 from __future__ import annotations
 

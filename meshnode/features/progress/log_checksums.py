@@ -1,6 +1,6 @@
 """Count, checksum and newest clock of each group in the log.
 
-A *group* is one author's events in one table, and a *chunk* is a fixed range of log positions.
+A *chunk* is a fixed range of log positions.
 
 Sums of full chunks are cached. Positions are never reused, so a full chunk can only lose events, and its cached sums
 are valid while its event count is unchanged. Appending to the log costs nothing extra.

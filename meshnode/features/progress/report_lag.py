@@ -1,7 +1,7 @@
 """Compare members' progress reports with this node's store.
 
-Both summarize each *group*, one author's events in one table. `days` is how far back both devices replicate a table: 0
-for not at all, and infinite for its whole history. `cursor_sum` rises with a member's acks and falls if it lost data.
+`days` is how far back both devices replicate a table: 0 for not at all, and infinite for its whole history.
+`cursor_sum` rises with a member's acks and falls if it lost data.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""Group the differences that a comparison found by row, and classify their cause (profile §15). Pure.
-
-An *item* is the hash of an event or a row, and its *name* says which one. In messages, "here" is this device and
-"there" is the peer.
-"""
+"""Group the differences that a comparison found by row, and classify their cause (profile §15). Pure."""
 
 from __future__ import annotations
 

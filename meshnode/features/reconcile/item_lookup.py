@@ -1,8 +1,7 @@
 """Identify the items of a comparison, and explain why this side lacks the peer's (profile §15).
 
-An *item* is the hash of an event or a row. Its *name* says which one, and gives its table as an index into the agreed
-tables. The reasons are HORIZON (removed by retention), POLICY (not replicated here), SCHEMA (does not fit the table),
-WAITED_FOR (in transit) and UNEXPLAINED (a fault).
+A name gives its table as an index into the agreed tables. The reasons are HORIZON (removed by retention), POLICY (not
+replicated here), SCHEMA (does not fit the table), WAITED_FOR (in transit) and UNEXPLAINED (a fault).
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Answer comparison queries from a completed scan, and queue missing events for resending (profile §15).
 
-An *item* is the hash of an event or a row. A query asks for the totals of TABLES or of hash RANGES, the ITEMS in
-ranges, the NAMES that identify items, or WHY this side lacks them.
+A query asks for the totals of TABLES or of hash RANGES, the ITEMS in ranges, the NAMES that identify items, or WHY this
+side lacks them.
 """
 
 from __future__ import annotations

@@ -3,9 +3,6 @@
 The initiator calls `step` until it returns None, sends one query to its store and the other to the peer, and passes
 both answers to `take`. Differing ranges are subdivided until they are small, so traffic grows with the number of
 differences and the logarithm of the set size. An answer that does not fit its query raises ProtocolError.
-
-An *item* is the hash of an event or a row, and its *name* says which one. A *range* is the items with a common prefix,
-and its *total* is their count and XOR.
 """
 
 from __future__ import annotations

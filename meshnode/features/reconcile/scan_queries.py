@@ -2,8 +2,8 @@
 
 Millions of rows pass through here, so each page of rows takes one query for clocks and one for values.
 
-A *rank* orders writes, and the highest wins. A row's *clocks* are the rank of its last delete (`tombstone`) and its
-`groups`: the rank of each winning write, with the columns that it won.
+A row's *clocks* are the rank of its last delete (`tombstone`) and its `groups`: the rank of each winning write, with
+the columns that it won.
 """
 
 from __future__ import annotations

@@ -1,8 +1,6 @@
 """Scan the log and the rows once, to build range trees and a sparse index of the items (profile §15).
 
-An *item* is the hash of an event or a row. Its first two bytes are its *leaf*, the smallest range, and a range's
-*total* is the count and XOR of its items. There is one tree for each *set*: EVENTS, ROWS and FROZEN rows. Writes after
-the agreed *bound* may be in transit, and events below a table's *horizon* may be gone, so neither is compared.
+There is one tree for each *set*: EVENTS, ROWS and FROZEN rows.
 
 The scan reads one snapshot on the caller's thread. It keeps two bytes per item, its leaf number, and the location of
 every 32nd item. Listing a range rereads only the slices that contain its items.

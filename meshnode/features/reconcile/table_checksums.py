@@ -1,7 +1,6 @@
 """Summarize what this device's tables and adopted files show, and compare that with a peer's summary (profile §26).
 
-A *shape* is a hash of a definition, and only checksums of the same shape are compared. An adopted file *hides* a row if
-it cannot show it as stored, for example because of a UNIQUE constraint.
+A *shape* is a hash of a definition, and only checksums of the same shape are compared.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""Fetch from members the last values of the deleted rows that conflicts may bring back (profile §28).
-
-Compaction may have dropped those values here. A `SessionDriver` is the connection to one member.
-`deleted_rows.py` decides what to ask and to answer.
-"""
+"""Fetch from members the last values of the deleted rows that conflicts may bring back (profile §28)."""
 
 from __future__ import annotations
 

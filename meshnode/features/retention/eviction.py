@@ -13,8 +13,6 @@ applied again: a table or column recreated since then lacks them, and a peer's c
 request or under `history_days`, because it loses audit history, departs from the SSP/1 §2 duty to keep published bytes,
 and makes a later purge of revoked events (profile §9) depend on peers for the superseded values (`refetch`). A peer
 that resends its whole log brings compacted events back, which is harmless.
-
-A table's *horizon* is the clock below which it accepts no more events. A `Sweep` is one pass that removes events.
 """
 
 from __future__ import annotations

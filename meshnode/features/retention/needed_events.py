@@ -1,8 +1,4 @@
-"""Select the events of a row that compaction and eviction keep (profile §5.6).
-
-The *covering set* is the events that can still affect the row. A *head* is a write that no later write has knowingly
-replaced, so it may yet be one side of a conflict. An event *waits* until its large values have been downloaded.
-"""
+"""Select the events of a row that compaction and eviction keep (profile §5.6)."""
 
 from __future__ import annotations
 

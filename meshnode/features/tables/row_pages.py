@@ -1,7 +1,4 @@
-"""Counting, ordering and paging the rows of a table that match a condition.
-
-A row type *hides* a row of which only part is left, because one device edited it while another deleted it.
-"""
+"""Counting, ordering and paging the rows of a table that match a condition."""
 
 from __future__ import annotations
 

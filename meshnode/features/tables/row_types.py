@@ -2,9 +2,6 @@
 
 Each field maps to the column that has or had its name. A column that is unwritten, cleared, or null where the field
 does not allow None, reads as the field's default. Without a default, the row fits only if the field is optional.
-
-An *unmaterialized* column was never written. A *cleared* one lost its value to a delete, after which a write to other
-columns brought the row back.
 """
 
 from __future__ import annotations
@@ -59,10 +56,7 @@ class RowType(Generic[T]):
         return cls(table, python, tuple(fields_of(python)))
 
     def for_table(self, table: ReplicatedTable) -> RowType[T]:
-        """Return a row type that also finds its fields under the other names of the table's renamed columns.
-
-        `table.aliases` maps each of those other names to the column's current name.
-        """
+        """Return a row type that also finds its fields under the other names of the table's renamed columns."""
         if not (table.aliases and self.fields):
             return self
         field_of_column = {table.current_name(name): name for name in self._by_column}

@@ -2,8 +2,8 @@
 
 The edit is signed after the writes that arrived since its base was read, so it would pass for a deliberate replacement.
 
-An event's *ancestry* names the writes that it has seen, and normally reveals the conflict. It cannot if one of the two
-writes was made without ancestry, as by an older release, or if the overwritten event has left the log.
+Ancestry normally reveals the conflict. It cannot if one of the two writes was made without ancestry, as by an older
+release, or if the overwritten event has left the log.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Parse an mDNS announcement and verify its attestation. No I/O (profile §11).
-
-The *attestation* is a record in which a site signs its port and its *boot id*, which is random for each run.
-"""
+"""Parse an mDNS announcement and verify its attestation. No I/O (profile §11)."""
 
 from __future__ import annotations
 

@@ -1,8 +1,4 @@
-"""Track and verify the announcements on the network, and merge them by site. No I/O (profile §11).
-
-An *instance* is an announcement's mDNS name, and a site may have several. Its *attestation* is a record in which the
-site signs its port and its *boot id*, which is random for each run.
-"""
+"""Track and verify the announcements on the network, and merge them by site. No I/O (profile §11)."""
 
 from __future__ import annotations
 

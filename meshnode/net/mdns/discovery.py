@@ -2,8 +2,6 @@
 
 Failures (no interface, no multicast, port 5353 in use, changing addresses) never stop discovery. They are reported in
 its state and retried with jittered exponential backoff.
-
-An *instance* is an announcement's mDNS name. The `Responder` owns the sockets and zeroconf's cache of DNS records.
 """
 
 from __future__ import annotations

@@ -5,8 +5,7 @@ PING result. If this node dialed both, it waits for the acceptor to close one: h
 order on each side, so each side could otherwise close the other's choice. Standby lasts no longer than it takes to
 detect a dead older link, including the time for which its acks were already overdue.
 
-The node sees a replaced link end immediately, but its connection stays open briefly to detect a twin: a second process
-that uses the same site key. Twins differ in their *boot id*, a random value in the hello that changes with each run.
+The node sees a replaced link end immediately, but its connection stays open briefly to detect a twin.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""The applied events that are not merged into their rows yet, because a large value's content is missing.
-
-A row is *due* when merging it should be tried again.
-"""
+"""The applied events that are not merged into their rows yet, because a large value's content is missing."""
 
 from __future__ import annotations
 

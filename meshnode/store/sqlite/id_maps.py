@@ -110,8 +110,8 @@ class TableNumbers:
     def named(self, tx: Tx, schema: str, name: str) -> TableEntry:
         """Return the entry for a table name that a user gave.
 
-        A table whose key has a *token*, to tell apart rows with the same automatic id, replicates under a marked name
-        that users do not see. So both names are tried (profile §5.10).
+        A table whose key has a token replicates under a marked name that users do not see. So both names are tried
+        (profile §5.10).
         """
         entry = self.entry(tx, schema, name)
         if entry.registered:

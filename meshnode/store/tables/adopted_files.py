@@ -1,10 +1,6 @@
 """The list of adopted files, with the options and the position of each.
 
-An *adopted file* is an application's own database. Triggers in it append a *note* for each write. *Capture* compares
-the noted rows with their *base*, what the file last held, and signs the differences. *Checkout* writes the store's rows
-into the file. A *released* file is no longer adopted.
-
-Setting `tx.manifest_touched` updates the *manifest*, a file from which a lost database is rebuilt.
+Setting `tx.manifest_touched` updates the manifest (`manifest.py`).
 """
 
 from __future__ import annotations

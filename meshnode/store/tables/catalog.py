@@ -98,10 +98,7 @@ def _statements(before: Objects, now: Objects) -> int:
 
 
 def _is_renumbered(before: Objects, now: Objects) -> bool:
-    """Return whether VACUUM explains the tables' rowids: none is missing or higher, and their order is the same.
-
-    Both arguments map each schema object to its rowid in `sqlite_master` and a digest of its definition.
-    """
+    """Return whether VACUUM explains the tables' rowids: none is missing or higher, and their order is the same."""
     old = _tables(before)
     if not old.keys() <= now.keys() or any(now[name][0] > row for name, (row, _) in old.items()):
         return False

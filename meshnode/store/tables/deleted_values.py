@@ -8,9 +8,6 @@ A member that drops those values before it has passed them on leaves older ones 
 the deleter keeps them until every member has confirmed the delete. While another member's gap is open, a delete
 therefore counts only if it arrived before the gap, or once the deleter itself has sent everything up to it.
 
-A *gap* is a period of a table's history that the log may lack. It covers events up to `until_ms`, but does not affect
-the rows' values from `exact_from_ms` on. It is *open* until the missing events arrive.
-
 A device that cannot tell whether it has the values asks the members, and `fetched_rows.py` has their answer.
 """
 

@@ -1,10 +1,8 @@
 """Find the stored keys that a foreign key names, if the parent's key has a collation.
 
 The store compares keys byte for byte, but an application's file may not: with NOCASE, a child that refers to 'WORK'
-belongs to the row 'Work'. Keys that the collation takes for equal are *spellings* of one key. The store has several if
-a row was deleted and inserted again in another case, or if two devices inserted it concurrently.
-
-A *token* is the internal key column that tells apart rows with one key (profile §5.10).
+belongs to the row 'Work'. The store has several spellings of a key if a row was deleted and inserted again in another
+case, or if two devices inserted it concurrently.
 """
 
 from __future__ import annotations

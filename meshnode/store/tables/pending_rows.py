@@ -1,8 +1,6 @@
 """The rows that changed in the store and have yet to be checked out, and the changesets that they belong to.
 
-A *checkout* writes rows from the store into an adopted file, the application's own database. A *changeset* is a set of
-events, such as one transaction's, that the file must show together. Setting `tx.files_touched` tells the adopted files,
-after the commit, that they may have something new to show.
+Setting `tx.files_touched` tells the adopted files, after the commit, that they may have something new to show.
 """
 
 from __future__ import annotations

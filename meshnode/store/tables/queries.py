@@ -1,7 +1,7 @@
 """Read-only queries for rows, digests, changes, notices and tables (profile §5).
 
-A column that was never written is *unmaterialized* and is omitted, whatever its SQL cell holds. A cleared column is
-null (SSP/1 §13.6). Deleted and withheld rows are not live.
+An unmaterialized column is omitted, whatever its SQL cell holds. A cleared column is null (SSP/1 §13.6). Deleted and
+withheld rows are not live.
 """
 
 from __future__ import annotations
@@ -91,8 +91,7 @@ class Table:
     def get_all(self, key: Mapping[str, KeyValue]) -> list[Row]:
         """Return the live rows that share a key, starting with the one that `get` returns. An invalid key has none.
 
-        Rows that two devices gave the same id differ only in their *token*, a hidden last key column. A *plain* key
-        lacks the token, and so can match several rows.
+        A plain key can match several rows.
         """
         table = self.destination
         if not is_plain_key(table, key):

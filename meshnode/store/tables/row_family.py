@@ -1,8 +1,6 @@
 """Find the parents and children of adopted rows, live or deleted, which resolving a conflict may bring back.
 
-A row is identified by its table number and encoded key. A *changeset* is the events that were captured and signed
-together, so it holds all of a cascading delete. A *token* is the hidden last part of a key, which tells apart rows that
-two devices gave the same id. A child may have another *spelling* of its parent's key, such as 'WORK' for 'Work'.
+A row is identified by its table number and encoded key. A cascading delete is all in one changeset.
 """
 
 from __future__ import annotations

@@ -1,8 +1,5 @@
 """Load a row's heads from the log, and remember those that its merge state does not name (profile §27.5).
 
-An event's *claims* (its ancestry) say which earlier writes it *includes*, that is, which its author had seen. A *head*
-is a write to a cell that no other includes, so two heads may be a conflict.
-
 Most rows have no entry in `meshnode_heads`. Their winners are their only heads, and include all the earlier writes of
 their authors. Any other row's entry lists the further events that its heads follow from, which retention must keep.
 """

@@ -1,8 +1,4 @@
-"""Store each row's merge state by table and key (profile §5).
-
-The state holds the ranks of the row's winning writes and of its *tombstone*, the last delete. A row that its SQL table
-refuses is *withheld*, and has a `reason`.
-"""
+"""Store each row's merge state by table and key (profile §5)."""
 
 from __future__ import annotations
 

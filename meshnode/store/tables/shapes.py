@@ -101,10 +101,7 @@ def recompute_later(tx: Tx, table_no: int, top: int) -> None:
 
 
 def replay_later(tx: Tx, table_no: int, top: int) -> None:
-    """Schedule replaying the log after a horizon is dropped, since older events count again (SSP/1 §13.5).
-
-    `top` is the end of the log, from which the rebuild reads backwards.
-    """
+    """Schedule replaying the log after a horizon is dropped, since older events count again (SSP/1 §13.5)."""
     progress = read(tx, table_no)[1] or RebuildProgress([], None, top)
     write_progress(tx, table_no, progress._replace(top=top, replay=True))
 

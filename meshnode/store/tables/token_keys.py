@@ -1,8 +1,4 @@
-"""Find the rows of a token-keyed table by their plain key (profile §5.10).
-
-Two devices may give different rows the same id. The replicated key is therefore the application's *plain* key and a
-*token*, a number that is chosen when the row is created.
-"""
+"""Find the rows of a token-keyed table by their plain key (profile §5.10)."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Tell a whole row from the remainder that an edit leaves of a deleted row, and recover the rest (profile §5.10).
 
 Suppose that desk deletes a note, and lap, which is offline, later sets its `done`. The merge brings the row back with
-only that column. An application must not be shown this *remainder*, but it must be shown a new row that reuses the key.
+only that column. An application must not be shown this remainder, but it must be shown a new row that reuses the key.
 
 Both are upserts after a delete, so the events do not say which is which. A row counts as inserted again if the device
 that deleted it wrote it, or if it has every column that its writer knew. A device that inserts over another's delete
