@@ -1,4 +1,4 @@
-"""The import layers of docs/internals/architecture.md, and the modules that a command may load at startup."""
+"""Every module has an import layer, and a command loads few modules at startup. `lint-imports` checks the layers."""
 
 from __future__ import annotations
 
@@ -11,13 +11,6 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 HEAVY = ("aioquic", "cryptography", "cbor2", "pycose", "rich", "segno", "starlette", "uvicorn", "zeroconf", "sqlite3")
-
-
-def test_imports_respect_the_layers() -> None:
-    """Run the linter in a subprocess, because it disables the loggers of its own process."""
-    code = "import sys; from importlinter.cli import lint_imports; sys.exit(lint_imports(no_cache=True))"
-    found = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True)
-    assert found.returncode == 0, found.stdout
 
 
 def imported_with(module: str) -> set[str]:

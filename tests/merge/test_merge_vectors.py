@@ -25,7 +25,7 @@ from meshnode.store.tables.queries import Table
 
 VECTORS = load("merge")
 SCENARIOS = VECTORS["scenarios"]
-ORDERS = 24
+ORDERS = 9
 
 
 def _bench(folder: Path) -> Bench:

@@ -24,6 +24,7 @@ from meshnode.model.tokens import plain_name, without_internal
 from meshnode.store.delivery import ack_history
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import event_log, schema_records
+from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.sqlite.stored_events import unpack
 from meshnode.store.tables import adopted_files
 from meshnode.wire.stream_state import PATH
@@ -140,9 +141,14 @@ class Device:
     def _touch(self):
         os.utime(self.path, ns=(self.time.now_ms * 10**6,) * 2)
 
+    def _read(self, query, *arguments):
+        """Read the store on the node's connection, because a new connection has to parse the schema first."""
+        return query(Tx(self.bench.engine.context.db._connection, no_fault), *arguments)
+
     def own_log(self, after=0):
         """Return the positions and events that this device has signed."""
-        found = self.bench.sql("SELECT position, event FROM meshnode_log WHERE position > ? ORDER BY 1", after)
+        sql = "SELECT position, event FROM meshnode_log WHERE position > ? ORDER BY 1"
+        found = self._read(lambda tx: tx.execute(sql, (after,)).fetchall())
         events = ((position, event_log.parse(unpack(data))) for position, data in found)
         return [(position, event) for position, event in events if event.site == self.bench.key.site]
 
@@ -159,7 +165,7 @@ class Device:
 
     def receive_records(self, author):
         """Deliver another device's definitions and versions, and return the number of new ones."""
-        records, context = author.bench.read(schema_records.raw_records), self.bench.engine.context
+        records, context = author._read(schema_records.raw_records), self.bench.engine.context
         return context.transact(lambda tx: add_records(context, tx, records, peer=author.bench.key.site)).added
 
     def receive(self, author, limit=None):
