@@ -32,6 +32,7 @@ def record(event: LogEvent = LogEvent.LINK_DOWN, at: float = 0.0, **values: obje
     return made
 
 
+@pytest.mark.slow
 @given(st.text(max_size=2 * VALUE_CHARACTERS))
 def test_peer_text_stays_one_value_on_one_line(words: str) -> None:
     text = TextLines().format(record(peer="1eed29b1", reason=words, by="peer"))

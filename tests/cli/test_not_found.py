@@ -64,6 +64,7 @@ def test_every_command_is_covered() -> None:
     assert {spec.name for spec in COMMANDS} == LINES.keys() | NAMES_NOTHING | NEEDS_OTHERS
 
 
+@pytest.mark.slow
 def test_missing_item_exits_1(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -26,6 +26,7 @@ def test_round_trip(value: Any) -> None:
     assert cbor.encode(decoded) == data
 
 
+@pytest.mark.slow
 @law
 @given(cbor_values)
 def test_encoding_matches_an_independent_canonical_encoder(value: Any) -> None:

@@ -121,6 +121,7 @@ async def ended(link: Link, case: str) -> int:
         pytest.fail(f"{case}: the link goes on")
 
 
+@pytest.mark.slow
 async def test_a_malformed_frame_is_a_protocol_error(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()

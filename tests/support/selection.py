@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 from pathlib import Path
 
 import pytest
 
 QUICK = "not slow"
+SLOW_FILE = re.compile(rb"^pytestmark = \[?pytest\.mark\.(slow|full|needs)\b", re.MULTILINE)
 WORKERS_PER_CORE = 2  # many tests wait for timers, sockets and other processes
 MAX_WORKERS = 8  # every worker imports the whole suite
 # Tests that run for a minute or so start first, so that the other workers do not wait for them at the end.
@@ -36,8 +38,10 @@ def pytest_configure(config: pytest.Config) -> None:
         config.option.markexpr = QUICK
 
 
-def pytest_ignore_collect(collection_path: Path) -> bool | None:
-    """Leave out the tests of real applications unless they are named, as `.ci/applications` does."""
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Leave out the tests of real applications unless they are named, and do not import slow files in a quick run."""
+    if config.option.markexpr == QUICK and collection_path.match("test_*.py"):
+        return True if SLOW_FILE.search(collection_path.read_bytes()) else None
     return True if collection_path == Path(__file__).parents[1] / "applications" else None
 
 

@@ -34,6 +34,8 @@ from meshnode.model.scope import Scope
 from meshnode.store.log import pauses, schema_records
 from meshnode.wire.frames import FEATURE_SCHEMA, FEATURES
 
+pytestmark = pytest.mark.slow
+
 WITHOUT_SCHEMA = tuple(each for each in FEATURES if each != FEATURE_SCHEMA)
 ID = {"name": "id", "type": "TEXT"}
 

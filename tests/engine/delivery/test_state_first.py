@@ -27,6 +27,8 @@ from meshnode.sync.send_window import SendWindow
 from meshnode.wire.frame_decoder import decode_events_untrusted
 from meshnode.wire.frames import FEATURE_LIVE, FEATURE_STATE, FEATURES, NO_HISTORY, BatchFrame, Stage
 
+pytestmark = pytest.mark.slow
+
 ROWS, VERSIONS = 12, 4
 WITHOUT_LIVE = tuple(each for each in FEATURES if each != FEATURE_LIVE)  # live frames would repeat the newest events
 

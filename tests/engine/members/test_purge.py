@@ -183,6 +183,7 @@ class StoppedError(Exception):
     """A simulated crash."""
 
 
+@pytest.mark.slow
 def test_an_interrupted_purge_is_atomic(tmp_path: Path) -> None:
     bench = with_table(tmp_path)
     bench.deliver([bench.event(2, 1, {"id": 1}, {"a": "early"}), bench.event(2, 9, {"id": 1}, {"a": "late"})])

@@ -6,6 +6,8 @@ from contextlib import suppress
 import pytest
 from support.working_copies import adopted, agreed, open_conflicts, sync
 
+pytestmark = pytest.mark.slow
+
 TABLES = "CREATE TABLE t (id TEXT PRIMARY KEY, v, draft); CREATE TABLE log (line)"
 ROWS = "INSERT INTO t VALUES ('a', 'old', 1), ('b', 'old', 1)"
 VALUES = "SELECT id, v FROM t ORDER BY id"

@@ -99,6 +99,7 @@ def test_a_row_that_replace_removes_through_a_unique_column_is_deleted(tmp_path)
     assert signed(device, "REPLACE INTO t VALUES ('new', 1)") == [("new", {"a": 1}), ("old", None)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("others", [0, 2000])
 def test_a_replaced_row_is_deleted_although_its_successor_has_changed_again(others, tmp_path):
     rows = f"{numbers(others + 2)} INSERT INTO t SELECT i, i FROM n"
@@ -295,6 +296,7 @@ def test_a_non_utf8_name_blocks_only_its_own_table(tmp_path):
     assert device.signed(2) == [("t", "x", {"c": 2})]
 
 
+@pytest.mark.slow
 def test_a_table_at_the_sqlite_column_limit_is_captured(tmp_path):
     device = alone(tmp_path, f"CREATE TABLE t (id TEXT PRIMARY KEY, {', '.join(f'c{at}' for at in range(1999))})")
     assert signed(device, "INSERT INTO t (id, c0, c1998) VALUES ('x', 1, 2)") == [("x", {"c0": 1, "c1998": 2})]

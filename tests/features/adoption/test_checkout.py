@@ -149,6 +149,7 @@ def test_a_locked_file_is_reported_and_written_later(tmp_path):
     assert agreed([a, b], IDS) == [("a",)]
 
 
+@pytest.mark.slow
 def test_a_kill_between_any_two_commits_loses_and_repeats_nothing(tmp_path):
     a, b = adopted(tmp_path, "CREATE TABLE t (id INTEGER PRIMARY KEY, v, w)", "INSERT INTO t VALUES (1, 0, 0)")
     for moment in count(1):

@@ -8,6 +8,8 @@ from support.working_copies import adopted, agreed, devices, migrate, open_confl
 from meshnode.features.adoption.migrations.migration import Migration
 from meshnode.features.adoption.sync.capture import Capture
 
+pytestmark = pytest.mark.slow
+
 KEYS = pytest.mark.parametrize("key", ["INTEGER", "TEXT"])
 OLD = "CREATE TABLE t (id {key} PRIMARY KEY, title)"
 NEW = "CREATE TABLE t (id {key} PRIMARY KEY, title, extra DEFAULT 1)"
@@ -17,11 +19,10 @@ FIRST_ROW = "INSERT INTO t (id, title) VALUES (1, 'one')"
 EXTRAS = "SELECT extra FROM t ORDER BY id"
 
 
-@pytest.mark.parametrize("order", ["".join(each) for each in permutations("iabs")])
+# A sync as the first step would add nothing, because the devices start in sync.
+@pytest.mark.parametrize("order", ["".join(each) for each in permutations("iabs") if each[0] != "s"])
 @pytest.mark.parametrize(
-    ("key", "change"),
-    [("TEXT", ADD), *(pytest.param(*each, marks=pytest.mark.slow) for each in [("TEXT", REBUILD), ("INTEGER", ADD)])],
-    ids=["add", "rebuild", "numbered"],
+    ("key", "change"), [("TEXT", ADD), ("TEXT", REBUILD), ("INTEGER", ADD)], ids=["add", "rebuild", "numbered"]
 )
 def test_a_row_gets_the_default_in_any_order_of_insert_migration_and_sync(key, change, order, tmp_path):
     a, b = adopted(tmp_path, OLD.format(key=key), FIRST_ROW)

@@ -3,6 +3,8 @@
 import pytest
 from support.working_copies import adopted, agreed, devices, sync
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = """CREATE TABLE field (id INTEGER PRIMARY KEY, label TEXT); CREATE TABLE note (id INTEGER PRIMARY KEY, body);
 CREATE TABLE layout (id INTEGER PRIMARY KEY, field REFERENCES field)"""
 LABELS = "SELECT label FROM field ORDER BY 1"

@@ -9,6 +9,8 @@ from support.working_copies import adopted, agreed, devices, open_conflicts, syn
 from meshnode.features.adoption import status
 from meshnode.features.adoption.migrations import report
 
+pytestmark = pytest.mark.slow
+
 KEYS = pytest.mark.parametrize("key", ["INTEGER", "TEXT"])
 CENTS = "UPDATE t SET price = price * 100"
 PRICES = "SELECT price FROM t ORDER BY id"

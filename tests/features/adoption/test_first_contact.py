@@ -7,6 +7,8 @@ from meshnode.features.adoption.sync import signing
 from meshnode.features.retention import eviction
 from meshnode.store.tables.adopted_files import Existing
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = """CREATE TABLE p (id {key} PRIMARY KEY, name UNIQUE, v);
 CREATE TABLE c (id INTEGER PRIMARY KEY, p {key} REFERENCES p, up REFERENCES c, v);"""
 ROWS = "INSERT INTO p VALUES (1, 'edited', 'old'), (2, 'deleted', 'old'), (3, 'same', 'old')"

@@ -8,6 +8,8 @@ from meshnode.engine.core import ancestry_periods
 from meshnode.store.tables.queries import key_of
 from meshnode.store.tables.row_family import RowFamily
 
+pytestmark = pytest.mark.slow
+
 PARENTS = "SELECT name, note FROM parent ORDER BY name"
 CHILDREN = "SELECT id, parent FROM child ORDER BY id"
 

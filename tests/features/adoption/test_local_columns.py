@@ -8,6 +8,8 @@ from support.working_copies import adopted, agreed, devices, open_conflicts, syn
 from meshnode.errors import MeshError
 from meshnode.store.tables.adopted_files import Existing
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = """CREATE TABLE t (
     id INTEGER PRIMARY KEY, name TEXT UNIQUE, zoom INTEGER NOT NULL CHECK (zoom >= 0), pane TEXT DEFAULT 'left'
 )"""

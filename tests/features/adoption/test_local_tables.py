@@ -7,6 +7,8 @@ from meshnode.features.adoption.migrations import announce
 from meshnode.features.adoption.sync import key_changes
 from meshnode.features.retention import eviction
 
+pytestmark = pytest.mark.slow
+
 TAGS = """CREATE TABLE tag (name {key} PRIMARY KEY, colour);
 CREATE TABLE tagged (tag {key} DEFAULT 9 REFERENCES tag ON UPDATE {action} ON DELETE CASCADE, path);"""
 TAGGED = "SELECT CAST(tag AS INTEGER), path FROM tagged ORDER BY path"

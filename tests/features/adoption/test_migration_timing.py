@@ -8,6 +8,8 @@ from meshnode.engine.core import ancestry_periods
 from meshnode.engine.members.history_cuts import announce_cut
 from meshnode.store.log import event_log, history_gaps
 
+pytestmark = pytest.mark.slow
+
 CENTS = "UPDATE t SET price = price * 100"
 PRICES = "SELECT price FROM t ORDER BY id"
 COLOURS = "SELECT colour FROM t ORDER BY id"

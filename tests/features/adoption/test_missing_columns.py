@@ -5,6 +5,8 @@ from support.working_copies import devices, migrate, open_conflicts, sync, with_
 
 from meshnode.engine.core import ancestry_periods
 
+pytestmark = pytest.mark.slow
+
 SHOP = "CREATE TABLE t (id TEXT NOT NULL PRIMARY KEY, name, price)"
 ROWS = "INSERT INTO t VALUES ('edited', 'a', 5), ('filled', 'b', NULL), ('unchanged', 'c', 6)"
 EDIT = "UPDATE t SET price = 7 WHERE id <> 'unchanged'"

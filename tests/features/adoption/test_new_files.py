@@ -10,6 +10,8 @@ from support.working_copies import Killed, adopted, agreed, devices, sync
 from meshnode.features.adoption.sync import batches, bindings, replacing
 from meshnode.store.tables import adopted_files
 
+pytestmark = pytest.mark.slow
+
 BOOK = """CREATE TABLE ledger (uid TEXT PRIMARY KEY NOT NULL); CREATE TABLE posting (uid TEXT PRIMARY KEY, cents);
 INSERT INTO ledger VALUES ('{0}{0}{0}{0}-0001');"""
 BORN = """CREATE TABLE about (id INTEGER PRIMARY KEY, born INTEGER NOT NULL);
@@ -133,7 +135,6 @@ def test_the_file_has_one_root_after_every_batch(tmp_path, monkeypatch):
     assert (contents(b), b.conflicts(everything=True)) == (contents(a), [])
 
 
-@pytest.mark.slow
 def test_a_kill_during_replacement_signs_nothing(tmp_path):
     for moment in count():
         (folder := tmp_path / str(moment)).mkdir()

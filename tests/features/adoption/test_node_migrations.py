@@ -11,6 +11,8 @@ from support.verbs import call, done
 from meshnode import Node, join
 from meshnode.errors import UsageError
 
+pytestmark = pytest.mark.slow
+
 SHOP = "CREATE TABLE t (id INTEGER PRIMARY KEY, price);"
 ROWS = "INSERT INTO t VALUES (1, 5), (2, 6);"
 CENTS = "BEGIN IMMEDIATE; UPDATE t SET price = price * 100; PRAGMA user_version = 1; COMMIT"

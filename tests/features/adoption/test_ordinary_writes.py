@@ -8,6 +8,8 @@ from meshnode.errors import UsageError
 from meshnode.features.adoption.sync import batches, id_clashes
 from meshnode.features.retention import eviction
 
+pytestmark = pytest.mark.slow
+
 
 def kinds(*members):
     return sorted(each.detail.kind for device in members for each in device.conflicts())

@@ -8,6 +8,8 @@ from support.working_copies import adopted, agreed, devices, sync
 
 from meshnode.store.tables.adopted_files import Existing
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = "CREATE TABLE t (id {} PRIMARY KEY, v)"
 ROWS = "INSERT INTO t VALUES (1, 'one'), (2, 'two')"
 VALUES = "SELECT v FROM t ORDER BY 1"

@@ -14,6 +14,8 @@ from meshnode.errors import MeshError
 from meshnode.features.adoption.file.paths import Root
 from meshnode.store.tables.adopted_files import Existing
 
+pytestmark = pytest.mark.slow
+
 PROFILE = 'tables.song.paths = { path = "music" }\ntables.cache.local = true'
 CHILDREN = """;
     CREATE TABLE play (path REFERENCES song (path) ON UPDATE CASCADE, n, PRIMARY KEY (path, n));
@@ -154,7 +156,6 @@ def test_a_root_also_waits_if_no_index_enforces_the_key(tmp_path):
     assert "cannot be set to /b yet" in b.settle(strict=False)
 
 
-@pytest.mark.slow
 def test_the_node_can_die_while_a_root_changes(tmp_path):
     a, b = library(tmp_path, KEYED, "/a", "/b")
     for fuse in count(0, 5):

@@ -7,6 +7,8 @@ from meshnode.features.adoption.sync import signing
 from meshnode.features.conflicts.conflict_queries import file_sides, file_visible_side
 from meshnode.store.tables import adopted_files
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = "CREATE TABLE t (id {key} PRIMARY KEY, name, note);"
 ROWS = "SELECT name, note FROM t ORDER BY id"
 

@@ -5,6 +5,8 @@ from support.working_copies import adopted, agreed, devices, migrate, open_confl
 
 from meshnode.errors import UsageError
 
+pytestmark = pytest.mark.slow
+
 FLAG = "INT NOT NULL DEFAULT 0"
 NOTE = f"CREATE TABLE note (id INTEGER PRIMARY KEY, title, starred {FLAG})"
 FEW = "INSERT INTO note VALUES (1, 'a', 0), (2, 'b', 0), (3, 'c', 0), (4, 'd', 1)"

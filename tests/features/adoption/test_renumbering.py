@@ -13,6 +13,8 @@ from meshnode import Node
 from meshnode.errors import UsageError
 from meshnode.features.adoption.sync import batches, signing, visibility
 
+pytestmark = pytest.mark.slow
+
 SHELL = """CREATE TABLE run (id INTEGER PRIMARY KEY {}, name TEXT, remark TEXT);
 CREATE TABLE line (run INT, no INT, text TEXT, PRIMARY KEY (run, no));
 CREATE TABLE window (run INT, text)"""
@@ -74,7 +76,6 @@ def test_newer_rows_move_in_order_with_their_children(three):
     assert not a.query("SELECT 1 FROM sqlite_master WHERE sql LIKE '%AUTOINCREMENT%'")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_any_order_of_inserts_and_delivery_leaves_no_gap(three, seed):
     rng, count = random.Random(seed), 1
@@ -123,7 +124,6 @@ def test_first_contact_appends_the_rows_in_order(tmp_path):
     assert runs(two) == [*"abvwxyz"]
 
 
-@pytest.mark.slow
 def test_first_contact_shifts_several_batches_at_linear_cost(tmp_path, monkeypatch):
     def rows_decided(count):
         (folder := tmp_path / str(count)).mkdir()

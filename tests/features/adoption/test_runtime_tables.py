@@ -15,6 +15,8 @@ from meshnode.model import schema_codec
 from meshnode.model.schema_records import MAX_ORIGINS, MAX_SQL_BYTES, Creation, FileTable, SchemaObject
 from meshnode.store.tables.adopted_files import Existing
 
+pytestmark = pytest.mark.slow
+
 PROFILE = 'create = ["field_*"]'
 SCHEMA = "CREATE TABLE fields (id INTEGER PRIMARY KEY, label TEXT)"
 OBJECTS = "SELECT name FROM sqlite_master WHERE name GLOB '*field_[0-9]' ORDER BY 1"
@@ -279,7 +281,6 @@ def test_tables_with_a_meaningful_name_are_one_if_their_definitions_agree(tmp_pa
     assert found == ((2, 1, "") if kind == "TEXT" else (1, 0, "table"))
 
 
-@pytest.mark.slow
 def test_a_node_may_die_while_it_replaces_a_table(pair):
     a, b = pair
     for fuse in count(1, 6):

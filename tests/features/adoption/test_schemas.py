@@ -6,6 +6,8 @@ from support.working_copies import adopted, agreed, devices
 from meshnode.errors import RegistrationError, StoreError
 from meshnode.features.adoption import lifecycle
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = "SELECT type, name, sql FROM sqlite_master ORDER BY 2"
 
 

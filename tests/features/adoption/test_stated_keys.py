@@ -8,6 +8,8 @@ from support.working_copies import adopted, agreed, devices, open_conflicts, syn
 from meshnode.errors import MeshError
 from meshnode.store.tables.adopted_files import Existing
 
+pytestmark = pytest.mark.slow
+
 PAGES = "CREATE TABLE page (title TEXT COLLATE NOCASE, revision INTEGER, body)"
 PROFILE = 'tables.page.key = ["title", "revision"]'
 ROWS = "SELECT title, revision, body FROM page ORDER BY 1, 2, 3"

@@ -10,6 +10,8 @@ from meshnode.features.adoption.file.undeclared import Suspects
 from meshnode.model.profiles import Profile
 from meshnode.store.tables.adopted_files import Existing
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = """
 CREATE TABLE items (id INTEGER PRIMARY KEY, title TEXT);
 CREATE TABLE attributes (id INTEGER PRIMARY KEY, entity_id INTEGER, key TEXT, value TEXT, UNIQUE (entity_id, key));

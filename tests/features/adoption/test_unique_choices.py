@@ -7,6 +7,8 @@ from support.working_copies import adopted, agreed, migrate, open_conflicts, syn
 
 from meshnode.features.adoption.sync import checkout
 
+pytestmark = pytest.mark.slow
+
 METHODS = "SELECT method FROM recipe"
 
 

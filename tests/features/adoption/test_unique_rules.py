@@ -7,6 +7,8 @@ from meshnode.codec import cbor
 from meshnode.features.adoption.sync import base_rows
 from meshnode.features.retention import eviction
 
+pytestmark = pytest.mark.slow
+
 FEED = """CREATE TABLE article (id INTEGER PRIMARY KEY, guid TEXT {}, title TEXT, unread INT DEFAULT 1, plays INT);
 CREATE TABLE note (id INTEGER PRIMARY KEY, article INT, text);
 CREATE TABLE scroll (article INT, line)"""
@@ -265,7 +267,6 @@ def test_two_books_become_one(tmp_path):
     assert not open_conflicts(*two)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("ids", ["blocks", "dense"])
 @pytest.mark.parametrize("guid", ["i", "i || '#'", "''"], ids=["same", "other", "side by side"])
 def test_work_is_linear_in_the_rows(tmp_path, monkeypatch, ids, guid):

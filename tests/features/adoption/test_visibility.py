@@ -15,6 +15,8 @@ from meshnode.features.adoption.sync import base_rows, references, visibility
 from meshnode.features.adoption.sync.affected_rows import AffectedRows, Change
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
 
+pytestmark = pytest.mark.slow
+
 
 class Worlds(NamedTuple):
     sql: str
@@ -169,7 +171,7 @@ def visit(workspace, worlds, sequence):
 
 
 @pytest.mark.parametrize("worlds", [TEAMS, FOLDERS, NUMBERED, MERGED], ids=["teams", "folders", "numbered", "merged"])
-@pytest.mark.parametrize("shuffled", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("shuffled", [False, True])
 def test_every_small_world_is_decided_as_by_the_reference(worlds, shuffled, tmp_path):
     (device,) = adopted(tmp_path, worlds.sql, count=1, profile=worlds.profile)
     sequence = list(product(*worlds.rows.values()))

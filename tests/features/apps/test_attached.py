@@ -185,6 +185,7 @@ async def test_writes_reach_the_app_on_another_device(tmp_path: Path) -> None:
             assert [peer.name for peer in await here.peers()] == ["b"]
 
 
+@pytest.mark.slow
 async def test_a_lost_file_is_rebuilt(node: Node, tmp_path: Path) -> None:
     async with attached(tmp_path, node.home.path) as app:
         items = await app.table("items", Item).create(key="id")
@@ -408,6 +409,7 @@ async def test_erasure_preserves_the_rowids_and_schema_of_app_tables(node: Node,
         assert plain.execute(schema).fetchall() == before
 
 
+@pytest.mark.slow
 async def test_a_hung_app_does_not_block_the_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Pages are built on demand, so peers and other apps are served while this app reads nothing."""
     told: list[int] = []

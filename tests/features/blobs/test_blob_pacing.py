@@ -51,6 +51,7 @@ async def test_constant_writes_leave_three_quarters_of_the_time_to_the_transfer(
     assert paused == pytest.approx(100, abs=10)
 
 
+@pytest.mark.slow
 async def test_both_ends_of_a_transfer_are_paced_by_their_own_rows(monkeypatch):
     pacers, pause = set(), Pacer.pause_for_rows
     monkeypatch.setattr(Pacer, "pause_for_rows", lambda pacer: pacers.add(pacer) or pause(pacer))

@@ -12,6 +12,8 @@ import meshnode
 from meshnode import DamagedError, Node
 from meshnode.testing import LocalMesh
 
+pytestmark = pytest.mark.slow
+
 SECRET = b"a secret in plain sight "
 LOCAL = {"listen": "127.0.0.1", "mdns_enabled": False}
 
@@ -73,7 +75,6 @@ def test_forget_erases_the_content(tmp_path):
     assert traces(tmp_path) == []
 
 
-@pytest.mark.slow
 def test_content_is_encrypted_at_rest_and_restored_from_a_backup(tmp_path):
     done(tmp_path / "home", "init", "--encrypt")
     write(tmp_path / "home", SECRET * 50_000, SECRET * 2)
@@ -102,7 +103,6 @@ async def test_damaged_content_is_never_returned_and_comes_back_from_its_row_or_
         assert (await a.check()).count == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("table", ["meshnode_blobs", "meshnode_log", "notes"])
 def test_rebuilding_a_damaged_database_keeps_the_content(table, tmp_path):
     write(tmp_path, data(1), data(2))
@@ -123,7 +123,6 @@ async def test_forget_also_erases_an_attachment_that_was_added_again():
         assert traces(a.home.path) == []
 
 
-@pytest.mark.slow
 async def test_missing_content_is_reported_by_verify_backup_and_a_retirement(tmp_path):
     async with LocalMesh() as mesh:
         a, b = mesh

@@ -17,6 +17,7 @@ from meshnode.testing import LocalMesh
 NORMAL, FULL = 1, 2
 
 
+@pytest.mark.slow
 async def test_only_the_commit_that_completes_a_download_waits_for_the_disk(monkeypatch):
     store, levels, wal_sizes = parts.store_part_untrusted, [], []
 

@@ -17,6 +17,8 @@ from meshnode.runtime.storage import wall_ms
 from meshnode.testing import LocalMesh
 from meshnode.wire.frames import FEATURE_BLOBS, FEATURES
 
+pytestmark = pytest.mark.slow
+
 
 async def test_large_blobs_and_text_arrive_unchanged_and_are_stored_once():
     async with LocalMesh() as mesh:
@@ -96,7 +98,6 @@ async def test_a_row_stops_waiting_for_a_value_that_no_longer_wins(ending):
         await mesh.wait_synced()
 
 
-@pytest.mark.slow
 async def test_content_comes_from_any_member_and_survives_a_wrong_chunk(monkeypatch):
     async with LocalMesh("a", "b", "c") as mesh:
         a, b, c = mesh
@@ -191,7 +192,6 @@ async def test_a_write_past_the_limit_or_the_quota_is_refused(monkeypatch):
         assert await ours.get("3") is None
 
 
-@pytest.mark.slow
 async def test_history_revert_conflicts_and_collection():
     async with LocalMesh() as mesh:
         a, b = mesh
@@ -224,7 +224,6 @@ async def test_history_revert_conflicts_and_collection():
         assert (await chunks(b), (await b.check()).count) == (2, 0)
 
 
-@pytest.mark.slow
 async def test_retiring_the_author_restores_the_earlier_value_and_ends_the_wait(monkeypatch):
     async with LocalMesh("a", "b", "c") as mesh:
         a, b, _ = mesh
@@ -259,7 +258,6 @@ async def test_retiring_the_author_restores_the_earlier_value_and_ends_the_wait(
         assert await sql(a, "SELECT size FROM meshnode_blobs") == [(LARGE,)]
 
 
-@pytest.mark.slow
 async def test_a_column_added_later_and_a_merged_mesh_get_their_large_values():
     async with LocalMesh(auto_create_tables=False) as mesh:
         a, b = mesh
@@ -275,7 +273,6 @@ async def test_a_column_added_later_and_a_merged_mesh_get_their_large_values():
 
 
 @pytest.mark.parametrize("kind", ["csv", "json"])
-@pytest.mark.slow
 async def test_export_and_import(kind, tmp_path):
     async with LocalMesh("a") as mesh:
         (a,) = mesh
@@ -287,7 +284,6 @@ async def test_export_and_import(kind, tmp_path):
         assert await ours.get("1") == row
 
 
-@pytest.mark.slow
 async def test_an_overwrite_by_a_peer_without_the_feature_is_a_conflict(monkeypatch):
     monkeypatch.setattr(network, "FEATURES", tuple(each for each in FEATURES if each != FEATURE_BLOBS))
     async with LocalMesh() as mesh:

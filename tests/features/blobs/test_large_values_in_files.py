@@ -11,6 +11,8 @@ from meshnode.features.adoption.sync.batches import next_batch
 from meshnode.features.adoption.working_copy import WAIT_TEXTS
 from meshnode.store.tables.adopted_files import Existing, Wait
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = "CREATE TABLE t(id TEXT PRIMARY KEY, name, data); CREATE TABLE log(id TEXT PRIMARY KEY)"
 
 

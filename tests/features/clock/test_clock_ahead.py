@@ -16,6 +16,8 @@ from meshnode.features.replication import network
 from meshnode.model.site import SiteKey
 from meshnode.wire import frames
 
+pytestmark = pytest.mark.slow
+
 DAY_S = 86_400
 YEAR_S = 365 * DAY_S
 
@@ -78,7 +80,6 @@ async def assert_healthy(*nodes):
         assert not await query(node, "SELECT 1 FROM meshnode_notices WHERE kind IN ('hlc-reuse', 'malformed')")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("shift", [600, YEAR_S, 70 * YEAR_S])
 async def test_reissued_writes_beat_what_they_saw_and_lose_to_later_edits(device, shift):
     async with device("a") as a, device("b") as b:
@@ -122,7 +123,6 @@ async def test_originals_stay_void_when_their_date_arrives(device, tmp_path):
             await converged(a, b, row="current", other="b", new="inside the voided period")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("restored_after", [0, 2 * YEAR_S])
 async def test_a_backup_with_the_originals_undoes_nothing(device, tmp_path, restored_after):
     await write_offline(device("b"), YEAR_S, row="first")
@@ -172,7 +172,6 @@ async def test_accepted_future_writes_wait_for_the_command(device):
         await assert_healthy(a, b)
 
 
-@pytest.mark.slow
 async def test_an_absent_peer_that_accepted_the_writes_prevents_automatic_recovery(device, tmp_path):
     async with device("a") as a:
         await join(tmp_path / "c", (await a.invite()).invite, name="c")
@@ -191,7 +190,6 @@ async def test_an_absent_peer_that_accepted_the_writes_prevents_automatic_recove
             await converged(a, b, c, row="c")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("shift", [0, YEAR_S])
 async def test_a_future_dated_retirement_takes_effect_everywhere(device, tmp_path, shift):
     async with device("a") as a:
@@ -261,7 +259,6 @@ async def test_compaction_does_not_make_a_reissued_write_lose_to_the_value_it_re
             await converged(a, b, row="b", other="b")
 
 
-@pytest.mark.slow
 async def test_originals_that_only_a_peer_still_holds_are_voided_too(device):
     async with device("a") as a, device("b") as b:
         await put(b, row="old")
@@ -297,7 +294,6 @@ async def test_evicted_writes_are_reissued_from_their_rows(device):
             await assert_healthy(a, b)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("role", ["member", "authority"])
 async def test_changes_that_depend_on_a_future_role_survive_any_order_of_repairs(device, tmp_path, role):
     async with device("a") as a, device("b") as b:

@@ -6,6 +6,8 @@ from support.working_copies import agreed, listed, open_conflicts, sync, with_pr
 from meshnode.engine.conflicts import conflict_store
 from meshnode.features.conflicts.causes import Entry
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("is_signed", [True, False], ids=["signed in time", "signed after the key change arrived"])
 def test_an_edit_of_the_only_column_does_not_keep_the_old_key(tmp_path, is_signed):

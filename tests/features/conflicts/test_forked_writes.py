@@ -21,6 +21,8 @@ from meshnode.features.conflicts.sides import candidates
 from meshnode.model.tokens import lost_name, parent_name
 from meshnode.store.log import event_log
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def fork(tmp_path):

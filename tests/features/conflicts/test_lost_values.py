@@ -10,6 +10,8 @@ from meshnode.engine.core import ancestry_periods
 from meshnode.store.log import event_log, history_gaps
 from meshnode.testing import LocalMesh
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = "CREATE TABLE t (id TEXT PRIMARY KEY, v)"
 VALUES = "SELECT v FROM t"
 
@@ -59,7 +61,6 @@ def test_a_value_where_the_mesh_has_none(tmp_path, value):
     choose(members, members[0], value)
 
 
-@pytest.mark.slow
 async def test_a_value_that_lost_to_a_null_reaches_a_device_that_joins_after_compaction(tmp_path):
     async def adopt(node, name, *values):
         with closing(sqlite3.connect(tmp_path / name, isolation_level=None)) as db:

@@ -5,6 +5,8 @@ from support.working_copies import agreed, listed, with_profile
 
 from meshnode.features.conflicts.causes import Entry, Kind
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = """CREATE TABLE t (id TEXT PRIMARY KEY, title UNIQUE, note);
 CREATE TABLE c (id TEXT PRIMARY KEY, owner REFERENCES t ON DELETE CASCADE, link REFERENCES t)"""
 ROWS = "SELECT id, note FROM t UNION ALL SELECT id, NULL FROM c ORDER BY 1"

@@ -8,6 +8,8 @@ import pytest
 
 from meshnode.store.tables import row_states, skipped_versions
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = """
 CREATE TABLE lists (id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE);
 CREATE TABLE items (id INTEGER PRIMARY KEY, list INTEGER NOT NULL REFERENCES lists, title TEXT);

@@ -106,6 +106,7 @@ def test_check_finds_and_repairs_a_damaged_index(home):
     assert len(parsed(home, "history", "t", "id=zoo")) == 1
 
 
+@pytest.mark.slow
 async def test_an_attached_app_queries_and_reverts_its_own_schema(tmp_path):
     async with serving_node(tmp_path / "n") as node, attached(tmp_path, tmp_path / "n") as app:
         await app.add_table("items", {"id": "TEXT"}, {"title": "TEXT"})

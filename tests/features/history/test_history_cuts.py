@@ -12,6 +12,8 @@ from meshnode.features.definitions.service import exchange
 from meshnode.features.replication import network
 from meshnode.wire.frames import FEATURE_SCHEMA, FEATURES
 
+pytestmark = pytest.mark.slow
+
 KEY = {"id": "k"}
 
 
@@ -77,7 +79,6 @@ async def test_a_late_joiner_with_the_whole_history_reverts(devices, clock):
     assert await outcome(b, then) == [("update", "first")]
 
 
-@pytest.mark.slow
 async def test_a_revert_is_exact_or_skips_whatever_the_members_dropped(devices, clock):
     writer, relay, reader = nodes = await start(devices, clock, "writer", "relay", "reader")
     rng, past = random.Random(2), {}
@@ -153,7 +154,6 @@ async def test_rehydrating_closes_the_gap_of_a_compaction(tmp_path):
         await rehydrated(a, then)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("late", ["sender", "receiver"])
 async def test_a_table_that_is_shared_later_lacks_its_history_until_it_is_rehydrated(tmp_path, late):
     async with connected(tmp_path) as (a, b):

@@ -7,6 +7,8 @@ import pytest
 from meshnode import NotFoundError, UsageError
 from meshnode.features.history import service
 
+pytestmark = pytest.mark.slow
+
 T = "t"
 ENDLESS = "(WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT count(*) FROM n)"
 

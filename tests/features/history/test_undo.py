@@ -97,6 +97,7 @@ async def test_an_edit_whose_past_was_compacted_is_not_taken_for_an_insert(pair,
     assert (await a.revert(transaction=edit)).skipped == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 async def test_undoing_each_transaction_in_turn_passes_through_every_earlier_state(seed, pair, write):
     (a, _), chance, past = pair, random.Random(seed), []

@@ -14,6 +14,8 @@ from support.verbs import call, done
 
 from meshnode import BlockingNode, open_database
 
+pytestmark = pytest.mark.slow
+
 APPLICATION = """
 PRAGMA user_version = 7; PRAGMA application_id = -5;
 CREATE TABLE items (id TEXT PRIMARY KEY, label TEXT);
@@ -49,7 +51,6 @@ def adopted(tmp_path, pragmas=""):
     return home, db
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("size", "vacuum"), [(4096, 0), (1024, 1)])
 @pytest.mark.parametrize(
     ("name", "kind"),
@@ -143,7 +144,6 @@ def test_an_encrypted_database_stays_encrypted(tmp_path, page, monkeypatch):
     assert [each for each in home.rglob("*") if each.is_file() and b"confidential" in each.read_bytes()] == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [1024, 4096, 16384])
 @pytest.mark.parametrize("name", ["sqlite_schema", "by_label"])
 def test_the_page_size_of_a_large_database_is_detected(tmp_path, size, name):

@@ -16,6 +16,8 @@ from meshnode.control.web.pages.mesh import attention_of
 from meshnode.features.mismatches import report
 from meshnode.store.log import held
 
+pytestmark = pytest.mark.slow
+
 DIFFERENCES = {  # the table, key and columns on b; the kind; what a and b have
     "typo": (TABLE, KEY, {"titel": "TEXT", "done": "INTEGER"}, "name", "title TEXT", "titel TEXT"),
     "column case": (TABLE, KEY, {"Title": "TEXT", "done": "INTEGER"}, "name", "title TEXT", "Title TEXT"),
@@ -124,7 +126,6 @@ async def test_adopted_tables_differ_only_between_files(tmp_path: Path) -> None:
         assert found.advice.startswith("if the file was released on b, adopt it again; otherwise upgrade")
 
 
-@pytest.mark.slow
 async def test_changes_that_wait_for_a_migration_are_shown(tmp_path: Path) -> None:
     def migrate(name: str, script: str) -> None:
         with closing(sqlite3.connect(tmp_path / f"{name}.db", timeout=PATIENCE_S)) as db:

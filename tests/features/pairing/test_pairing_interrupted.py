@@ -97,6 +97,7 @@ def assert_one_vouch(device: Device) -> None:
     assert device.run(lambda tx: tx.execute(own, (FIRST.site,)).fetchone()) == (1,)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("steps", [PLAIN, CONFIRMED, NEARBY], ids=["plain", "confirmed", "nearby"])
 def test_an_inviter_failure_at_any_statement_changes_nothing(inviter: Device, steps: list[Step]) -> None:
     """The process survives, and retries each step until no statement fails."""

@@ -19,6 +19,8 @@ from meshnode.store.delivery import outbound_stream, resend_queue
 from meshnode.store.log import event_counts
 from meshnode.wire.frames import FEATURE_PROGRESS, FEATURES
 
+pytestmark = pytest.mark.slow
+
 
 class Devices:
     """Nodes that are offline except while two of them meet."""
@@ -100,7 +102,6 @@ async def deliver(node, about, data):
     await node.storage.write(lambda engine: report_jobs.update_reports(engine.context, job))
 
 
-@pytest.mark.slow
 async def test_wait_completes_over_three_hops_and_a_restarted_relay(devices):
     a, b, c, d = await devices.create("abcd")
     await write(a, 1, 2)
@@ -134,7 +135,6 @@ async def test_a_member_that_stops_right_after_syncing_leaves_a_report(devices):
     assert (await a.wait(timeout_s=0)).complete
 
 
-@pytest.mark.slow
 async def test_a_restore_overrides_earlier_acks_and_replayed_reports(devices, tmp_path):
     a, b, c = await devices.create("abc")
     await carry(a, b)
@@ -199,7 +199,6 @@ async def test_events_that_the_relay_does_not_carry_are_waited_for(devices):
     assert [(each.name, each.behind, each.ahead) for each in (await a.wait(timeout_s=0)).behind] == [("c", 3, 1)]
 
 
-@pytest.mark.slow
 async def test_history_compacted_on_the_relay_is_not_waited_for(devices):
     a, b, c = await devices.create("abc")
     for title in ("first", "second"):
@@ -234,7 +233,6 @@ async def test_cached_sums_follow_removals_from_the_log(devices):
     await a.storage.write(lambda engine: engine.context.transact(check))
 
 
-@pytest.mark.slow
 async def test_a_retirement_is_acknowledged_directly_and_through_reports(devices, capsys):
     a, b, c, _ = await devices.create("abcd")
     async with together(a, b):

@@ -16,6 +16,7 @@ def no_offer_becomes_due(monkeypatch):
     monkeypatch.setattr(offer_delay, "OFFER_WAIT_MS", 3_600_000)
 
 
+@pytest.mark.slow
 async def test_wait_returns_as_soon_as_all_members_are_in_sync(tmp_path: Path) -> None:
     async with full_mesh(tmp_path, 3) as nodes:
         for node in nodes:
@@ -33,6 +34,7 @@ async def test_wait_returns_as_soon_as_all_members_are_in_sync(tmp_path: Path) -
         assert len({view.digest for node in nodes for view in await node.digest()}) == 1
 
 
+@pytest.mark.slow
 async def test_delayed_offers_are_counted_separately_from_missing_events(tmp_path: Path) -> None:
     async with full_mesh(tmp_path, 3) as nodes:
         for node in nodes:

@@ -31,6 +31,7 @@ async def test_the_receiver_sees_the_backlog_until_it_has_arrived(tmp_path):
             assert (await b.status()).rows == 3000
 
 
+@pytest.mark.slow
 async def test_the_backlog_is_announced_without_waiting_for_the_first_frame(monkeypatch):
     announced, advance = threading.Event(), outbox.advance
 

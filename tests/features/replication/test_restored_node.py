@@ -41,6 +41,7 @@ async def test_a_member_admitted_after_the_backup_reconnects_without_an_invite(t
         assert len(await a.peers()) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("by_bundle", [True, False], ids=["bundle", "connection"])
 async def test_only_the_answer_with_its_own_events_ends_history_recovery(tmp_path: Path, by_bundle: bool) -> None:
     ports = free_port(), free_port()

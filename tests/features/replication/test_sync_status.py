@@ -16,6 +16,8 @@ from meshnode.runtime.engine import Engine
 from meshnode.store.log import removed_ranges
 from meshnode.sync.sender import Sender
 
+pytestmark = pytest.mark.slow
+
 
 @asynccontextmanager
 async def two_nodes(folder: Path) -> AsyncIterator[tuple[Node, Node]]:

@@ -8,6 +8,8 @@ from meshnode.errors import CloseCode
 from meshnode.sync.session import SyncSession
 from meshnode.testing import LocalMesh
 
+pytestmark = pytest.mark.slow
+
 
 async def site_of(node):
     return bytes.fromhex((await node.status()).site)

@@ -13,6 +13,8 @@ from meshnode.features.retention import disk_space
 from meshnode.home.directory import Home
 from meshnode.runtime.storage import wall_ms
 
+pytestmark = pytest.mark.slow
+
 KEY = {"id": "r"}
 WRITES = 40
 VALUE_BYTES = 50_000
@@ -46,7 +48,6 @@ def application(node):
         yield connection
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("encrypt", [False, True])
 @pytest.mark.parametrize("command", ["compact", "evict"])
 async def test_the_files_shrink(tmp_path, command, encrypt):

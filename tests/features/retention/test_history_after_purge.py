@@ -13,6 +13,8 @@ from meshnode.engine.members import purge
 from meshnode.runtime.storage import wall_ms
 from meshnode.testing import LocalMesh
 
+pytestmark = pytest.mark.slow
+
 KEY = {"id": "r"}
 
 
@@ -96,7 +98,6 @@ async def drop_history(node, how):
     assert report.events
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("how", ["compact", "evict", "evict all"])
 async def test_own_event_returns_from_a_peer_that_was_offline(devices, how):
     a, cutoff = await devices.theft("b")
@@ -112,7 +113,6 @@ async def test_own_event_returns_from_a_peer_that_was_offline(devices, how):
     assert (await a.check()).differences == []
 
 
-@pytest.mark.slow
 async def test_retiring_warns_if_a_member_compacted_the_replaced_value_before_sending_it():
     async with LocalMesh("a", "b", "lost") as mesh:
         a, b, lost = mesh
@@ -132,7 +132,6 @@ async def test_retiring_warns_if_a_member_compacted_the_replaced_value_before_se
         await until(a, lambda: notices(a))
 
 
-@pytest.mark.slow
 async def test_a_long_purge_requests_history_over_an_open_connection(devices, monkeypatch):
     monkeypatch.setattr(purge, "STEPS_AT_ONCE", 0)
     a, cutoff = await devices.theft("b")
@@ -143,7 +142,6 @@ async def test_a_long_purge_requests_history_over_an_open_connection(devices, mo
     await devices.all_show("good")
 
 
-@pytest.mark.slow
 async def test_a_device_that_joined_through_a_compacted_peer_recovers(devices):
     a, cutoff = await devices.theft("b")
     await drop_history(a, "compact")

@@ -18,6 +18,8 @@ from meshnode.features.retention import disk_space, history_limit, sweep
 from meshnode.model.policy import DAY_MS
 from meshnode.runtime import storage
 
+pytestmark = pytest.mark.slow
+
 ROWS = 20
 
 

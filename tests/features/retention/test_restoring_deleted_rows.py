@@ -21,6 +21,8 @@ from meshnode.store.log.history_gaps import Gap
 from meshnode.wire.frames import LastValues, WatermarkEntry
 from meshnode.wire.stream_state import PATH, AdoptEpoch
 
+pytestmark = pytest.mark.slow
+
 FAMILY = """
     CREATE TABLE g (id TEXT PRIMARY KEY, name, unset);
     CREATE TABLE p (id INTEGER PRIMARY KEY, g REFERENCES g ON DELETE CASCADE, name, note, unset);

@@ -8,6 +8,7 @@ from meshnode import Node, UsageError
 from meshnode.testing import LocalMesh
 
 
+@pytest.mark.slow
 async def test_a_disabled_node_stays_off_the_network_and_catches_up_later():
     async with LocalMesh("desk", "lap") as mesh:
         desk, lap = mesh

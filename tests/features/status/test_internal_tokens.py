@@ -23,6 +23,7 @@ def write(path, script):
     return path
 
 
+@pytest.mark.slow
 async def test_verify_and_write_errors(tmp_path, capsys):
     async with devices(tmp_path) as mesh:
         desk, lap = await mesh.start("desk"), await mesh.start("lap")

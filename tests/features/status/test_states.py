@@ -15,6 +15,8 @@ from meshnode.control.web.navigation import state_of
 from meshnode.features.replication.peer_status import wait_result
 from meshnode.features.status.summary import with_states
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = """
     CREATE TABLE recipes (id INTEGER PRIMARY KEY, title TEXT UNIQUE, note);
     CREATE TABLE parts (id INTEGER PRIMARY KEY, recipe INTEGER REFERENCES recipes, name);
@@ -107,7 +109,6 @@ async def test_a_table_that_every_device_has_left_out_is_not_reported_as_missing
         assert "parts" not in {each.table for each in (*status.lagging, *status.peers[0].groups)}
 
 
-@pytest.mark.slow
 async def test_three_healthy_devices_look_healthy(tmp_path):
     async def said(device, *command):
         return (await meshnode(*command, home=tmp_path / device)).out
@@ -140,7 +141,6 @@ async def test_three_healthy_devices_look_healthy(tmp_path):
         assert (await said("desk", "peers")).splitlines()[-1].split()[1:3] == ["shed", "retired"]
 
 
-@pytest.mark.slow
 async def test_commands_show_an_adopted_table_as_its_application_does(tmp_path):
     async with devices(tmp_path) as mesh:
         desk = await mesh.start("desk")

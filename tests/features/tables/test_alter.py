@@ -14,6 +14,8 @@ from support.table_mesh import devices, mismatches, run_sql, shows
 
 from meshnode import Node, NotFoundError, RegistrationError, UsageError
 
+pytestmark = pytest.mark.slow
+
 KEY = {"id": "1"}
 RENAME = {"title": "heading"}
 

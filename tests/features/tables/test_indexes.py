@@ -35,6 +35,7 @@ async def found(node, text):
     return [row["id"] for row in await node.query("SELECT id FROM notes_search(?) ORDER BY id", [text])]
 
 
+@pytest.mark.slow
 async def test_the_index_follows_remote_writes_and_renames():
     async with LocalMesh("desk", "lap") as mesh:
         desk, lap = mesh

@@ -10,6 +10,8 @@ from support.table_mesh import devices, mismatches, run_sql, shows
 
 from meshnode import NotFoundError
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("dropped", [False, True])
 async def test_removed_table_blocks_no_peer_and_comes_back_with_its_rows(tmp_path: Path, dropped: bool) -> None:

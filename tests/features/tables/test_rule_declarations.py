@@ -26,6 +26,7 @@ async def agreed(mesh):
     return first
 
 
+@pytest.mark.slow
 async def test_members_agree_across_renames_and_concurrent_declarations():
     async with LocalMesh("desk", "lap") as mesh:
         desk, lap = mesh

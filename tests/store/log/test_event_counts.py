@@ -65,6 +65,7 @@ def test_rolled_back_events_are_not_counted(tmp_path: Path) -> None:
     assert bench.engine.context.outcomes.drain_verdict_counts().total() == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_backlog_matches_a_full_count_of_the_log(tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(event_counts, "CHUNK_BITS", 3)

@@ -13,6 +13,8 @@ from hypothesis import strategies as st
 
 from meshnode.store.tables.affinity import Affinity, affinity_of, key_survives, reads_as_number, strict_accepts
 
+pytestmark = pytest.mark.slow
+
 DECLARED = ["", "TEXT", "VARCHAR(20)", "INTEGER", "INT", "BIGINT", "REAL", "DOUBLE", "FLOAT", "NUMERIC", "DECIMAL(5,2)"]
 DECLARED += ["BLOB", "BOOLEAN", "DATE", "CHARINT", "FLOATING POINT", "STRING", "clob", "any"]
 STRICT = ["INT", "INTEGER", "REAL", "TEXT", "BLOB", "ANY"]

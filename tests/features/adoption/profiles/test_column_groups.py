@@ -6,6 +6,8 @@ from support.working_copies import agreed, open_conflicts, with_profile
 from meshnode.errors import UsageError
 from meshnode.features.adoption.profiles import toml_format
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = "CREATE TABLE stock (id INTEGER PRIMARY KEY, name TEXT, amount INTEGER, unit TEXT)"
 ROWS = "INSERT INTO stock VALUES (1, 'flour', 500, 'g')"
 PROFILE = '[tables.stock]\ntogether = [["amount", "unit"]]\n'

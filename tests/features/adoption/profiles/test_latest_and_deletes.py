@@ -5,6 +5,8 @@ from support.working_copies import agreed, open_conflicts, sync, with_profile
 
 from meshnode.features.retention import eviction
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = """CREATE TABLE feeds (url TEXT PRIMARY KEY, title TEXT, fetched INTEGER, note TEXT);
 CREATE TABLE items (id TEXT PRIMARY KEY, feed TEXT REFERENCES feeds ON DELETE CASCADE)"""
 PROFILE = 'tables.feeds.merge.fetched = "latest"'

@@ -12,6 +12,8 @@ from meshnode.model.profiles import Ids
 from meshnode.model.schema_records import PublishedProfile
 from meshnode.store.tables.adopted_files import decode_options
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = """
 CREATE TABLE notes (id INTEGER PRIMARY KEY, title TEXT, views INTEGER);
 CREATE TABLE settings (name TEXT PRIMARY KEY, value);

@@ -3,6 +3,8 @@
 import pytest
 from support.working_copies import agreed, open_conflicts, sync, used_separately, with_profile
 
+pytestmark = pytest.mark.slow
+
 COLUMNS = "read INTEGER, read_at INTEGER, stars INTEGER, amount INTEGER, unit TEXT, opened INTEGER"
 BY_KEY = f"CREATE TABLE t (url TEXT PRIMARY KEY, {COLUMNS})"
 BY_RULE = f"CREATE TABLE t (id INTEGER PRIMARY KEY, url TEXT, {COLUMNS})"

@@ -3,6 +3,8 @@
 import pytest
 from support.working_copies import agreed, open_conflicts, sync, used_separately, with_profile
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = "CREATE TABLE articles (id INTEGER PRIMARY KEY, guid TEXT, unread INTEGER)"
 PROFILE = '[tables.articles]\nunique = [{ columns = ["guid"], on_clash = "merge" }]\ndefaults = { unread = 1 }'
 FETCH = "INSERT INTO articles (guid, unread) VALUES ('news', 1);"
