@@ -394,7 +394,8 @@ class Operations:
     ) -> ActivityPage:
         """Return the recent transactions of all devices, or those that wrote to one table, newest first.
 
-        A page has at most 1,000. To continue, pass its last id as `before`.
+        The versions of whole files are listed among them. A page has at most 1,000. To continue, pass its last id as
+        `before`.
         """
 
     @operation("history_queries", raises=(NotFoundError,))
@@ -454,7 +455,8 @@ class Operations:
         """Give rows the values that they had at the Unix time `to_ms`, or undo one `transaction`, with new events.
 
         `to_ms` applies to one row, to a `table`, to the tables of an adopted `file`, or else to every table. With `by`,
-        undo only that device's changes. `transaction` is an id from `activity`, and later changes are kept.
+        undo only that device's changes. `transaction` is an id from `activity`, and later changes are kept. The id
+        of a whole file's version brings that version back instead.
 
         A row is skipped if the history that it needs may be missing, or if it changed after the preview whose
         `position` is passed as `previewed`. Up to 10,000 rows are written atomically; if a larger revert is
@@ -554,11 +556,12 @@ class Operations:
 
     # --- Adopted files
 
-    @operation("adoption", raises=(NotFoundError, RegistrationError, BusyError), waits=True)
+    @operation("files", raises=(NotFoundError, RegistrationError, BusyError), waits=True)
     async def adopt_file(
         self,
         file: str | Path,
         *,
+        whole: bool | None = None,
         tables: Sequence[str] = (),
         local: Sequence[str] = (),
         schema: str | None = None,
@@ -575,6 +578,10 @@ class Operations:
         dry_run: bool = False,
     ) -> AdoptedView:
         """Back up an application's SQLite file, and sync it from now on. `adopted_files` shows the progress.
+
+        With `whole`, the file syncs as a unit under the name `schema`, and nothing is added to it or merged. A missing
+        file is created. `existing="replace"` gives it the mesh's version, and "edited" syncs a file that paused as
+        emptied or unrelated. No other option applies. An adopted file keeps its mode until it is released.
 
         `profile` is the name of a shipped application profile, the path of your own, or "none", and holds for every
         device. By default the file gets the other members' profile, or else a shipped one that recognizes it. `roots`
@@ -598,11 +605,11 @@ class Operations:
     async def draft_profile(self, file: str | Path) -> str:
         """Return a draft of an application profile for a database, as TOML with the evidence for each guess."""
 
-    @operation("adoption", raises=(NotFoundError, BusyError), waits=True)
+    @operation("files", raises=(NotFoundError, BusyError), waits=True)
     async def release_file(self, file: str | Path | None = None) -> ReleasedView:
         """Stop syncing an adopted file (default: the only one), and restore its original schema."""
 
-    @operation("adoption", reads=True)
+    @operation("files", reads=True)
     async def adopted_files(self) -> list[AdoptedFileView]:
         """Return each adopted file with its tables, and why it is not current if it is not."""
 

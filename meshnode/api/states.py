@@ -25,6 +25,7 @@ LEFT_IN_FOLDER: Final = "left in the folder"  # a detail of `OFFLINE`
 IN_USE: Final = "in use"
 VERSIONS_DIFFER: Final = "versions differ"
 PAUSED: Final = "paused"
+CONFLICT: Final = "conflict"  # only of a whole file
 
 # Of the node
 NEEDS_ATTENTION: Final = "needs attention"

@@ -23,7 +23,8 @@ from meshnode.store.sqlite import connection
 from meshnode.store.sqlite.connection import connect, unreadable_error
 from meshnode.store.sqlite.database import BUSY_MS, Database, Timing
 from meshnode.store.sqlite.reader import Reader
-from meshnode.store.tables import adopted_files
+from meshnode.store.tables import adopted_files, whole_files
+from meshnode.store.tables.application_files import ApplicationFile
 from meshnode.util.file_guard import is_open_database
 from meshnode.util.file_locks import lock_files
 from meshnode.util.private_files import create_private_file, open_file
@@ -116,8 +117,9 @@ def _detect(home: Home, key: SiteKey | None) -> DatabaseFile:
 
 
 def adopted_paths(home: Home) -> list[Path]:
-    """Return the resolved paths of a home's adopted files."""
-    return [(home.path / file.path).resolve() for file in _adopted_files(home)]
+    """Return the resolved paths of a home's adopted files, of both modes."""
+    files = read_application_files(DatabaseFile(home.database_path)) if _can_adopt(home) else []
+    return [(home.path / file.path).resolve() for file in files]
 
 
 def adopted_database(home: Home, file: adopted_files.AdoptedFile) -> DatabaseFile:
@@ -125,12 +127,22 @@ def adopted_database(home: Home, file: adopted_files.AdoptedFile) -> DatabaseFil
     return DatabaseFile(home.path / file.path, collations=file.stand_ins)
 
 
-def _adopted_files(home: Home) -> list[adopted_files.AdoptedFile]:
-    """Return the home's adopted files. A missing, empty or encrypted database lists none."""
+def _can_adopt(home: Home) -> bool:
+    """Return whether a home can have adopted files. One with a missing, empty or encrypted database has none."""
     path = home.database_path
-    if not (path.exists() and path.stat().st_size) or is_encrypted(path):  # SQLite would delete an empty file's WAL
-        return []
-    return read_adopted_files(DatabaseFile(path))
+    # SQLite would delete an empty file's WAL.
+    return path.exists() and path.stat().st_size > 0 and not is_encrypted(path)
+
+
+def read_application_files(store: DatabaseFile, *, immutable: bool = False) -> list[ApplicationFile]:
+    """Return the files that a store of any format lists: those that sync by rows, and then the whole ones."""
+    return [*read_adopted_files(store, immutable=immutable), *read_whole_files(store, immutable=immutable)]
+
+
+def read_whole_files(store: DatabaseFile, *, immutable: bool = False) -> list[whole_files.WholeFile]:
+    with closing(store.reader(immutable=immutable or store.is_immutable)) as reader, reader.snapshot() as tx:
+        is_store = tx.execute("SELECT 1 FROM sqlite_master WHERE name = 'meshnode_meta'").fetchone()
+        return whole_files.read_all(tx) if is_store else []
 
 
 def read_adopted_files(store: DatabaseFile, *, immutable: bool = False) -> list[adopted_files.AdoptedFile]:
@@ -155,7 +167,7 @@ def open_database(
     """
     place = home if isinstance(home, Home) else Home(home if home is not None else default_home())
     place.refuse_empty()
-    files = _adopted_files(place) if adopted else []
+    files = read_adopted_files(DatabaseFile(place.database_path)) if adopted and _can_adopt(place) else []
     primary = next((adopted_database(place, each) for each in files if each.options.primary), None)
     file = primary or database_of(place)
     target = sqlite_uri(file.path, "ro" if read_only else "rw")

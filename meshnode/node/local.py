@@ -138,6 +138,7 @@ async def open_local(home: Home, *, writing: bool, taking_back: bool = False) ->
         if writing and storage.engine.context.pending.merges:  # no background task will write the merged values
             await node._runtime.finish_merges()
         await node._runtime.files.flush(math.inf)  # show what the command received
+        await node._runtime.sync_whole_files(math.inf)
     finally:
         await storage.close()
 

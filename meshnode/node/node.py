@@ -321,6 +321,7 @@ class Node(LocalNode):
             "meshnode-requests": follow_requests(storage, lambda: runtime.peers.ask()),
             "meshnode-history": limit_history(storage, self._mesh),
             "meshnode-files": self._services.follow_files(),
+            "meshnode-whole-files": self._services.follow_whole_files(),
             "meshnode-definitions": self._services.definitions.follow(),
             "meshnode-merges": self._services.write_backs.follow(),
             "meshnode-settings": self.watch_settings(),

@@ -16,24 +16,24 @@ from meshnode.home.format_upgrade import is_older
 from meshnode.node.services import Services
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import Storage
-from meshnode.store.tables import adopted_files
+from meshnode.store.tables import adopted_files, whole_files
 
 
 class ReadOnlyNode(Operations):
     """The operations over read-only storage. Those that write to the database raise UsageError."""
 
     def __init__(self, home: Home, storage: Storage) -> None:
-        self._home = home
+        self._runtime = Runtime(home, storage)
         self._storage = storage
-        self._services = Services(Runtime(home, storage), self)
+        self._services = Services(self._runtime, self)
 
     async def stale_files(self) -> dict[str, str]:
         """Return why each adopted file differs from the stored rows, by path."""
-        if not await self._storage.read(adopted_files.read_all):
+        if not await self._storage.read(lambda tx: bool(adopted_files.read_all(tx) or whole_files.read_all(tx))):
             return {}
-        from meshnode.features.adoption.status import unfinished_work  # slow to load
+        from meshnode.features.status.overview import unfinished_files  # slow to load
 
-        return await self._storage.read(lambda tx: unfinished_work(tx, self._home.path))
+        return await self._storage.read(lambda tx: unfinished_files(tx, self._runtime))
 
     @property
     def needs_migration(self) -> bool:

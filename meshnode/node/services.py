@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, aclosing, nullcontext
-from functools import cached_property
+from functools import cached_property, partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
@@ -15,7 +15,7 @@ from meshnode.features.replication.mesh import Mesh
 from meshnode.features.tables.change_feed import ChangeFeed
 from meshnode.features.tables.transaction_scope import TransactionScope
 from meshnode.runtime.runtime import Runtime
-from meshnode.store.tables import adopted_files
+from meshnode.store.tables import adopted_files, whole_files
 
 if TYPE_CHECKING:
     from meshnode.features.adoption.service import AdoptionService
@@ -49,18 +49,22 @@ if TYPE_CHECKING:
     from meshnode.features.table_files.import_service import ImportService
     from meshnode.features.tables.queries import TableQueries
     from meshnode.features.tables.service import TableService
+    from meshnode.features.whole_files.routing import FileRouter
+    from meshnode.features.whole_files.service import WholeFileService
 
 OCCASIONAL: Final = {
     "adoption": "meshnode.features.adoption.service",
     "bundles": "meshnode.features.bundles.service",
     "conflicts": "meshnode.features.conflicts.service",
     "doctor": "meshnode.features.doctor.service",
+    "files": "meshnode.features.whole_files.routing",
     "history_queries": "meshnode.features.history.queries",
     "integrity": "meshnode.features.integrity.service",
     "joining": "meshnode.features.joining.service",
     "reverts": "meshnode.features.history.service",
     "table_export": "meshnode.features.table_files.export_service",
     "table_import": "meshnode.features.table_files.import_service",
+    "whole_files": "meshnode.features.whole_files.service",
 }
 """The modules of the large services that most runs of a node never use."""
 
@@ -118,7 +122,10 @@ class Services:
                 await asyncio.to_thread(import_module, OCCASIONAL[service])
 
     async def start_adoption(self) -> None:
-        """Start the adoption service, if a file is adopted."""
+        """Start the services of the files that are adopted."""
+        if await self._runtime.storage.read(whole_files.read_all):
+            await self.load("whole_files")
+            _ = self.whole_files  # building it connects it to the runtime
         if await self._runtime.storage.read(adopted_files.read_all):
             await self.load("adoption")
             await self.adoption.start()
@@ -127,6 +134,21 @@ class Services:
         """Keep adopted files current until cancelled. There are none until the adoption service is built."""
         await self._adoption_built.wait()
         await self.adoption.follow()
+
+    async def follow_whole_files(self) -> None:
+        """Keep whole files current until cancelled. Their service is loaded once any device has adopted one."""
+        storage = self._runtime.storage
+
+        def has_changed(seen: int) -> bool:
+            return storage.engine.context.schema.version != seen
+
+        while True:
+            seen = storage.engine.context.schema.version
+            if self._is_built("whole_files") or await storage.read(lambda tx: bool(whole_files.version_tables(tx))):
+                break
+            await storage.changed.until(partial(has_changed, seen))
+        await self.load("whole_files")
+        await self.whole_files.follow()
 
     def _is_built(self, service: str) -> bool:
         return service in vars(self)  # `cached_property` stores its result there
@@ -171,6 +193,18 @@ class Services:
         return AdoptionService(self._runtime, self.replication.has_caught_up, self._paused)
 
     @cached_property
+    def whole_files(self) -> WholeFileService:
+        from meshnode.features.whole_files.service import WholeFileService
+
+        return WholeFileService(self._runtime, self.replication.has_caught_up)
+
+    @cached_property
+    def files(self) -> FileRouter:
+        from meshnode.features.whole_files.routing import FileRouter
+
+        return FileRouter(self._runtime, self.adoption, self.whole_files)
+
+    @cached_property
     def retention(self) -> RetentionService:
         from meshnode.features.retention.service import RetentionService
 
@@ -178,15 +212,14 @@ class Services:
 
     @cached_property
     def replication(self) -> ReplicationService:
-        from meshnode.features.adoption.status import unfinished_work
         from meshnode.features.replication.service import ReplicationService
-        from meshnode.features.status.overview import read_peers, with_schema_report
+        from meshnode.features.status.overview import read_peers, unfinished_files, with_schema_report
 
         runtime = self._runtime
         return ReplicationService(
             runtime,
             self.mesh,
-            lambda: runtime.storage.read(lambda tx: unfinished_work(tx, runtime.home.path)),
+            lambda: runtime.storage.read(lambda tx: unfinished_files(tx, runtime)),
             lambda: self.definitions.update(),
             lambda mesh, result: with_schema_report(mesh, runtime.home, result),
             read_peers,

@@ -70,6 +70,14 @@ if sys.platform == "linux":
             others = (pid for pid in os.listdir("/proc") if pid.isdigit() and pid != os.readlink("/proc/self"))
             yield not any(list(_descriptors(pid, status)) for pid in others)
 
+    def is_awaited(path: Path) -> bool:
+        """Return whether the caller's lease on a file is delaying a program that opens it, or has run out."""
+        try:
+            own = set(_descriptors("self", path.stat())).intersection(getattr(_held, "descriptors", ()))
+        except OSError:
+            return False
+        return any(fcntl.fcntl(each, fcntl.F_GETLEASE) != fcntl.F_WRLCK for each in own)
+
     def _take_lease(descriptor: int) -> OSError | None:
         try:
             fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)  # the default, SIGIO, would end this process
@@ -97,6 +105,9 @@ if sys.platform == "linux":
                 stack.callback(timer.cancel)
                 stack.callback(setattr, _held, "end", None)
                 _held.end = end
+                outer = getattr(_held, "descriptors", ())
+                stack.callback(setattr, _held, "descriptors", outer)
+                _held.descriptors = (*outer, descriptor)
             else:
                 end()
             yield
@@ -121,3 +132,7 @@ else:
     def lease(path: Path, seconds: float) -> Iterator[bool]:
         """Yield True, because only Linux has leases."""
         yield True
+
+    def is_awaited(path: Path) -> bool:
+        """Return False, because only Linux has leases."""
+        return False

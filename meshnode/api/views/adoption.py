@@ -27,6 +27,7 @@ class AdoptedView(Struct, frozen=True, kw_only=True):
     creates: list[str] = []  # the patterns of the tables that other members may create in the file
     folders: list[str] = []  # the application's files, which need a file-sync tool
     ignore: list[str] = []  # the lines that keep such a tool off the database
+    whole: bool = False  # the file syncs as a unit, so no tables are listed
 
 
 class ReleasedView(Struct, frozen=True, kw_only=True):

@@ -153,7 +153,7 @@ class AdoptedFileView(View, frozen=True, kw_only=True):
     unsigned: int = 0  # captured rows that are not events yet
     pending: int = 0  # changed rows that are not in the file yet
     problem: str = ""  # why the file is not current
-    phase: str = ""  # during adoption: "copying" (bytes), "reading" or "signing" (rows)
+    phase: str = ""  # during adoption: "copying", "storing" or "writing" (bytes), "reading" or "signing" (rows)
     done: int = 0
     total: int = 0
     versions: list[str] = []  # changes that wait because devices run different versions of the application
@@ -161,8 +161,13 @@ class AdoptedFileView(View, frozen=True, kw_only=True):
     suspects: list[SuspectView] = []  # the columns that "references" is about
     waits_for: str = ""  # what ends `problem`, if known: "close", "lock", "peer", "members", "changeset" or "content"
     profile: str = ""  # the name of the application profile in effect
-    state: str = ""  # "up to date", "syncing", "in use", "versions differ" or "paused"
+    state: str = ""  # "up to date", "syncing", "in use", "versions differ", "conflict" or "paused"
     versions_elsewhere: list[str] = []  # those of `versions` in which the other device is behind
+    whole: bool = False  # it syncs as a unit; the fields below are only for such a file
+    version: str = ""  # the id of the version that it last had
+    may_open: bool = False  # no newer version is known; `status` also considers the connections to other devices
+    advice: str = ""  # in `status`: whether to open it here now, as a sentence
+    backup: str = ""  # the copy that was made when its own content was last replaced
 
     @property
     def versions_here(self) -> list[str]:
@@ -178,11 +183,14 @@ class AvailableDatabaseView(View, frozen=True, kw_only=True):
     devices: list[str]  # by name
     schema: str = "main"
     profile: str = ""  # the name of its application profile
+    whole: bool = False  # it syncs as a unit, so its tables are unknown
 
     @property
     def description(self) -> str:
         """Which devices sync what, as a sentence without its full stop."""
         devices = f"{_first_names(self.devices)} {'syncs' if len(self.devices) == 1 else 'sync'}"
+        if self.whole:
+            return f"{devices} a whole database under the name {self.schema}"
         database = f"the {self.profile} database" if self.profile else "a database"
         return f"{devices} {database} with the table{'s' if len(self.tables) > 1 else ''} {_first_names(self.tables)}"
 

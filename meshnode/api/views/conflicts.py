@@ -39,7 +39,7 @@ class ConflictView(View, frozen=True, kw_only=True):
     reason: str = ""  # why it was closed
     recorded_ms: int
     change: int  # position from which a subscriber resumes
-    kind: str = "write"  # or origin; if adopted: value, unique, id, duplicate, orphan, incomplete, invalid or cycle
+    kind: str = "write"  # origin, file; if adopted: value, unique, id, duplicate, orphan, incomplete, invalid or cycle
     detail: str = ""  # why an adopted file or a typed table does not show the row
     content_id: str = ""  # the values of the key, without any origin, as text
     preferred: str | None = None  # in a resolved conflict between origins: the chosen site
@@ -66,6 +66,7 @@ class ConflictReceipt(View, frozen=True, kw_only=True):
     shown: str
     kind: str = "write"
     content_id: str | msgspec.UnsetType = msgspec.UNSET  # only for a conflict between origins
+    note: str | msgspec.UnsetType = msgspec.UNSET  # only for a whole file: where the other version is kept
 
 
 class VersionView(View, frozen=True, kw_only=True):

@@ -49,7 +49,7 @@ class ChangedRow(Struct, frozen=True, kw_only=True):
     table: str
     key: Values
     label: str  # a readable value of the row, or else its key
-    action: str  # "insert", "update" or "delete"
+    action: str  # "insert", "update" or "delete", or "version" for a whole file
     columns: list[str] = []  # those that an update changed
 
 
@@ -112,11 +112,19 @@ class RevertReport(Struct, frozen=True, kw_only=True):
     rows: list[RevertedRow] = []  # at most 100 rows and about 1 MiB
     position: int  # the end of the log; pass it to `revert` as `previewed`
     warnings: list[str] = []
+    files: int = 0  # whole files that get another version; each also counts as an updated row
 
     @property
     def changed(self) -> int:
         """The number of rows that are restored, updated or deleted."""
         return self.restored + self.updated + self.deleted
+
+    @property
+    def changed_text(self) -> str:
+        """What is changed, such as "3 rows" or "1 file and 2 rows"."""
+        rows = self.changed - self.files
+        files = [pluralize(self.files, "file")] if self.files else []
+        return " and ".join([*files, *([pluralize(rows, "row")] if rows or not files else [])])
 
 
 class QueryResult(Struct, frozen=True, kw_only=True):

@@ -15,13 +15,18 @@ from meshnode.store.sqlite.connection import copy_pages
 from meshnode.store.sqlite.database import BUSY_MS
 
 
-def back_up(host: Host, path: Path, home: Path, now_ms: int) -> Path:
-    """Copy the file into a folder of the home that only this user can read, and return the copy's path."""
+def unused_path(path: Path, home: Path, now_ms: int) -> Path:
+    """Return the path for a new copy of a file."""
     stamp = datetime.fromtimestamp(now_ms / 1000, UTC).strftime("%Y%m%d-%H%M%S-%f")[:-3]
-    folder = home / BACKUPS
-    copy = folder / f"{path.stem}-{stamp}{path.suffix}"
+    copy = home / BACKUPS / f"{path.stem}-{stamp}{path.suffix}"
     while copy.exists():  # another backup has the same name and time
         copy = copy.with_stem(copy.stem + "+")
+    return copy
+
+
+def back_up(host: Host, path: Path, home: Path, now_ms: int) -> Path:
+    """Copy the file into a folder of the home that only this user can read, and return the copy's path."""
+    folder, copy = home / BACKUPS, unused_path(path, home, now_ms)
     try:
         folder.mkdir(mode=0o700, exist_ok=True)
         create_private(copy)

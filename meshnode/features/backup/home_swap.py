@@ -25,7 +25,7 @@ from meshnode.home.directory import Home
 from meshnode.home.lock import busy_text, try_lock
 from meshnode.home.output_file import database_files, state_files
 from meshnode.home.temp_folders import scratch_folder
-from meshnode.store.tables import adopted_files
+from meshnode.store.tables import application_files
 from meshnode.util.disk_sync import sync_to_disk
 from meshnode.util.file_locks import is_locked
 from meshnode.util.file_replace import replace_file
@@ -135,6 +135,6 @@ def _relink_kept_home(home: Home, moved: Mapping[Path, Path], kept: Mapping[Path
         # Likewise, edit the store only if it was moved aside.
         if old.database_path in moved.values() and adopted_paths(old):
             with closing(DatabaseFile(old.database_path).writer()) as store, store.transaction() as tx:
-                for file in adopted_files.read_all(tx):
+                for file in application_files.read_all(tx):
                     used = (home.path / file.path).resolve()
-                    adopted_files.set_path(tx, file.no, str(moved.get(used, used)))
+                    application_files.set_path(tx, file, str(moved.get(used, used)))

@@ -11,11 +11,14 @@ from meshnode.errors import UsageError
 from meshnode.features.adoption import status
 from meshnode.features.backup.unpack import unpacked_path
 from meshnode.home.config import Config
-from meshnode.home.database_file import DatabaseFile, read_adopted_files
+from meshnode.home.database_file import DatabaseFile, read_application_files
 from meshnode.home.default_path import DATABASE
 from meshnode.home.directory import Home
 from meshnode.home.output_file import state_files
-from meshnode.store.tables import adopted_files
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import adopted_files, application_files, whole_files
+from meshnode.store.tables.application_files import ApplicationFile
+from meshnode.store.tables.whole_files import WholeFile
 
 
 @dataclass(slots=True)
@@ -35,7 +38,7 @@ def place(staged: Home, store: DatabaseFile, home: Home, setting: str, chosen: s
     `setting` is the backup's `database` setting. `chosen` is the path given with `--database`. It applies to the first
     adopted file, or if there is none, to the store. An adopted file that still exists is kept, unless `force` is set.
     """
-    files = sorted(read_adopted_files(store), key=lambda file: not file.options.primary)
+    files = sorted(read_application_files(store), key=lambda file: not _is_primary(file))
     if chosen and not files:
         setting = chosen
     target = _checked_target(home, setting, "--database FILE" if not files else "")
@@ -60,13 +63,25 @@ def place(staged: Home, store: DatabaseFile, home: Home, setting: str, chosen: s
             placement.moves[copy] = target
         elif target.exists():
             placement.unchanged.append(str(target))
-        # A file that is kept is "captured" if the restored store has already read all its writes.
-        must_reconcile = not is_restored and not status.is_captured(target, file)
         with closing(store.writer()) as database, database.transaction() as tx:
-            adopted_files.set_path(tx, file.no, path)
-            if must_reconcile:  # its later writes may be signed already, and peers have those events
-                adopted_files.request_reconciliation(tx, file.no, awaits_peer=True)
+            application_files.set_path(tx, file, path)
+            if not is_restored:
+                _distrust(tx, file, target)
     return placement
+
+
+def _is_primary(file: ApplicationFile) -> bool:
+    return not isinstance(file, WholeFile) and file.options.primary
+
+
+def _distrust(tx: Tx, file: ApplicationFile, path: Path) -> None:
+    """Have the node compare a file that does not come from the backup with the mesh, before it sends any of it."""
+    if isinstance(file, WholeFile):
+        whole_files.forget_state(tx, file)
+    # A file is "captured" if the restored store has already read all its writes. Otherwise its later writes may be
+    # signed already, and peers have those events.
+    elif not status.is_captured(path, file):
+        adopted_files.request_reconciliation(tx, file.no, awaits_peer=True)
 
 
 def _real_path(home: Home, setting: str) -> Path:

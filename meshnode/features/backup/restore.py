@@ -28,7 +28,7 @@ from meshnode.features.backup.restored_database import resume_from_backup
 from meshnode.features.backup.snapshots import check_adopted_copies, check_snapshot
 from meshnode.features.backup.unpack import NOT_IN_ARCHIVE, unpack, unpacked_path
 from meshnode.home.config import Config
-from meshnode.home.database_file import DatabaseFile, database_of, open_input, read_adopted_files
+from meshnode.home.database_file import DatabaseFile, database_of, open_input, read_application_files
 from meshnode.home.default_path import default_home
 from meshnode.home.directory import INCARNATION_BYTES, Home
 from meshnode.home.passphrase import Passphrase, Unseal
@@ -143,7 +143,7 @@ def _staging(home: Path, *, dry_run: bool) -> AbstractContextManager[Path]:
 def _check(staged: Home, file: DatabaseFile, progress: Progress) -> int:
     """Check the unpacked databases, and return the store's event count."""
     _, events = check_snapshot(file, progress)
-    check_adopted_copies(filter(Path.exists, (unpacked_path(staged, each) for each in read_adopted_files(file))))
+    check_adopted_copies((each, unpacked_path(staged, each)) for each in read_application_files(file))
     return events
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
@@ -16,11 +16,21 @@ from meshnode.features.adoption.file import app_file
 from meshnode.features.backup import archive
 from meshnode.features.integrity.check_file import check_file
 from meshnode.features.integrity.findings import Findings
-from meshnode.home.database_file import DatabaseFile, create_private, read_adopted_files
+from meshnode.features.whole_files import snapshots as whole_snapshots
+from meshnode.features.whole_files.state import Defect
+from meshnode.home.database_file import (
+    DatabaseFile,
+    create_private,
+    read_adopted_files,
+    read_application_files,
+    read_whole_files,
+)
 from meshnode.store.blobs import references
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.connection import copy_pages
 from meshnode.store.sqlite.database import BUSY_MS
+from meshnode.store.tables.application_files import ApplicationFile
+from meshnode.store.tables.whole_files import WholeFile
 
 
 class Snapshots(msgspec.Struct):
@@ -46,21 +56,27 @@ class Snapshots(msgspec.Struct):
 def take_snapshots(home: Path, store: DatabaseFile, folder: Path, progress: Progress = no_progress) -> Snapshots:
     """Copy the store and the adopted files into a private folder. An unusable adopted file is left out.
 
-    The store is copied last, so that it has every change that the copies of the files count as captured.
+    The store is copied after the files that sync by rows, so that it has every change that they count as captured. It
+    is copied before the whole files, or one could be older than its base and would pass for a change.
     """
     copies, errors = {}, {}
-    for file in read_adopted_files(store):
-        path, copy = home / file.path, folder / archive.adopted_part(file.no)
-        try:
-            _copy_adopted(path, copy, lambda step, done, total, name=file.path: progress(f"{step} {name}", done, total))  # type: ignore[misc]
-            copies[file.no] = copy
-        except (BusyError, NotFoundError, StoreError) as error:
-            copy.unlink(missing_ok=True)
-            errors[file.no] = "it is damaged" if isinstance(error, DamagedError) else str(error)
+
+    def copy_all(files: Iterable[ApplicationFile], copy_one: Callable[[Path, Path, Progress], None]) -> None:
+        for file in files:
+            path, copy = home / file.path, folder / archive.adopted_part(file.no)
+            try:
+                copy_one(path, copy, lambda step, done, total, name=file.path: progress(f"{step} {name}", done, total))  # type: ignore[misc]
+                copies[file.no] = copy
+            except (BusyError, NotFoundError, StoreError) as error:
+                copy.unlink(missing_ok=True)
+                errors[file.no] = "it is damaged" if isinstance(error, DamagedError) else str(error)
+
+    copy_all(read_adopted_files(store), _copy_adopted)
     snapshots = Snapshots(take_snapshot(store, folder / archive.DATABASE, progress))
+    copy_all(read_whole_files(snapshots.store, immutable=True), _copy_whole)
     snapshots.parts[archive.DATABASE] = snapshots.store.path
     # Files may have been adopted or released meanwhile, so the store's copy decides which belong in the archive.
-    for file in read_adopted_files(snapshots.store, immutable=True):
+    for file in read_application_files(snapshots.store, immutable=True):
         if file.no in copies:
             snapshots.parts[archive.adopted_part(file.no)] = copies[file.no]
             snapshots.included.append(str(home / file.path))
@@ -91,10 +107,20 @@ def count_missing_blobs(snapshot: DatabaseFile) -> int:
         return references.count_missing(tx) if has_blobs else 0
 
 
-def check_adopted_copies(paths: Iterable[Path]) -> None:
-    """Raise DamagedError if one of these copies of adopted files is damaged."""
-    for path in paths:
-        _check_structure(DatabaseFile(path), no_progress)
+def check_adopted_copies(copies: Iterable[tuple[ApplicationFile, Path]]) -> None:
+    """Raise DamagedError if one of these copies of adopted files exists and is damaged."""
+    for file, path in (each for each in copies if each[1].exists()):
+        if not isinstance(file, WholeFile):
+            _check_structure(DatabaseFile(path), no_progress)
+        elif whole_snapshots.examine(path) is Defect.DAMAGED:
+            raise DamagedError(f"the database {path} is damaged")
+
+
+def _copy_whole(path: Path, copy: Path, progress: Progress) -> None:
+    """Copy a file that syncs whole, and check the copy for damage."""
+    reading = whole_snapshots.take(path, copy, lambda done, total: progress("copying", done, total))
+    if isinstance(reading, Defect):
+        raise StoreError(f"it is {reading}")
 
 
 def _copy_adopted(path: Path, copy: Path, progress: Progress) -> None:

@@ -37,8 +37,8 @@ from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.connection import encrypt_into
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.migrations import migrate
-from meshnode.store.tables import adopted_files
-from meshnode.store.tables.adopted_files import AdoptedFile
+from meshnode.store.tables import adopted_files, application_files
+from meshnode.store.tables.application_files import ApplicationFile
 from meshnode.util.disk_sync import sync_to_disk
 from meshnode.util.file_replace import replace_file
 from meshnode.util.private_files import sync_folder, write_private
@@ -82,7 +82,7 @@ def unpack(
     return key, database
 
 
-def unpacked_path(home: Home, file: AdoptedFile) -> Path:
+def unpacked_path(home: Home, file: ApplicationFile) -> Path:
     """Return where `unpack` puts an adopted file, if the archive has it."""
     return home.path / _ADOPTED / str(file.no) / Path(file.path).name
 
@@ -98,7 +98,7 @@ def _write_databases(home: Home, archive: ArchiveReader, progress: Progress) -> 
 
 def _move_adopted_files(home: Home, tx: Tx, *, in_place: bool) -> None:
     """Give the unpacked adopted files their own names. With `in_place`, the node uses them there from now on."""
-    for file in adopted_files.read_all(tx):
+    for file in application_files.read_all(tx):
         part = home.path / f"{COPY}{adopted_part(file.no)}"
         path = unpacked_path(home, file)
         # The archive lacks a file that was missing or damaged when it was written.
@@ -109,7 +109,7 @@ def _move_adopted_files(home: Home, tx: Tx, *, in_place: bool) -> None:
             for folder in (path.parent, path.parent.parent):
                 sync_folder(folder)
             if in_place:
-                adopted_files.set_path(tx, file.no, path.relative_to(home.path).as_posix())
+                application_files.set_path(tx, file, path.relative_to(home.path).as_posix())
 
 
 def _write_database(path: Path, chunks: Iterator[bytes]) -> None:
@@ -154,7 +154,7 @@ def _check_nothing_adopted(store: DatabaseFile) -> None:
     """Raise UsageError if the store has an adopted file, including one adopted by an older release."""
     with closing(store.writer()) as database, database.transaction() as tx:
         migrate(tx)
-        if adopted_files.read_all(tx) or adopted_files.has_old_adoption(tx):
+        if application_files.read_all(tx) or adopted_files.has_old_adoption(tx):
             raise UsageError(
                 "a device with an adopted database cannot be encrypted, because the application lacks the key: "
                 "omit --encrypt, or run `meshnode release` before exporting"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
 from functools import partial
@@ -50,6 +51,7 @@ class BundleService:
         The command line passes `spool_key` to encrypt the temporary file that it copies to a pipe.
         """
         to = await self._recipient(peer)
+        await self._runtime.sync_whole_files(math.inf)
         await asyncio.to_thread(check_output_path, self._runtime.home, Path(file))
         path = await asyncio.to_thread(Path(file).absolute)
         spool = None if spool_key is None else await asyncio.to_thread(SpoolOutput, path, spool_key, force=force)

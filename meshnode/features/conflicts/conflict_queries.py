@@ -30,6 +30,7 @@ from meshnode.features.adoption.file_conflicts import FileConflict, Version
 from meshnode.features.conflicts import versions
 from meshnode.features.conflicts.causes import Causes, Entry
 from meshnode.features.tables.change_feed import check_sequence_number
+from meshnode.features.whole_files import conflicts as whole_conflicts
 from meshnode.limits import CONFLICT_LIST_BYTES, CONFLICT_VALUE_BYTES
 from meshnode.merge.edits import CellHistory
 from meshnode.merge.rows import RowState
@@ -53,6 +54,7 @@ from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.row_heads import HeadReader
 from meshnode.store.tables.value_lookup import load_side, lookup_values
+from meshnode.store.tables.whole_files import TABLE
 from meshnode.store.tables.whole_rows import WholeRows
 
 _PAGE: Final = 64  # read at a time for one subscriber
@@ -86,7 +88,13 @@ class ConflictQueries:
             found += islice(versions.open_conflicts(tx, number, content_id), most)
             if any(isinstance(each, FileConflict) for each in found):  # the engine's alone are in order already
                 found.sort(key=attrgetter("recorded_ms"), reverse=True)
-            return _views(tx, self._runtime.membership(tx), found[:most])
+            membership = self._runtime.membership(tx)
+            of_whole_files = [
+                each.view()
+                for each in whole_conflicts.open_conflicts(tx, membership)
+                if named in (None, (each.table.schema, TABLE)) and content_id in (None, each.table.schema)
+            ]
+            return [*of_whole_files, *_views(tx, membership, found[:most])][:most]
 
         return await self._runtime.storage.read(read)
 
@@ -140,7 +148,7 @@ def count_open(tx: Tx) -> tuple[int, int]:
     """Return the numbers of certain and of possible open conflicts, of every kind."""
     certain, possible = conflict_store.count_open(tx)
     certain -= len(repeated_conflicts.all_repeated(tx))  # those that both ledgers have count once
-    return certain + file_conflicts.count_open(tx) + versions.count_open(tx), possible
+    return certain + file_conflicts.count_open(tx) + versions.count_open(tx) + whole_conflicts.count_open(tx), possible
 
 
 def stored_conflicts(

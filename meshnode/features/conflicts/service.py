@@ -7,7 +7,7 @@ is about devices that each keep a version of the same content (profile §5.11). 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from functools import partial
 from typing import Final, TypeVar
 
@@ -36,6 +36,8 @@ from meshnode.features.conflicts.conflict_queries import (
 )
 from meshnode.features.conflicts.plans import Pick, Plan, Scope, choose_origin, needs_file
 from meshnode.features.conflicts.resolution import acknowledge
+from meshnode.features.whole_files import conflicts as whole_conflicts
+from meshnode.features.whole_files import decisions
 from meshnode.model.conflict import ID_BYTES, Side, Status, same_value
 from meshnode.model.event import Event
 from meshnode.model.formatting import quoted
@@ -53,6 +55,7 @@ T = TypeVar("T")
 
 _CELLS_AT_ONCE: Final = 100  # settled in one transaction
 _ID_DIGITS: Final = 8  # shortest accepted ID prefix
+_WHOLE_FILE: Final = "a conflict about a whole file ends only when you choose one device's version"
 
 
 class ConflictService:
@@ -66,6 +69,10 @@ class ConflictService:
         """Resolve one conflict with the side of the device `prefer`, or with the user's own `value`."""
         if (prefer is None) is (value is UNSET):
             raise UsageError("to resolve a conflict, give either `prefer` or `value`")
+        if await self._whole_file_cards([conflict_id]):
+            if prefer is None:
+                raise UsageError(_WHOLE_FILE)
+            return (await decisions.decide(self._runtime, conflict_id, None, prefer)).resolved
         named = await self._runtime.storage.read(lambda tx: _find_by_any_id(tx, conflict_id))
         # A conflict between origins changes no row, so only the preference is stored.
         if prefer is not None and isinstance(named, FileConflict) and named.detail.kind == versions.KIND:
@@ -91,10 +98,11 @@ class ConflictService:
         return await self._runtime.storage.read(lambda tx: _receipt(tx, named.id, preferred, event_id))
 
     async def explain_conflicts(self, conflict_ids: Sequence[str]) -> list[ConflictCard]:
-        groups = await self._groups(conflict_ids)
+        cards = await self._whole_file_cards(conflict_ids)
+        groups = await self._groups(conflict_ids, without=cards)
         if len(groups) > CARDS_PER_CALL:
             raise UsageError(f"at most {CARDS_PER_CALL} cards can be explained at once, and these make {len(groups)}")
-        return await self._for_each_card(groups, Card.view, writes=False)
+        return [*cards.values(), *await self._for_each_card(groups, Card.view, writes=False)]
 
     async def settle_conflicts(
         self, conflict_ids: Sequence[str], *, choice: str | None = None, prefer: str | None = None, value: Value = UNSET
@@ -105,7 +113,8 @@ class ConflictService:
         if (choice == VALUE) is (value is UNSET):
             raise UsageError(f"the choice {VALUE!r} needs a value, and no other takes one")
         await self._runtime.files.flush()  # capture the applications' latest writes before deciding
-        groups = await self._groups(conflict_ids)
+        cards = await self._whole_file_cards(conflict_ids)
+        groups = await self._groups(conflict_ids, without=cards)
         if choice == VALUE and len(groups) > 1:
             raise UsageError("a value can settle only one conflict at a time")
 
@@ -114,10 +123,13 @@ class ConflictService:
             return find_site(prefer or "", _sites(tx, self._runtime.membership(tx), *records))
 
         chosen = await self._runtime.storage.read(preferred_site) if choice is None else choice
-        return await self._for_each_card(groups, lambda card: card.settle(chosen, value), writes=True)
+        receipts = [await decisions.settle(self._runtime, card, choice, prefer) for card in cards.values()]
+        return [*receipts, *await self._for_each_card(groups, lambda card: card.settle(chosen, value), writes=True)]
 
     async def acknowledge_conflict(self, conflict_id: str) -> ConflictReceipt:
         """Stop listing a conflict on this device, without changing its row."""
+        if await self._whole_file_cards([conflict_id]):
+            raise UsageError(_WHOLE_FILE)
 
         def decide(engine: Engine) -> ConflictReceipt:
             context = engine.context
@@ -137,14 +149,20 @@ class ConflictService:
 
         return await self._runtime.write(decide)
 
-    async def _groups(self, conflict_ids: Sequence[str]) -> list[Group]:
+    async def _whole_file_cards(self, conflict_ids: Sequence[str]) -> dict[str, ConflictCard]:
+        """Explain those of the conflicts that are about whole files, by the ID as given."""
+        runtime = self._runtime
+        return await runtime.storage.read(lambda tx: whole_conflicts.cards(tx, runtime.membership(tx), conflict_ids))
+
+    async def _groups(self, conflict_ids: Sequence[str], *, without: Container[str]) -> list[Group]:
         """Look up conflicts by ID, and group them with the other open conflicts that have the same cause."""
         if isinstance(conflict_ids, str) or len(conflict_ids) > CONFLICTS_PER_PAGE:
             raise UsageError(f"`conflict_ids` must be a list of at most {CONFLICTS_PER_PAGE:,} IDs")
 
         def read(tx: Tx) -> list[Group]:
             computed = {each.id.hex(): each for each in versions.open_conflicts(tx)}  # once, because it scans tables
-            named = [Entry.of(computed.get(each) or _find_by_any_id(tx, each)) for each in conflict_ids]
+            ids = [each for each in conflict_ids if each not in without]
+            named = [Entry.of(computed.get(each) or _find_by_any_id(tx, each)) for each in ids]
             return Causes(tx, self._runtime.membership(tx)).groups(named)
 
         return await self._runtime.storage.read(read)

@@ -7,11 +7,14 @@ from contextlib import closing
 from dataclasses import dataclass, field
 
 from meshnode.api.views.doctor import FindingView
+from meshnode.engine.members.membership import load_membership
 from meshnode.features.adoption import status
 from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext
 from meshnode.features.doctor.findings import or_passed, warned
+from meshnode.features.whole_files import status as whole_status
 from meshnode.model.formatting import pluralize
-from meshnode.store.sqlite import migrations
+from meshnode.store.sqlite import meta, migrations
+from meshnode.store.tables import whole_files
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,6 +25,7 @@ class AdoptedFacts:
     problems: dict[str, str] = field(default_factory=dict)  # by path
     running: bool = False
     gaps: list[tuple[str, str]] = field(default_factory=list)  # tables that should sync and do not, and what to do
+    whole_files: int = 0
 
 
 async def probe_adopted(context: DiagnosticContext) -> AdoptedFacts:
@@ -40,7 +44,10 @@ def _read_facts(context: DiagnosticContext) -> AdoptedFacts:
         # A running node catches up by itself, so pending work is a problem only while it is stopped.
         problems = (status.lasting_problems if context.running else status.unfinished_work)(tx, context.home.path)
         gaps = status.schema_gaps(tx, context.home.path)
-        return AdoptedFacts(sum(len(file.tables) for file in files), problems, context.running, gaps)
+        if whole := whole_files.read_all(tx):
+            find = whole_status.lasting_problems if context.running else whole_status.unfinished_work
+            problems |= find(tx, context.home.path, load_membership(tx, meta.read_bytes(tx, meta.FOUNDER)))
+        return AdoptedFacts(sum(len(file.tables) for file in files), problems, context.running, gaps, len(whole))
 
 
 def evaluate_adopted(facts: AdoptedFacts) -> list[FindingView]:
@@ -48,5 +55,6 @@ def evaluate_adopted(facts: AdoptedFacts) -> list[FindingView]:
     todo = "see `meshnode status` if it persists" if facts.running else "run `meshnode up`"
     findings = [warned("adopted", f"{path} is not current: {why}", todo) for path, why in facts.problems.items()]
     findings += [warned("adopted", *gap) for gap in facts.gaps]
-    tables = f"{pluralize(facts.tables, 'table')} watched" if facts.tables else "no table is adopted"
-    return or_passed("adopted", findings, tables)
+    counts = ((facts.tables, "table"), (facts.whole_files, "whole file"))
+    watched = " and ".join(pluralize(count, noun) for count, noun in counts if count)
+    return or_passed("adopted", findings, f"{watched} watched" if watched else "no table is adopted")

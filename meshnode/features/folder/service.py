@@ -19,6 +19,7 @@ from meshnode.features.folder.exchange import PeerExchange
 from meshnode.features.folder.retirement_file import write_retirement
 from meshnode.features.replication.mesh import FolderInbox, Mesh
 from meshnode.model.site import site_text
+from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.runtime import Runtime
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.tasks import cancel_and_wait
@@ -66,6 +67,7 @@ class FolderSync:
                     if stopping:  # adopted files get no later turn to show what was received
                         with suppress(MeshError):  # what was captured earlier must still be sent
                             await self._runtime.files.flush()
+                            await self._runtime.sync_whole_files(FLUSH_S)
                     await self._send(stopping=stopping)
             problem = f"{self._folder}: {self._errors[0]}" if self._errors else ""
             if problem and not self._mesh.folder_problem:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import cache
+from heapq import merge
 from itertools import islice
+from operator import attrgetter
 from typing import Final
 
 from meshnode.api.views.history import ROWS_COUNTED, ActivityPage, ChangedRow, TransactionView
@@ -13,6 +15,7 @@ from meshnode.features.history.completeness import file_warnings
 from meshnode.features.history.merged_cells import MergedCells
 from meshnode.features.history.table_history import TableHistory, usable_tables
 from meshnode.features.history.transactions import LoggedTransaction
+from meshnode.features.whole_files.history import version_views
 from meshnode.merge.rows import merge_events
 from meshnode.model.conflict import same_value
 from meshnode.model.membership import Membership
@@ -27,12 +30,23 @@ _ROWS_LISTED: Final = 5
 
 
 def activity(tx: Tx, membership: Membership, table: str | None, before: str | None, limit: int) -> ActivityPage:
-    """Return a page of the transactions, or of those that wrote to one table, newest first."""
-    found = transactions.newest_first(tx, None if before is None else transactions.find(tx, before))
-    table_nos = set(usable_tables(tx)) if table is None else {TableHistory(tx, table, membership).table.no}
+    """Return a page of the transactions and the versions of whole files, or of those in one table, newest first."""
+    only = None if table is None else TableHistory(tx, table, membership).table
+    table_nos = {no for no in usable_tables(tx) if only is None or no == only.no}
+    versions = [each for each in version_views(tx, membership) if only is None or only.text in each.tables]
+    last_version = next((each for each in versions if each.id == before), None)
+    last = None if before is None or last_version else transactions.find(tx, before)
+    found = transactions.newest_first(tx, last) if table_nos else iter(())
+    # Of a version and a transaction with the same time, the version is listed first.
+    if last_version is not None:
+        versions = versions[versions.index(last_version) + 1 :]
+        found = (each for each in found if each.end.physical <= last_version.time_ms)
+    elif last is not None:
+        versions = [each for each in versions if each.time_ms < last.end.physical]
     found = (each for each in found if not table_nos.isdisjoint(each.table_nos))
     # `view` returns None for a transaction with nothing to show. One extra item tells whether more follow.
-    page = list(islice(filter(None, map(_Describer(tx, membership).view, found)), limit + 1))
+    views = filter(None, map(_Describer(tx, membership).view, found))
+    page = list(islice(merge(versions, views, key=attrgetter("time_ms"), reverse=True), limit + 1))
     return ActivityPage(transactions=page[:limit], more=len(page) > limit, warnings=file_warnings(tx, table_nos))
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Generator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -23,6 +24,7 @@ from meshnode.features.history.table_history import TableHistory, checked_time
 from meshnode.features.tables.live_query import QueryLimits
 from meshnode.features.tables.row_types import RowType
 from meshnode.features.tables.where import Where, condition_of
+from meshnode.features.whole_files.history import with_reverts
 from meshnode.home.database_file import DatabaseFile
 from meshnode.limits import MIB
 from meshnode.runtime.runtime import Runtime
@@ -117,9 +119,10 @@ class HistoryQueries:
                     tally.add(step.view)
                     orphans.add(step)
             tally.add_warnings(scope.warnings())
-            return tally.report(orphans.warnings())
+            return with_reverts(tally.report(orphans.warnings()), scope.whole_files)
 
         await self._runtime.files.flush()  # include recent SQL writes to adopted files
+        await self._runtime.sync_whole_files(math.inf)
         return await self._runtime.storage.read_isolated(preview)
 
 

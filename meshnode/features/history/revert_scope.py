@@ -12,6 +12,7 @@ from meshnode.features.history import transactions
 from meshnode.features.history.completeness import file_warnings, tables_of
 from meshnode.features.history.revert_plan import RevertPlan, RevertStep, UndoPlan
 from meshnode.features.history.table_history import Cutoff, TableHistory, checked_time, usable_tables
+from meshnode.features.whole_files import history as whole_history
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import find_site, named_sites
 from meshnode.store.sqlite import meta
@@ -47,7 +48,13 @@ class RevertScope:
         self._key = request.key
         self._warnings: list[str] = []
         membership = runtime.membership(tx)
-        self._plans: list[RevertPlan]
+        self._plans: list[RevertPlan] = []
+        self.whole_files = _plan_whole_files(tx, runtime.home.path, request)
+        if self.whole_files and (request.transaction or request.table or request.file):  # it names nothing else
+            target = self.whole_files[0].target
+            self.to_ms = request.to_ms or (target.record.time_ms if target else 0)
+            self.table = ""
+            return
         if request.transaction is None:
             site = None if request.by is None else find_site(request.by, named_sites(tx, membership.members()))
             self.to_ms = checked_time("to_ms", request.to_ms)
@@ -89,6 +96,17 @@ def _check_arguments(request: RevertRequest) -> None:
         raise UsageError("name the table of the row to revert")
     if request.table is not None and request.file is not None:
         raise UsageError("name a table or an adopted file, but not both")
+
+
+def _plan_whole_files(tx: Tx, home: Path, request: RevertRequest) -> list[whole_history.FileRevert]:
+    """Plan the part of a revert that concerns whole files."""
+    if request.transaction is not None:
+        return whole_history.plan_bringing_back(tx, request.transaction, request.previewed)
+    path = None if request.file is None else path_of(request.file, "file").absolute()
+    schemas = whole_history.schemas_named(tx, home, request.table, path)
+    if request.by is None and request.key is None:
+        return whole_history.plan_going_back(tx, schemas, checked_time("to_ms", request.to_ms), request.previewed)
+    return [whole_history.skipped(tx, each, "a whole file cannot be reverted in part") for each in schemas]
 
 
 def _tables_to_revert(tx: Tx, home: Path, request: RevertRequest) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from functools import cache, partial
 from pathlib import Path
@@ -20,6 +21,8 @@ from meshnode.features.history.revert_report import Tally
 from meshnode.features.history.revert_scope import FIRST_ROW, RevertRequest, RevertScope
 from meshnode.features.tables.reinserts import insert_over
 from meshnode.features.tables.transaction_scope import TransactionScope
+from meshnode.features.whole_files import decisions
+from meshnode.features.whole_files.history import with_reverts
 from meshnode.limits import MIB
 from meshnode.model.formatting import pluralize
 from meshnode.runtime.engine import Engine
@@ -69,6 +72,8 @@ class RevertService:
             return tally, batch, more
 
         await runtime.files.flush()  # the plan must include the latest writes to adopted files
+        await runtime.sync_whole_files(math.inf)
+        whole_files = await runtime.storage.read(lambda tx: RevertScope(tx, runtime, request).whole_files)
         # An adopted file hides a row that its constraints refuse, which reverted values can cause.
         hidden = await runtime.storage.read(_count_hidden_rows)
         tally, batch, more = await runtime.storage.read_isolated(partial(next_batch, FIRST_ROW, None))
@@ -81,7 +86,7 @@ class RevertService:
             _, batch, more = await runtime.storage.read_isolated(partial(next_batch, last, tally))
         hidden = await runtime.storage.read(_count_hidden_rows) - hidden
         warning = f"an adopted file now hides {pluralize(hidden, 'more row')}; `meshnode conflicts` says why"
-        return tally.report([warning] if hidden > 0 else [])
+        return with_reverts(tally.report([warning] if hidden > 0 else []), await decisions.revert(runtime, whole_files))
 
 
 def _write_batch(batch: Sequence[Sequence[RevertStep]], engine: Engine) -> list[RevertedRow]:

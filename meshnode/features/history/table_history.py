@@ -28,7 +28,7 @@ from meshnode.model.tokens import without_internal
 from meshnode.store.blobs import large_values, waiting_rows
 from meshnode.store.log import event_log, held, schema_records
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import queries, row_states, skipped_versions, token_keys
+from meshnode.store.tables import queries, row_states, skipped_versions, token_keys, whole_files
 from meshnode.store.tables.whole_rows import WholeRows
 
 _SKIPPED: Final = (
@@ -80,7 +80,9 @@ def checked_time(name: str, value: int | None) -> int:
 
 def usable_tables(tx: Tx) -> dict[int, str]:
     """Return the names of the tables that have a history, in the order of their numbers."""
-    return dict(sorted((each.no, each.text) for _, each in queries.registered_tables(tx) if not isinstance(each, str)))
+    # The rows of a whole file's version table are themselves its history.
+    tables = (each for entry, each in queries.registered_tables(tx) if entry.name != whole_files.TABLE)
+    return dict(sorted((each.no, each.text) for each in tables if not isinstance(each, str)))
 
 
 class TableHistory:

@@ -21,7 +21,7 @@ from meshnode.features.backup import archive
 from meshnode.features.backup.snapshots import take_snapshots
 from meshnode.features.backup.unpack import NOT_IN_ARCHIVE, unpack
 from meshnode.features.identity.renewal import finish_renewal
-from meshnode.home.database_file import database_of, read_adopted_files
+from meshnode.home.database_file import database_of, read_application_files
 from meshnode.home.directory import Home
 from meshnode.home.key_file import is_protected
 from meshnode.home.move_marker import MoveMarker, check_not_moved, clear_move_marker, mark_moved
@@ -92,7 +92,8 @@ def import_device(home: Home, file: Path) -> MovedView:
     # The database lists every adopted file, including any that the export had to leave out.
     archived = {part.name for part in reader.manifest.parts}
     adopted_paths = {
-        archive.adopted_part(no): str(home.path / path) for no, path, *_ in read_adopted_files(database_of(home, key))
+        archive.adopted_part(file.no): str(home.path / file.path)
+        for file in read_application_files(database_of(home, key))
     }
     included = [path for part, path in adopted_paths.items() if part in archived]
     return _view(

@@ -22,7 +22,7 @@ from meshnode.store.log import changes, epochs, schema_records
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.sqlite.id_maps import TableNumbers
-from meshnode.store.tables import adopted_files, catalog, origins, renames, shapes
+from meshnode.store.tables import adopted_files, catalog, origins, renames, shapes, whole_files
 
 UNREADABLE: Final = (
     *(CorruptStateError, CodecError, EnvelopeError, msgspec.DecodeError, struct.error),
@@ -98,6 +98,7 @@ def _value_faults(tx: Tx) -> Iterator[str]:
         shapes.read(tx, entry.no or 0)
         renames.read(tx, entry.no)
     adopted_files.read_all(tx)
+    whole_files.read_all(tx)
     origins.read(tx)
     for (site_no,) in tx.execute("SELECT DISTINCT site_no FROM meshnode_bundles").fetchall():
         bundles.for_peer(tx, site_no)

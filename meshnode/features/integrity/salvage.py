@@ -40,7 +40,7 @@ from meshnode.store.log.notices import NoticeBuffer
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Database, Tx
 from meshnode.store.sqlite.u64 import from_sql
-from meshnode.store.tables import adopted_files, catalog, origins, queries, renames, search_index, shapes
+from meshnode.store.tables import adopted_files, catalog, origins, queries, renames, search_index, shapes, whole_files
 from meshnode.store.tables.manifest import Manifest
 
 # The values of `meshnode_meta` that are carried over, each with the reader that validates it.
@@ -50,6 +50,7 @@ _KEPT_META: Final[dict[str, Callable[[Tx], object]]] = {
     meta.STRIDE: meta.read_stride,
     "policy": policies.read,
     origins.ORIGINS: origins.read,
+    whole_files.LIST: whole_files.read_all,
     DUPLICATE_IDENTITY: lambda _tx: None,
     adopted_files.OLD_JOURNAL: lambda _tx: None,
     adopted_files.CAPTURED_BEFORE: lambda tx: meta.read_counter(tx, adopted_files.CAPTURED_BEFORE),
@@ -134,6 +135,8 @@ class Rebuilder:
             with suppress(*UNREADABLE), tx.savepoint():
                 meta.write(tx, name, stored[name])
                 validate(tx)
+        if self._manifest.whole_files:  # their states are not kept, so each is recognized by its content
+            whole_files.write_all(tx, self._manifest.whole_files)
         meta.write_clock(tx, max(meta.read_clock(tx), Hlc(self._manifest.clock_limit_ms, 0)))
         # Without the manifest's upper bound, the stored clock may predate lost events. Advance it in random strides, so
         # that new events do not reuse their HLCs.

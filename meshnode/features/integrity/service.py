@@ -12,7 +12,7 @@ from meshnode.features.integrity.report import check_and_repair, view_of
 from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import adopted_files
+from meshnode.store.tables import adopted_files, whole_files
 
 
 class IntegrityService:
@@ -46,6 +46,10 @@ class IntegrityService:
                 from meshnode.features.integrity.check_adopted import check_adopted  # loads the engine
 
                 check_adopted(tx, runtime.home.path, findings, running=runtime.running)
+            if not findings.needs_rebuild and whole_files.read_all(tx):
+                from meshnode.features.integrity.check_whole import check_whole_files  # rarely needed
+
+                check_whole_files(tx, runtime.home.path, runtime.membership(tx), findings)
             return findings
 
         return await runtime.storage.read_isolated(find)

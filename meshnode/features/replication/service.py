@@ -199,7 +199,7 @@ class ReplicationService:
         deadline, hurry_at = loop.time() + timeout_s, 0.0
         row_check = RowCheck(self._mesh, deadline)
         while True:
-            stale_files = await self._runtime.files.flush(min(deadline - loop.time(), FLUSH_S))
+            stale_files = await self._sync_files(min(deadline - loop.time(), FLUSH_S))
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(deadline):
                     await self._update_definitions()
@@ -208,7 +208,7 @@ class ReplicationService:
             merges_before = await self._merge_count()
             result, views = await self._check_delivery(live_only=live_only, only=only, require_contact=require_contact)
             if result.complete and not stale_files:  # for the events that arrived during the check
-                stale_files = await self._runtime.files.flush(min(deadline - loop.time(), FLUSH_S))
+                stale_files = await self._sync_files(min(deadline - loop.time(), FLUSH_S))
             # Once all is delivered, this compares rows. It sets `is_final` if waiting longer cannot change the outcome.
             result = await row_check.add_to(_with_files(result, stale_files), views)
             # An automatic merge writes new events, so check again if one was queued (None) or ran meanwhile.
@@ -227,6 +227,10 @@ class ReplicationService:
             # Every ack wakes this loop, and checking all peers each time would cost more than the delivery.
             await asyncio.sleep(min((loop.time() - check_started) * _PAUSE_FACTOR, _MAX_PAUSE_S, remaining_s))
             await ChangeNotifier.wait(changed, min(deadline - loop.time(), WAIT_POLL_S))
+
+    async def _sync_files(self, seconds: float) -> dict[str, str]:
+        """Sync the adopted files of both modes with the store. Return why a file is not current, by path."""
+        return await self._runtime.files.flush(seconds) | await self._runtime.sync_whole_files(seconds)
 
     async def _check_delivery(
         self, *, live_only: bool, only: bytes | None, require_contact: bool

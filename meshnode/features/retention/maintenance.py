@@ -195,7 +195,7 @@ async def compact_table(
     sweep = await storage.write(
         lambda engine: eviction.compaction(engine.context, schema, name, unconfirmed, before_ms)
     )
-    await _run_sweep(storage, sweep, is_cancelled)
+    await run_sweep(storage, sweep, is_cancelled)
     return sweep
 
 
@@ -224,11 +224,11 @@ async def collect_blobs(storage: Storage, expired_ms: int) -> None:
 
 
 async def _run_eviction(storage: Storage, schema: str, name: str, sweep: Sweep) -> None:
-    await _run_sweep(storage, sweep)
+    await run_sweep(storage, sweep)
     await storage.write(lambda engine: eviction.finish_eviction(engine.context, schema, name))
 
 
-async def _run_sweep(storage: Storage, sweep: Sweep, is_cancelled: Callable[[], bool] = lambda: False) -> None:
+async def run_sweep(storage: Storage, sweep: Sweep, is_cancelled: Callable[[], bool] = lambda: False) -> None:
     """Run a sweep, one transaction at a time, until it ends or is cancelled."""
 
     def step(_engine: Engine) -> bool:

@@ -7,10 +7,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from meshnode import __version__
-from meshnode.api.views.common import ConflictCounts, PeerView, Status, WaitResult
+from meshnode.api.views.common import AdoptedFileView, ConflictCounts, PeerView, Status, WaitResult
 from meshnode.engine.core.publish_guard import may_publish
 from meshnode.features.adoption.available import available_databases
-from meshnode.features.adoption.status import file_views
+from meshnode.features.adoption.status import file_views, unfinished_work
 from meshnode.features.blobs.wanted import blobs_view
 from meshnode.features.clock.service import clock_warning
 from meshnode.features.conflicts.conflict_queries import count_open
@@ -20,10 +20,12 @@ from meshnode.features.pairing import invite_management, invite_store
 from meshnode.features.replication.lag import GROUPS_SHOWN
 from meshnode.features.replication.peer_status import MeshSnapshot, catch_up_views, lagging_groups, peer_views
 from meshnode.features.status.summary import with_peer_states
+from meshnode.features.whole_files import status as whole_status
 from meshnode.home.directory import Home
 from meshnode.home.move_marker import moved_text, read_move_marker
 from meshnode.model.site import mesh_tag, short_text, site_text
 from meshnode.runtime import row_queries
+from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
@@ -67,7 +69,7 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
         unusable={view.table: view.unusable for view in tables if view.unusable},
         mismatches=mismatches[:MISMATCHES_SHOWN],
         mismatches_more=max(len(mismatches) - MISMATCHES_SHOWN, 0),
-        files=file_views(tx, home.path),
+        files=_all_files(mesh, home),
         blobs=blobs_view(tx),
         open_invites=invite_store.open_count(tx, mesh.now_ms),
         expired_invites=invite_store.expired_count(tx, mesh.now_ms),
@@ -78,7 +80,7 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
         notices=row_queries.notice_views(tx),
         warnings=[*filter(None, [clock]), *membership_warnings(home, mesh.membership, site)],
         clock_warning=clock,
-        available=available_databases(mesh),
+        available=[*available_databases(mesh), *whole_status.available_files(tx, mesh.membership)],
         catching_up=catch_up_views(mesh),
         lagging=lagging[:GROUPS_SHOWN],
         lagging_more=max(len(lagging) - GROUPS_SHOWN, 0),
@@ -98,7 +100,7 @@ def read_peers(mesh: MeshSnapshot) -> list[PeerView]:
 
 def with_schema_report(mesh: MeshSnapshot, home: Home, result: WaitResult) -> WaitResult:
     """Add the differences between the devices' tables and application versions to the result of `wait`."""
-    mismatches, files = find_mismatches(mesh), file_views(mesh.tx, home.path)
+    mismatches, files = find_mismatches(mesh), _all_files(mesh, home)
     return replace(
         result,
         mismatches=mismatches[:MISMATCHES_SHOWN],
@@ -106,6 +108,16 @@ def with_schema_report(mesh: MeshSnapshot, home: Home, result: WaitResult) -> Wa
         versions=[f"{file.database}: {line}" for file in files for line in file.versions],
         waits_for={file.database: file.waits_for for file in files if file.waits_for and not result.complete},
     )
+
+
+def unfinished_files(tx: Tx, runtime: Runtime) -> dict[str, str]:
+    """Return why each adopted file of a stopped node is not current, by path."""
+    home = runtime.home.path
+    return unfinished_work(tx, home) | whole_status.unfinished_work(tx, home, runtime.membership(tx))
+
+
+def _all_files(mesh: MeshSnapshot, home: Home) -> list[AdoptedFileView]:
+    return [*file_views(mesh.tx, home.path), *whole_status.file_views(mesh.tx, home.path, mesh.membership)]
 
 
 def _unresolved(tx: Tx) -> ConflictCounts:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from meshnode.api import states
-from meshnode.api.views.common import PeerView, Status
+from meshnode.api.views.common import AdoptedFileView, PeerView, Status
 from meshnode.api.views.schema import MismatchView
 from meshnode.home.config import DISABLED, ENABLE_HINT
 from meshnode.model.formatting import pluralize
@@ -28,6 +28,7 @@ def with_states(status: Status) -> Status:
     peers = with_peer_states(status.peers, status.unusable, status.waiting, status.mismatches, retired=status.retired)
     # `available` lists other members' databases that could be adopted here, which a retired device cannot sync.
     status = replace(status, peers=peers, available=[] if status.retired else status.available)
+    status = replace(status, files=[_with_advice(file, status) if file.whole else file for file in status.files])
     if problem := next(problems(status), None):
         return replace(status, state=states.NEEDS_ATTENTION, summary=problem.text)
     if work := next(_unfinished_work(status), ""):
@@ -79,6 +80,23 @@ def problems(status: Status) -> Iterator[Problem]:
         yield Problem(label, f"{label} to decide: see `meshnode conflicts`.")
     if status.restart_required:
         yield Problem("restart needed", f"Restart to apply: {', '.join(status.restart_required)}.")
+
+
+def _with_advice(file: AdoptedFileView, status: Status) -> AdoptedFileView:
+    """Say whether a whole file may be opened here now, without a conflict that this device can foresee."""
+    peers = [peer for peer in status.peers if not peer.retired and peer.role != "reader"]
+    sending = [each for each in peers if each.ahead or each.awaits_backlog or each.site in status.folder_unread]
+    if not file.may_open:
+        advice = "Do not open it here yet."
+    elif not status.running:
+        advice = "Start the node before you open it here: another device may have changed it."
+    elif sending:
+        advice = f"Do not open it here yet: changes from {_names(sending)} have not arrived."
+    else:
+        offline = [peer for peer in peers if peer.state == states.OFFLINE]
+        caveat = f", unless it was changed on {_names(offline)} (offline)" if offline else ""
+        return replace(file, advice=f"You may open it here{caveat}.")
+    return replace(file, may_open=False, advice=advice)
 
 
 def _node_problems(status: Status) -> Iterator[Problem]:

@@ -10,7 +10,8 @@ from meshnode.codec.digest import blake3_256
 from meshnode.store.log import records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import adopted_files
+from meshnode.store.tables import adopted_files, whole_files
+from meshnode.store.tables.whole_files import WholeFile
 
 _PRAGMAS: Final = ("encoding", "auto_vacuum", "user_version", "application_id")
 _COLUMNS: Final = {
@@ -44,6 +45,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     schema: list[SchemaObject] = []
     rows: dict[str, list[dict[str, Any]]] = {}  # by internal table
     former_shapes: dict[int, bytes] = {}  # by number, of the tables that replicated once and no longer do
+    whole_files: list[WholeFile] = []
 
 
 def is_schema_object(values: Any) -> bool:
@@ -69,6 +71,7 @@ def read_manifest(tx: Tx) -> Manifest:
         schema=[SchemaObject(*row) for row in objects if is_schema_object(row)],
         rows={table: _rows(tx, table, names) for table, names in _COLUMNS.items()} | {"meshnode_files": files},
         former_shapes=dict(tx.execute(_FORMER_SHAPES).fetchall()),
+        whole_files=whole_files.read_all(tx),
     )
 
 

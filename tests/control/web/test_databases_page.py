@@ -165,3 +165,34 @@ def test_no_page_shows_an_internal_token(browser, desk, tmp_path):
             response = page.request.get(desk.origin + path)
             assert response.ok
             assert not [each for each in internal if each in response.text()], path
+
+
+def test_a_whole_file_is_adopted_decided_and_brought_back(desk, lap, page, tmp_path):
+    theirs, ours = write(tmp_path / "desk.db", MUSIC + BLUE), write(tmp_path / "lap.db", MUSIC + RED)
+    share(desk, theirs, whole=True)
+    page.goto(lap.origin + "/databases")
+    expect(page.locator("#available")).to_contain_text("desk syncs a whole database")
+    page.get_by_label("Sync the whole file").check()
+    preview(page, ours)
+    check_layout(page)
+    page.get_by_label("A database that was in use").check()
+    page.get_by_role("button", name="Adopt").click()
+    page.get_by_role("link", name="Choose a version").click()
+    expect(page.locator(".case")).to_contain_text("Tables that differ: albums, songs")
+    check_layout(page)
+    page.get_by_role("button", name="Keep the version from desk").click()
+    expect(page.get_by_text("This device's version is kept in")).to_be_visible()
+    assert read(ours, SONGS) == [("Blue", "/music/blue")]
+
+    page.goto(lap.origin + "/activity")
+    page.get_by_role("link", name="Bring back").nth(1).click()
+    page.get_by_role("button", name="Revert 1 file").click()
+    expect(page.get_by_text("Reverted 1 file")).to_be_visible()
+    assert read(ours, SONGS) == [("Red", "/music/red")]
+
+    ours.unlink()
+    page.goto(lap.origin + "/databases")
+    page.get_by_label("That of the other devices").check()
+    check_layout(page)
+    page.get_by_role("button", name="Continue").click()
+    expect(page.get_by_text("You may open it here")).to_be_visible()

@@ -7,6 +7,7 @@ shows each peer's last reported progress.
 from __future__ import annotations
 
 import argparse
+import os
 import shlex
 
 from msgspec.structs import replace
@@ -74,7 +75,8 @@ def _print_file(file: AdoptedFileView, *, is_running: bool) -> None:
     """Print an adopted file's state, with the rows that wait to be signed as events or written to the file."""
     state = file.state if is_running else ""  # a stopped node has not seen the latest writes
     counts = [f"{n} to {verb}" for n, verb in ((file.unsigned, "sign"), (file.pending, "write")) if n]
-    facts = [pluralize(len(file.tables), "table"), file.profile and f"profile {file.profile}", state, *counts]
+    what = "whole file" if file.whole else pluralize(len(file.tables), "table")
+    facts = [what, file.profile and f"profile {file.profile}", state, *counts]
     print(printable(f"adopted {file.database}: {', '.join(filter(None, facts))}"))
     for table, why in file.local.items():
         print(f"  table {cell(table)} stays local: {printable(why)}")
@@ -82,12 +84,19 @@ def _print_file(file: AdoptedFileView, *, is_running: bool) -> None:
         print(f"  {printable(line)}")
     if file.problem:
         print(f"  not current: {printable(file.problem)}")
+    if file.advice:
+        print(f"  {printable(file.advice)}")
+    if file.backup and os.path.exists(file.backup):
+        print(f"  its earlier content is kept in {printable(file.backup)}")
 
 
 def _print_available(database: AvailableDatabaseView) -> None:
     """Describe a database that other members sync, and how to adopt it here."""
     schema = "" if database.schema == "main" else f" --schema {shlex.quote(database.schema)}"
     print(printable(f"{database.description}."))
+    if database.whole:
+        print(printable(f"  To sync it here, run `meshnode adopt FILE{schema} --whole --existing replace`."))
+        return
     print(printable(f"  To sync it here, let its application create the file, and run `meshnode adopt FILE{schema}`."))
 
 

@@ -4,6 +4,9 @@ The file is backed up in the node's home, and then gets capture triggers, two sm
 cannot sync stay local and are listed with the reason. The node and the application may both keep running. Run the
 command again to add tables that were left out, or to answer a question that `status` shows.
 
+With --whole, the file syncs as a unit instead, for use on one device at a time. Nothing is added to it, and it needs
+no profile. Changes on two devices are one conflict, and do not merge. Only --schema and --existing apply.
+
 A profile states what an application assumes beyond its schema. Known applications get a shipped one, and a further
 device gets the one that the others use. For another application, start from `--draft-profile`.
 
@@ -44,6 +47,9 @@ _ORIGINS = {
 
 def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("database", metavar="FILE", help="the application's SQLite database")
+    parser.add_argument(
+        "--whole", action="store_true", default=None, help="sync the file as a unit, and never merge its rows"
+    )
     parser.add_argument("--dry-run", action="store_true", help="list what would sync and change, and change nothing")
     parser.add_argument(
         "--profile",
@@ -120,7 +126,7 @@ def run(options: argparse.Namespace) -> int:
     if options.output in ("json", "jsonl"):
         print_one(view, options.output)
     else:
-        _print(view)
+        (_print_whole if view.whole else _print)(view)
     permission_warning = f"other users of this device can read {view.database}: use chmod 600 to prevent that"
     # A root is a named folder under which the paths stored in the database lie. Each device sets its own.
     root_warnings = [
@@ -175,10 +181,10 @@ def _adopt_asking(options: argparse.Namespace, references: dict[str, str]) -> Ad
     `references` asks which columns are undeclared foreign keys.
     """
     preview = argparse.Namespace(**{**vars(options), "dry_run": True})
-    if options.existing is None and _adopt_once(preview, references).question == "existing":
+    if options.existing is None and not options.whole and _adopt_once(preview, references).question == "existing":
         options.existing = _ask_origin("This database has rows, and so may the other devices'.", may_be_edited=False)
     view = first = _adopt_once(options, references)
-    while True:
+    while not view.whole:  # a whole file's question is in its `waiting`, with both answers
         if view.question == "existing" and options.existing is None:
             options.existing = _ask_origin("This database does not match the mesh's rows.", may_be_edited=True)
         elif view.question == "references":
@@ -187,6 +193,7 @@ def _adopt_asking(options: argparse.Namespace, references: dict[str, str]) -> Ad
             # The first call changed the file. The later ones only passed on answers.
             return replace(view, changes=first.changes, backup=view.backup or first.backup)
         view = _adopt_once(options, references)
+    return view
 
 
 def _ask_origin(reason: str, *, may_be_edited: bool) -> str:
@@ -216,6 +223,7 @@ async def _adopt(node: Operations, options: argparse.Namespace, references: dict
     adopting = asyncio.ensure_future(
         node.adopt_file(
             path,
+            whole=options.whole,
             tables=options.table,
             local=options.local,
             schema=options.schema,
@@ -234,14 +242,17 @@ async def _adopt(node: Operations, options: argparse.Namespace, references: dict
     )
     try:
         # `advance` takes the bar's position, its length, and the number of signed rows to display.
-        with progress(os.path.basename(path), "rows signed") as advance:
+        with progress(os.path.basename(path), "bytes" if options.whole else "rows signed") as advance:
             total = 0
             while sys.stderr.isatty():
                 await asyncio.wait([adopting], timeout=_POLL_S)
                 if adopting.done():
                     break
                 for file in await node.adopted_files():
-                    if file.database == str(path) and file.phase in ("reading", "signing"):
+                    if file.database == str(path) and file.whole and file.phase:
+                        total = file.total
+                        advance(file.done, total, file.done)
+                    elif file.database == str(path) and file.phase in ("reading", "signing"):
                         done, total = min(file.done, file.total), file.total
                         if file.phase == "reading":  # the first half of the bar
                             advance(done, 2 * total, 0)
@@ -254,6 +265,16 @@ async def _adopt(node: Operations, options: argparse.Namespace, references: dict
     finally:
         adopting.cancel()
         await asyncio.wait([adopting])
+
+
+def _print_whole(view: AdoptedView) -> None:
+    verb = "Would sync" if view.dry_run else "Adopted" if view.waiting else "Syncing"
+    print(f"{verb} {printable(view.database)} as a whole file. Nothing is added to it.")
+    print("Use it on one device at a time: `meshnode status` says when you may open it here.")
+    if view.dry_run and view.question:
+        print("The mesh has a version already. Without `--existing replace`, a file that differs is a conflict.")
+    if view.backup:
+        print(f"Backup: {printable(view.backup)}")
 
 
 def _print(view: AdoptedView) -> None:

@@ -1,7 +1,7 @@
 """List recent transactions, or show who changed one row and when, newest first.
 
 Without a key, each transaction has an id that `meshnode revert ID` undoes. With one, the row's changes have their old
-and new values. The row may be deleted.
+and new values. The row may be deleted. The versions of a whole file are listed too.
 
 Times are in UTC, and can be passed to `rows --at` and `revert --to`. A `?` marks an old value that may be wrong because
 earlier events are missing on this device.
@@ -74,7 +74,8 @@ def _print_transactions(transactions: list[TransactionView], output: str) -> int
     elif transactions:
         lines = [line for each in transactions for line in _transaction_lines(each)]
         print_table(lines, ["id", "time", "device", "action", "table", "row"])
-        print_note("To undo one, run `meshnode revert ID`.")
+        has_versions = any(row.action == "version" for each in transactions for row in each.rows)
+        print_note(f"To undo one{', or bring back a version' if has_versions else ''}, run `meshnode revert ID`.")
     else:
         print("No changes yet.")
     return 0

@@ -1,7 +1,7 @@
 """Undo a transaction, or give rows the values that they had at an earlier time.
 
 `revert ID` undoes a transaction from `meshnode history`, and keeps later changes. `revert --to TIME` goes back to that
-time in one row, one table, one adopted file, or everything.
+time in one row, one table, one adopted file, or everything. The ID of a whole file's version brings that version back.
 
 Deleted rows come back, edits are undone, and rows created since are deleted. The command shows these changes and asks
 first. They are ordinary writes: they sync to the other devices, and can be reverted in turn.
@@ -25,7 +25,7 @@ from meshnode.cli.progress import status_line
 from meshnode.cli.prompts import add_yes, require_yes
 from meshnode.errors import UsageError
 from meshnode.features.history.transactions import is_id
-from meshnode.model.formatting import key_text, pluralize, time_text
+from meshnode.model.formatting import key_text, time_text
 
 _ROWS_LISTED = 20
 _VALUE_CHARACTERS = 30
@@ -62,12 +62,12 @@ def run(options: argparse.Namespace) -> int:
         with without_app_hints():
             print_note(text)
     print_warnings(preview.warnings)
-    require_yes(options, f"Change {pluralize(preview.changed, 'row')} on every device?")
+    require_yes(options, f"Change {preview.changed_text} on every device?")
     with status_line() as show:
-        show(f"Reverting {pluralize(preview.changed, 'row')}…")
+        show(f"Reverting {preview.changed_text}…")
         report = connect.write(options, "revert", lambda node: node.revert(**scope, previewed=preview.position))
     counts = f"{report.restored:,} restored, {report.updated:,} updated, {report.deleted:,} deleted"
-    print_result(report, options.output, f"Reverted {pluralize(report.changed, 'row')}: {counts}.")
+    print_result(report, options.output, f"Reverted {report.changed_text}: {counts}.")
     print_warnings([each for each in report.warnings if each not in preview.warnings])
     return 1 if report.skipped else 0
 
@@ -98,7 +98,7 @@ def _preview_text(preview: RevertReport, scope: dict[str, Any]) -> str:
     """Describe the changes that a revert would make. `scope` holds the arguments that select what to revert."""
     subject = f"{printable(preview.table or scope['file'] or 'every table')} to {time_text(preview.to_ms)}"
     if "transaction" in scope:
-        subject = f"transaction {scope['transaction']}"
+        subject = f"{'to version' if preview.files else 'transaction'} {scope['transaction']}"
     if not preview.rows:
         return f"Reverting {subject} changes nothing."
     counts = f"{preview.restored:,} to restore, {preview.updated:,} to update, {preview.deleted:,} to delete"

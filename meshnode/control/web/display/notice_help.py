@@ -75,7 +75,7 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
         "A new row got another id", "Another device had used its id. Correct it wherever you have written it down."
     ),
     "replaced": NoticeHelp(
-        "A file got the mesh's rows", "Delete its backup once you are sure that you do not need it."
+        "A file got the mesh's data", "Delete its backup once you are sure that you do not need it."
     ),
     "runtime-table": NoticeHelp(
         "Another device has created or dropped a table that this one uses", "Check its rows in the application."

@@ -23,7 +23,7 @@ from meshnode.errors import MeshError, UsageError
 from meshnode.features.adoption.questions import without_instructions
 
 PATH: Final = "/databases"
-_CHOICES: Final = ("file", "profile", "schema", "local")  # the text fields of the preview form
+_CHOICES: Final = ("file", "profile", "schema", "local", "whole")  # the fields of the preview form
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,9 +41,11 @@ class DisplayedFile:
 
 async def _databases(web: Web, _query: Query) -> Context:
     tables = {each.table: each for each in await web.reads.tables()}
+    status = await web.reads.status()
     return {
         "files": [_displayed(file, tables) for file in await web.reads.files()],
-        "available": (await web.reads.status()).available,
+        "advice": {file.database: file.advice for file in status.files},
+        "available": status.available,
     }
 
 
@@ -57,10 +59,17 @@ def _displayed(file: AdoptedFileView, tables: dict[str, TableView]) -> Displayed
         name=PurePath(file.database).name,
         mark=element_id(file.database),
         badge=State("idle", file.state) if only_others_must_upgrade else badge_of(file.state),
-        reason=without_instructions(file.problem) if file.question else file.problem,  # a form asks instead
+        reason=_reason(file),
         question_mark=element_id(repr(question)),  # live updates replace the form only if this HTML id changes
         tables=[(name, tables.get(table), address("/tables/rows", table=table)) for name, table in names.items()],
     )
+
+
+def _reason(file: AdoptedFileView) -> str:
+    """Return a file's problem, without the command that the page's form replaces."""
+    if not file.question:
+        return file.problem
+    return file.problem.partition(": ")[0] if file.whole else without_instructions(file.problem)
 
 
 async def _preview(web: Web, query: Query) -> Context:
@@ -106,6 +115,7 @@ def _options(fields: Query) -> dict[str, Any]:
     return {
         "profile": _absolute(profile) if is_path else profile or None,
         "schema": fields.get("schema", "").strip() or None,
+        "whole": True if fields.get("whole") else None,
         "local": [name for name in local if name],
     }
 
@@ -128,6 +138,8 @@ def _outcome(view: AdoptedView) -> str:
         text = f"{name} is adopted, but needs your answer before it syncs."
     elif view.waiting:
         text = f"{name} is adopted, but does not sync yet: {view.waiting}."
+    elif view.whole:
+        text = f"Syncing {name} as a whole file."
     else:
         text = f"Syncing {count(len(view.tables), 'table')} of {name}."
     backup = [f"Its backup is {view.backup}."] if view.backup else []

@@ -12,7 +12,7 @@ from starlette.responses import Response
 
 from meshnode.api.views.history import RevertReport
 from meshnode.control.web.display.site_labels import SiteLabels
-from meshnode.control.web.display.texts import count, parse_local_time, shown
+from meshnode.control.web.display.texts import parse_local_time, shown
 from meshnode.control.web.display.values import address, display_changes, display_value, key_of, key_token
 from meshnode.control.web.page_context import Context, Form, Page, Query, Web, action_response
 from meshnode.control.web.pages.rows import table_named
@@ -64,7 +64,7 @@ async def confirm(web: Web, request: Request, form: Form) -> Response:
     report = await web.operations.revert(**_scope(form), to_ms=to_ms, previewed=_number(form, "position"))
     web.reads.invalidate()  # the cached status and table list predate the revert
     reasons = dict.fromkeys([*(each.reason for each in report.rows if each.reason), *report.warnings])
-    text = f"Reverted {count(report.changed, 'row')}: {_summary(report)}."
+    text = f"Reverted {report.changed_text}: {_summary(report)}."
     text += f" Note: {'; '.join(reasons)}." if reasons else ""
     return action_response(web, request, text, kind="info", back=_back(form))
 

@@ -1,0 +1,18 @@
+"""Sync an application's SQLite file as a unit, so that it only ever opens a database that it wrote itself.
+
+A *version* is one consistent state of a file. It is a row of the file's *version table*, and its content is an
+attachment: a *snapshot* of all pages, or a *delta* with the pages that differ from another version. A snapshot and the
+deltas on top of it form a *chain*. Rows are only added and deleted, so no cell ever has a winner (profile §29).
+
+A version *supersedes* its ancestors, and the versions that a user has *overruled* in its favor. One that no other
+supersedes is a *head*. Heads with equal content are one *side*, and two sides are a conflict.
+
+A device remembers the *base* of its file, the version that the file last had. Each *round* compares the file, its base
+and the heads, and then does one of two things. It *publishes* a file that differs from its base, as a child of that
+base. Or it *installs* the only side, if the file still equals its base and no program has it open. A concurrent change
+therefore becomes a second head, and is never overwritten. A *stamp*, the file's inode, size and times, saves reading
+a file that has not changed.
+
+`versions`, `state` and `pages` decide. `follower` carries that out, with `snapshots` and `replacement` for the file and
+`version_table`, `writing` and `storing` for the store. The other modules serve the node's operations.
+"""

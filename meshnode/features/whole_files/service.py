@@ -1,0 +1,252 @@
+"""Adopt and release whole files, and run their followers."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+import stat
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import replace
+
+from meshnode.api import states
+from meshnode.api.views.adoption import AdoptedView, ReleasedView
+from meshnode.api.views.common import AdoptedFileView
+from meshnode.engine.apply.local_writes import may_write
+from meshnode.engine.core.context import Context
+from meshnode.engine.schema import registry
+from meshnode.engine.schema.registry import TableSpec
+from meshnode.errors import BusyError, MeshError, NotFoundError, RegistrationError, StoreError, UsageError
+from meshnode.features.adoption.file.nearby_files import file_sync_tool, ignore_lines
+from meshnode.features.retention.maintenance import log_deferred
+from meshnode.features.whole_files import snapshots, state, status, storing, version_table, writing
+from meshnode.features.whole_files.follower import Follower
+from meshnode.features.whole_files.state import Defect, FileState
+from meshnode.home.database_file import is_encrypted
+from meshnode.home.output_file import database_files, state_files
+from meshnode.home.temp_folders import scratch_folder
+from meshnode.model.formatting import quoted
+from meshnode.runtime.runtime import Runtime
+from meshnode.store.delivery import policies
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import adopted_files, whole_files
+from meshnode.store.tables.whole_files import TABLE, WholeFile
+from meshnode.util.tasks import cancel_and_wait
+
+FREE_S = 2.0  # the least time between two looks for content to free
+_FREE_AGAIN_S: Final = 600.0  # content stays for as long as a member is downloading it
+_LEAST_WAIT_S: Final = 1.0  # what a round gets even from a caller without time to wait
+_GIVING_WAY: Final = ("replace", "copy")
+
+
+class WholeFileService:
+    """Owns the followers. `caught_up` says whether the store has all that one peer has."""
+
+    def __init__(self, runtime: Runtime, caught_up: Callable[[], Awaitable[bool]]) -> None:
+        self._runtime = runtime
+        self._caught_up = caught_up
+        self._followers: dict[int, Follower] = {}
+        self._tasks: dict[int, asyncio.Task[None]] | None = None  # None while nothing runs in the background
+        self._rounds: dict[int, asyncio.Task[None]] = {}  # those that callers have asked for
+        runtime.sync_whole_files = self.sync
+
+    async def find(self, path: Path) -> WholeFile | None:
+        """Return the whole file at a path, or None."""
+        home = self._runtime.home.path
+        return await self._runtime.storage.read(lambda tx: whole_files.find(tx, home, path))
+
+    async def adopt(self, path: Path, schema: str | None, existing: str | None, *, dry_run: bool) -> AdoptedView:
+        """Sync a file whole from now on. For one that does already, `existing` answers why it is paused."""
+        runtime, known = self._runtime, await self.find(path)
+        if existing not in (None, "edited", *_GIVING_WAY):
+            raise UsageError(f"a whole file cannot be merged: `existing` must be replace or edited, not {existing!r}")
+        if known is not None and schema not in (None, known.schema):
+            raise UsageError(f"{path} syncs as {quoted(known.schema)}: release it before giving it another name")
+        spec = TableSpec(known.schema if known else schema or "main", TABLE, version_table.KEY, version_table.COLUMNS)
+        if known is None:
+            await runtime.storage.read(partial(self._check_name, spec=spec, path=path))
+            await asyncio.to_thread(self._check_file, path, gives_way=existing in _GIVING_WAY)
+        view = await asyncio.to_thread(_preview, path)
+        if dry_run:
+            table = await runtime.storage.read(partial(version_table.read, schema=spec.schema))
+            is_undecided = table.graph.heads and not (known or existing) and snapshots.stamp_of(path).database
+            return replace(view, dry_run=True, question="existing" if is_undecided else "")
+        if known is None:
+            await asyncio.to_thread(path.parent.mkdir, parents=True, exist_ok=True)
+            await runtime.write(lambda engine: engine.register_table(spec, linked=runtime.peers.linked))
+        else:
+            await self._stop_following(known)
+        try:
+            file = await runtime.storage.transact(
+                lambda _context, tx: _record(tx, known or whole_files.add(tx, spec.schema, str(path)), existing)
+            )
+        finally:
+            await self._refresh()
+        await self._followers[file.no].sync()
+        now = await self._view(file)
+        waiting = now.problem if now.state != states.UP_TO_DATE else ""
+        return replace(view, waiting=waiting, question=now.question, backup=now.backup if existing else "")
+
+    async def release(self, file: WholeFile) -> ReleasedView:
+        """Take a last version if possible, and stop. The file is left as it is, and the mesh keeps its versions."""
+
+        def forget(context: Context, tx: Tx) -> None:
+            whole_files.remove(tx, file)
+            if may_write(context) and version_table.read(tx, file.schema).devices:
+                writing.set_device(context, tx, file.schema, syncs=False)
+
+        await self._refresh()
+        follower = self._followers[file.no]
+        await self._stop_following(file)
+        try:
+            await follower.sync()
+            await writing.write(self._runtime, forget)
+        finally:
+            await self._refresh()
+        return ReleasedView(database=str(follower.path), tables=[])
+
+    async def views(self) -> list[AdoptedFileView]:
+        """Describe the files, with the progress of any round that is copying one."""
+        runtime = self._runtime
+        views = await runtime.storage.read(lambda tx: status.file_views(tx, runtime.home.path, runtime.membership(tx)))
+        busy = {str(each.path): each for each in self._followers.values() if each.phase}
+        return [
+            replace(view, phase=each.phase, done=each.done, total=each.total)
+            if (each := busy.get(view.database))
+            else view
+            for view in views
+        ]
+
+    async def sync(self, seconds: float) -> dict[str, str]:
+        """Run a round for each file, even if it is not quiet, and wait that long. Return why a file is not current."""
+        await self._refresh()
+        published = {each: each.published for each in self._followers.values()}
+        for no, follower in self._followers.items():
+            if no not in self._rounds or self._rounds[no].done():  # a round that outlasts one caller serves the next
+                self._rounds[no] = asyncio.create_task(follower.sync(), name="meshnode-whole-round")
+        if self._rounds:
+            await asyncio.wait(
+                self._rounds.values(), timeout=None if seconds == math.inf else max(seconds, _LEAST_WAIT_S)
+            )
+        if not self._runtime.running:
+            await self._free({})
+        reasons = {
+            str(each.path): "its new version is being sent" for each in published if each.published > published[each]
+        }
+        return reasons | {view.database: view.problem for view in await self.views() if view.problem}
+
+    async def follow(self) -> None:
+        """Keep the files current, and free the content of deleted versions, until cancelled."""
+        self._tasks = tasks = dict[int, asyncio.Task[None]]()
+        freed, clock = dict[str, int](), asyncio.get_running_loop().time
+        try:
+            await self._refresh()
+            forget_at = clock() + _FREE_AGAIN_S
+            while True:
+                changed = self._runtime.storage.changed.listen()
+                if clock() > forget_at:
+                    freed, forget_at = {}, clock() + _FREE_AGAIN_S
+                freed = await self._free(freed)
+                await changed.wait()
+                await asyncio.sleep(FREE_S)
+        finally:
+            self._tasks = None
+            await cancel_and_wait(*tasks.values(), *self._rounds.values())
+
+    async def _free(self, left: dict[str, int]) -> dict[str, int]:
+        """Free the content of deleted versions, unless only what was `left` the last time remains. Return the rest."""
+        storage = self._runtime.storage
+        try:
+            deleted = await storage.read(storing.count_deleted)
+            due = [schema for schema, count in deleted.items() if count != left.get(schema)]
+            for schema in due:
+                await storing.free_deleted(storage, schema)
+            return await storage.read(storing.count_deleted) if due else deleted
+        except MeshError as error:
+            log_deferred("freeing old versions", error)
+            return left
+
+    async def _refresh(self) -> None:
+        """Give every file a follower, and a task if the node runs in the background."""
+        for file in await self._runtime.storage.read(whole_files.read_all):
+            if file.no not in self._followers:
+                self._followers[file.no] = Follower(self._runtime, file, self._caught_up)
+            if self._tasks is not None and file.no not in self._tasks:
+                self._tasks[file.no] = asyncio.create_task(self._followers[file.no].follow(), name="meshnode-whole")
+
+    async def _stop_following(self, file: WholeFile) -> None:
+        self._followers.pop(file.no, None)
+        await cancel_and_wait((self._tasks or {}).pop(file.no, None), self._rounds.pop(file.no, None))
+
+    async def _view(self, file: WholeFile) -> AdoptedFileView:
+        runtime = self._runtime
+        return await runtime.storage.read(
+            lambda tx: status.file_view(tx, runtime.home.path, runtime.membership(tx), file)
+        )
+
+    def _check_name(self, tx: Tx, *, spec: TableSpec, path: Path) -> None:
+        """Raise unless a file can start to sync whole under a schema name."""
+        runtime, schema, membership = self._runtime, spec.schema, self._runtime.membership(tx)
+        registry.check_spec(spec)
+        if adopted_files.find(tx, runtime.home.path, path):
+            raise UsageError(f"{path} syncs by rows: run `meshnode release` first")
+        taken = [each.path for each in whole_files.read_all(tx) if each.schema == schema]
+        taken += [each.path for each in adopted_files.read_all(tx) if each.options.schema == schema]
+        if taken:
+            raise RegistrationError(
+                f"{taken[0]} has the name {quoted(schema)} in the mesh: choose another with --schema"
+            )
+        if mixed := status.mixed_modes(tx, membership, schema):
+            raise RegistrationError(mixed)
+        if not policies.read(tx).scope.contains(schema, TABLE):
+            raise UsageError(f"the setting `scope` leaves out {schema}.{TABLE}, which holds the file's versions")
+        is_alone = len(list(membership.members())) == 1 and not version_table.read(tx, schema).graph.heads
+        if is_alone and not path.exists():
+            raise NotFoundError(f"there is no database {path}, and no other device to get it from")
+
+    def _check_file(self, path: Path, *, gives_way: bool) -> None:
+        """Raise unless the path has an intact database, an empty file or nothing. This blocks."""
+        home = self._runtime.home
+        if self._runtime.storage.file.key is not None:
+            raise UsageError("a node whose own database is encrypted cannot adopt a file, since it keeps plain copies")
+        own = [*state_files(home), *database_files(self._runtime.storage.file.path), home.lock_path]
+        if path.resolve() in map(Path.resolve, own):
+            raise UsageError(f"{path} is one of the node's own files, and cannot sync whole")
+        if not path.exists():
+            return
+        if is_encrypted(path):
+            raise UsageError(f"{path} is encrypted or is not a database, and cannot be adopted")
+        if not os.access(path.resolve().parent, os.W_OK):
+            raise StoreError(f"{path} cannot be adopted: its folder is read-only")
+        # A locked file is checked once the application lets go of it.
+        with scratch_folder(home.path) as folder, suppress(BusyError):
+            if not gives_way and snapshots.take(path, folder / "copy", lambda *_: None) is Defect.DAMAGED:
+                raise StoreError(f"{path} cannot be adopted: it is damaged (see `PRAGMA integrity_check`)")
+
+
+def _preview(path: Path) -> AdoptedView:
+    warnings = []
+    if found := file_sync_tool(path):
+        warnings.append(
+            f"{found[0]} seems to sync {found[1]}, and two tools that sync one database can corrupt it: have it ignore "
+            + ", ".join(ignore_lines(path))
+        )
+    is_exposed = os.name == "posix" and path.exists() and bool(path.stat().st_mode & (stat.S_IRGRP | stat.S_IROTH))
+    return AdoptedView(
+        database=str(path), tables=[], signed=0, whole=True, warnings=warnings, readable_by_others=is_exposed
+    )
+
+
+def _record(tx: Tx, file: WholeFile, existing: str | None) -> WholeFile:
+    """Store what the user has said about a file."""
+    known = state.load(tx, file)
+    if existing in _GIVING_WAY:
+        state.save(tx, file, FileState(gives_way=True))
+    elif existing == "edited":
+        state.save(tx, file, replace(known, gives_way=False, stamp=None, is_confirmed=True))
+    return file

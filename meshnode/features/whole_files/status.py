@@ -1,0 +1,148 @@
+"""Describe whole files for `status`, `wait`, `check` and `doctor`. This opens no file, and does not load the engine."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from meshnode.api import states
+from meshnode.api.views.common import AdoptedFileView, AvailableDatabaseView
+from meshnode.features.whole_files import state, version_table
+from meshnode.features.whole_files.snapshots import stamp_of
+from meshnode.features.whole_files.state import Defect, FileState, Step
+from meshnode.features.whole_files.version_table import VersionTable, device_names
+from meshnode.model.formatting import quoted
+from meshnode.model.membership import Membership
+from meshnode.model.record import READER
+from meshnode.store.log import schema_records
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import whole_files
+from meshnode.store.tables.adopted_files import Question, Wait
+from meshnode.store.tables.whole_files import WholeFile
+
+_DEFECTS: Final = {
+    Defect.MISSING: "it is missing",
+    Defect.EMPTY: "it has been emptied",
+    Defect.DAMAGED: "it is damaged, or is not a database",
+}
+_TAKE_MESH: Final = "adopt it again with `--existing replace` to get the mesh's version"
+_TAKE_EITHER: Final = f"{_TAKE_MESH}, or with `--existing edited` to send it to the other devices"
+_NOT_SENT: Final = "it has changes that are not in a version yet"
+_CONFLICT: Final = "it was changed on several devices: choose a side with `meshnode conflicts`"
+
+
+class _Assessment(NamedTuple):
+    state: str
+    problem: str = ""
+    wait: Wait = Wait.NONE
+    may_open: bool = False
+    question: Question = Question.NONE
+
+
+def file_views(tx: Tx, home: Path, membership: Membership) -> list[AdoptedFileView]:
+    """Describe each whole file, as far as the store and the file's stamp tell."""
+    return [file_view(tx, home, membership, file) for file in whole_files.read_all(tx)]
+
+
+def file_view(tx: Tx, home: Path, membership: Membership, file: WholeFile) -> AdoptedFileView:
+    path, table = home / file.path, version_table.read(tx, file.schema)
+    known = state.recognized(state.load(tx, file), table.graph)
+    found = _assess(tx, membership, path, known, table)
+    if blocked := mixed_modes(tx, membership, file.schema) or table.problem:
+        found = _Assessment(states.PAUSED, blocked)
+    elif known.error and found.state == states.SYNCING:
+        found = found._replace(
+            state=states.IN_USE if known.wait else states.PAUSED, problem=known.error, wait=known.wait
+        )
+    return AdoptedFileView(
+        database=str(path),
+        schema=file.schema,
+        whole=True,
+        version=known.base.id if known.base else "",
+        state=found.state,
+        problem=found.problem,
+        waits_for=found.wait.value,
+        question=found.question.value,
+        may_open=found.may_open,
+        backup=known.copy,
+    )
+
+
+def unfinished_work(tx: Tx, home: Path, membership: Membership) -> dict[str, str]:
+    """Return why each file differs from the mesh's version, by path."""
+    return {each.database: each.problem for each in file_views(tx, home, membership) if each.problem}
+
+
+def lasting_problems(tx: Tx, home: Path, membership: Membership) -> dict[str, str]:
+    """Return the problems that a node cannot resolve by itself, by path. Conflicts are reported elsewhere."""
+    return {each.database: each.problem for each in file_views(tx, home, membership) if each.state == states.PAUSED}
+
+
+def available_files(tx: Tx, membership: Membership) -> list[AvailableDatabaseView]:
+    """Return the files that other members sync whole, and this device does not."""
+    own = {file.schema for file in whole_files.read_all(tx)}
+    tables = [each for each in version_table.read_all(tx) if each.schema not in own]
+    names = device_names(tx, membership) if tables else {}
+    return [
+        AvailableDatabaseView(tables=[], devices=sorted(names[site] for site in sites), schema=each.schema, whole=True)
+        for each in tables
+        if (sites := each.active_devices(membership))
+    ]
+
+
+def mixed_modes(tx: Tx, membership: Membership, schema: str) -> str:
+    """Return why a file cannot sync whole under a schema name: a member syncs a file's rows under it. Or return ""."""
+    for site, each in schema_records.definitions(tx):
+        if each.schema == schema and each.file and not each.removed and membership.retired(site) is None:
+            name = device_names(tx, membership).get(site, "another device")
+            return (
+                f"{name} syncs a database by rows under the name {quoted(schema)}, so none can sync whole under it: "
+                "release one of them, or choose another name with --schema"
+            )
+    return ""
+
+
+def defect_text(defect: Defect) -> str:
+    return f"{_DEFECTS[defect]}: put it back, or {_TAKE_MESH}"
+
+
+def _assess(tx: Tx, membership: Membership, path: Path, known: FileState, table: VersionTable) -> _Assessment:
+    """Say what a file is waiting for, and whether changing it now would be safe."""
+    graph, stamp = table.graph, stamp_of(path)
+    step = state.next_step(known, graph)
+    if len(graph.sides) > 1 and step is not Step.PAUSE:
+        return _Assessment(states.CONFLICT, _CONFLICT)
+    if known.base is not None and not stamp.database:
+        return _paused(replace(known, reading=Defect.MISSING))
+    if step is Step.PAUSE:
+        return _paused(known) if stamp == known.stamp else _Assessment(states.SYNCING, "it has yet to be checked")
+    is_newest = graph.current is None or (known.base is not None and known.base.digest == graph.current.digest)
+    if stamp != known.stamp and not known.gives_way:
+        return _Assessment(states.SYNCING, _NOT_SENT, may_open=is_newest and known.base is not None)
+    own = membership.by_site.get(meta.read_bytes(tx, meta.SITE))
+    if step is Step.PUBLISH and own is not None and own.role == READER:
+        problem = f"it was changed here, and a reader cannot send changes: {_TAKE_MESH}"
+        return _Assessment(states.PAUSED, problem, question=Question.EXISTING)
+    if step in (Step.PUBLISH, Step.STORE_AGAIN):
+        return _Assessment(states.SYNCING, _NOT_SENT, may_open=is_newest)
+    if graph.current is None:
+        return _Assessment(states.SYNCING, "no version has arrived from another device yet", Wait.PEER)
+    if step is Step.NOTHING:
+        return _Assessment(states.UP_TO_DATE, may_open=True)
+    newer = f"a newer version from {device_names(tx, membership).get(graph.current.site, 'another device')}"
+    if step is Step.AWAIT_CONTENT:
+        return _Assessment(states.SYNCING, f"{newer} has not arrived completely", Wait.CONTENT)
+    return _Assessment(states.SYNCING, f"{newer} is not in the file yet")
+
+
+def _paused(known: FileState) -> _Assessment:
+    if isinstance(known.reading, Defect):
+        problem = defect_text(known.reading)
+    elif known.reading.has_rows:
+        problem = f"it was missing, emptied or damaged, and may be another database now: {_TAKE_EITHER}"
+    else:
+        problem = f"it has no rows any more: {_TAKE_EITHER}"
+    return _Assessment(states.PAUSED, problem, question=Question.EXISTING)

@@ -1,0 +1,19 @@
+"""The adopted files of both modes, for the code that only copies or moves them."""
+
+from __future__ import annotations
+
+from typing import TypeAlias
+
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import adopted_files, whole_files
+
+ApplicationFile: TypeAlias = adopted_files.AdoptedFile | whole_files.WholeFile
+
+
+def read_all(tx: Tx) -> list[ApplicationFile]:
+    return [*adopted_files.read_all(tx), *whole_files.read_all(tx)]
+
+
+def set_path(tx: Tx, file: ApplicationFile, path: str) -> None:
+    """Record that a file has moved."""
+    (whole_files.set_path if isinstance(file, whole_files.WholeFile) else adopted_files.set_path)(tx, file.no, path)

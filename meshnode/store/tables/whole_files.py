@@ -1,0 +1,80 @@
+"""The list of the files that this device syncs whole, and the name of the table that holds a file's versions."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from meshnode.errors import REPAIR_ADVICE, CorruptStateError
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
+
+TABLE: Final = "meshnode-versions"  # in the file's schema
+LIST: Final = "whole_files"  # the key in `meshnode_meta`
+
+_FIRST_NO: Final = 100_000  # a backup names its files by number, and those adopted by rows count from 1
+
+
+class WholeFile(msgspec.Struct, frozen=True):
+    """One file. `path` is relative to the home unless it is absolute."""
+
+    no: int
+    schema: str
+    path: str
+
+    @property
+    def state_key(self) -> str:
+        """The key in `meshnode_meta` for how far the file has synced."""
+        return f"whole_file_{self.no}"
+
+
+def read_all(tx: Tx) -> list[WholeFile]:
+    """Return the files in order of adoption."""
+    try:
+        return msgspec.json.decode(meta.read(tx, LIST) or b"[]", type=list[WholeFile])
+    except (msgspec.DecodeError, TypeError) as error:
+        raise CorruptStateError(f"the list of whole files cannot be read: {error}; {REPAIR_ADVICE}") from error
+
+
+def find(tx: Tx, home: Path, path: Path) -> WholeFile | None:
+    """Return the file at a path, or None."""
+    return next((each for each in read_all(tx) if (home / each.path).resolve() == path.resolve()), None)
+
+
+def write_all(tx: Tx, files: Sequence[WholeFile]) -> None:
+    """Replace the list, and have the manifest updated."""
+    meta.write(tx, LIST, msgspec.json.encode(files))
+    tx.manifest_touched = True
+
+
+def add(tx: Tx, schema: str, path: str) -> WholeFile:
+    """List a file."""
+    files = read_all(tx)
+    file = WholeFile(max((each.no + 1 for each in files), default=_FIRST_NO), schema, path)
+    write_all(tx, [*files, file])
+    return file
+
+
+def remove(tx: Tx, file: WholeFile) -> None:
+    """Take a file off the list. Its versions stay."""
+    write_all(tx, [each for each in read_all(tx) if each.no != file.no])
+    forget_state(tx, file)
+
+
+def set_path(tx: Tx, file_no: int, path: str) -> None:
+    """Record that a file has moved."""
+    write_all(tx, [WholeFile(each.no, each.schema, path) if each.no == file_no else each for each in read_all(tx)])
+
+
+def forget_state(tx: Tx, file: WholeFile) -> None:
+    """Forget which version a file had, so that only its content can tell."""
+    meta.remove(tx, file.state_key)
+
+
+def version_tables(tx: Tx) -> list[TableEntry]:
+    """Return the version tables, including those of files that only other devices sync."""
+    return [each for each in TableNumbers().registered(tx) if each.name == TABLE]

@@ -1,0 +1,27 @@
+"""A release without whole files relays their versions."""
+
+import pytest
+from support.whole_files import SCHEMA, execute, notes
+
+from compat.builds import FORMATS, Device
+
+pytestmark = pytest.mark.needs("git", "tar")
+
+
+def test_release_0_2_0_as_relay(build_of, tmp_path):
+    a, old, c = Device(tmp_path / "a"), Device(tmp_path / "old", build_of(FORMATS[13])), Device(tmp_path / "c")
+    files = {a.home: execute(tmp_path / "a.db", SCHEMA), c.home: tmp_path / "c.db"}
+    a.run("init", "--name", "a")
+    with a.running():
+        for device in (old, c):
+            device.run("join", a.json("invite")["invite"], "--yes", "--name", device.home.name)
+    with old.running() as address:
+        for device in (a, c, a):  # they never run at the same time
+            device.run("adopt", files[device.home], "--whole")
+            with device.running(address):
+                device.run("wait", "--live", "--timeout", 30)
+                execute(files[device.home], f"INSERT INTO note VALUES ('{device.home.name}')")
+                device.run("wait", "--live", "--timeout", 30)
+    assert notes(files[a.home]) == ["a", "c", "a"]
+    old.run("compact")
+    old.run("check")

@@ -1,0 +1,187 @@
+"""Reading and replacing an application's file, whatever state the application has left it in."""
+
+import os
+import sqlite3
+import subprocess
+import sys
+import time
+from contextlib import closing
+
+import pytest
+from support.whole_files import BALLAST, SCHEMA, crash, execute, notes, query
+
+from meshnode.errors import BusyError, CodecError
+from meshnode.features.adoption.file.access import InUseError
+from meshnode.features.whole_files import replacement, snapshots
+from meshnode.features.whole_files.state import Defect
+from meshnode.features.whole_files.versions import Content
+from meshnode.util import file_use
+from meshnode.util.temp_files import TempFile
+
+ADD = "INSERT INTO note VALUES ('{}');"
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs file leases")
+
+
+@pytest.fixture
+def path(tmp_path):
+    (tmp_path / "files").mkdir()
+    return execute(tmp_path / "files" / "app.db", SCHEMA)
+
+
+@pytest.fixture
+def copy(tmp_path):
+    return tmp_path / "copy"
+
+
+def read(path, copy):
+    copy.unlink(missing_ok=True)
+    return snapshots.take(path, copy, lambda *_: None)
+
+
+@pytest.fixture
+def draft(path, copy, tmp_path):
+    content = read(execute(tmp_path / "new.db", f"{SCHEMA}; {ADD.format('new')}"), copy)
+    draft = TempFile(path.parent)
+    replacement.fill(draft, snapshots.chunks_of(copy), content, lambda *_: None)
+    yield draft
+    draft.discard()
+
+
+def test_only_data_changes_the_digest(path, copy):
+    first = read(path, copy)
+    execute(path, "PRAGMA journal_mode = WAL; SELECT * FROM note; PRAGMA schema_version = 77")
+    assert read(path, copy) == first
+    assert query(copy, "SELECT * FROM pragma_schema_version, pragma_journal_mode") == [(77, "wal")]
+    execute(path, "PRAGMA user_version = 1")
+    assert read(path, copy).digest != first.digest
+
+
+def test_commits_in_a_leftover_wal_are_included(path, copy):
+    crash(path, f"PRAGMA journal_mode = WAL; {ADD.format('committed')} BEGIN; {ADD.format('not committed')}")
+    assert snapshots.stamp_of(path).wal
+    read(path, copy)
+    assert notes(copy) == ["committed"]
+
+
+def test_a_hot_journal_is_rolled_back(path, copy):
+    before = read(path, copy)
+    crash(path, f"PRAGMA cache_size = 1; BEGIN; {BALLAST.format(100)}")
+    assert path.stat().st_size > before.size
+    assert read(path, copy) == before
+
+
+def test_an_exclusive_lock_is_not_damage(path, copy):
+    with closing(sqlite3.connect(path)) as app:
+        app.executescript(f"PRAGMA locking_mode = EXCLUSIVE; {ADD.format('x')}")
+        with pytest.raises(BusyError):
+            read(path, copy)
+
+
+@on_linux
+def test_an_application_in_this_process_keeps_its_locks(path, copy, draft):
+    probe = "import sqlite3, sys; sqlite3.connect(sys.argv[1], timeout=0).execute('BEGIN IMMEDIATE')"
+    with closing(sqlite3.connect(path)) as app:
+        app.execute("BEGIN IMMEDIATE")
+        assert isinstance(read(path, copy), Content)
+        with pytest.raises(InUseError):
+            replacement.install(draft, path, snapshots.stamp_of(path))
+        assert b"locked" in subprocess.run([sys.executable, "-IS", "-c", probe, path], capture_output=True).stderr
+
+
+def with_application_code(path):
+    with closing(sqlite3.connect(path)) as db:
+        db.create_collation("reversed", lambda left, right: (left < right) - (left > right))
+        db.create_function("fold", 1, str.lower, deterministic=True)
+        db.executescript(
+            """CREATE TABLE word(text TEXT COLLATE reversed PRIMARY KEY CHECK (fold(text) <> '')) WITHOUT ROWID;
+            CREATE TABLE tag(name, folded AS (fold(name))); CREATE INDEX by_fold ON tag(fold(name) COLLATE reversed);
+            INSERT INTO word VALUES ('a'), ('b'); INSERT INTO tag VALUES ('A')"""
+        )
+
+
+def with_unknown_module(path):
+    row = "'table', 'vectors', 'vectors', 0, 'CREATE VIRTUAL TABLE vectors USING vec0(x)'"
+    execute(path, f"PRAGMA writable_schema = ON; INSERT INTO sqlite_master VALUES ({row})")
+
+
+def with_later_syntax(path):
+    change = "UPDATE sqlite_master SET sql = sql || ' WITH FUTURE OPTION' WHERE name = 'note'"
+    execute(path, f"PRAGMA writable_schema = ON; {change}")
+
+
+@pytest.mark.parametrize("extend", [with_application_code, with_unknown_module, with_later_syntax])
+def test_what_only_the_application_understands_neither_is_damage_nor_hides_it(path, copy, extend):
+    execute(path, BALLAST.format(20))
+    (root,) = query(path, "SELECT rootpage FROM sqlite_master WHERE name = 'photo'")[0]
+    extend(path)
+    assert isinstance(read(path, copy), Content)
+    with path.open("r+b") as file:
+        file.seek(root * 4096)
+        file.write(b"\xff" * 4096 * 3)
+    assert read(path, copy) is Defect.DAMAGED
+
+
+def test_defects(path, copy):
+    execute(path, BALLAST.format(20))
+    os.truncate(path, 5 * 4096)
+    assert read(path, copy) is Defect.DAMAGED
+    path.write_bytes(b"not a database" * 100)
+    assert read(path, copy) is Defect.DAMAGED
+    path.write_bytes(b"")
+    assert read(path, copy) is Defect.EMPTY
+    assert read(execute(path, "PRAGMA journal_mode = WAL"), copy) is Defect.EMPTY
+    assert not read(execute(path, "CREATE VIRTUAL TABLE search USING fts5(text)"), copy).has_rows
+    path.unlink()
+    assert read(path, copy) is Defect.MISSING
+
+
+def test_a_draft_must_match_its_digest(path, copy):
+    expected = read(path, copy)
+    read(execute(path, ADD.format("other")), copy)
+    draft = TempFile(path.parent)
+    with pytest.raises(CodecError, match="digest"):
+        replacement.fill(draft, snapshots.chunks_of(copy), expected, lambda *_: None)
+    draft.discard()
+
+
+@pytest.mark.skipif(os.name != "posix", reason="needs modes and symbolic links")
+def test_replacing_keeps_permissions_and_links_and_removes_journals(path, draft, tmp_path):
+    link = tmp_path / "link.db"
+    link.symlink_to(path)
+    path.chmod(0o640)
+    for suffix, data in (("-wal", b""), ("-shm", b"stale"), ("-journal", bytes(512))):
+        path.with_name(path.name + suffix).write_bytes(data)
+    assert replacement.install(draft, link, snapshots.stamp_of(link)) == snapshots.stamp_of(path)
+    assert link.is_symlink()
+    assert path.stat().st_mode & 0o777 == 0o640
+    assert [each.name for each in path.parent.glob("app*")] == ["app.db"]
+    assert notes(link) == ["new"]
+
+
+@pytest.mark.skipif(os.name != "posix", reason="needs a ctime")
+def test_a_change_that_keeps_the_mtime_prevents_replacing(path, draft):
+    time.sleep(snapshots.settles_in_s(stamp := snapshots.stamp_of(path)))
+    execute(path, ADD.format("mine"))
+    os.utime(path, ns=(stamp.database[2],) * 2)
+    with pytest.raises(replacement.ChangedError):
+        replacement.install(draft, path, stamp)
+    assert notes(path) == ["mine"]
+
+
+@on_linux
+def test_an_application_that_starts_during_the_rename_keeps_its_file(path, draft, monkeypatch):
+    script = "import sqlite3, sys; sqlite3.connect(sys.argv[1]).executescript(sys.argv[2])"
+    rename, started = replacement.replace_file, []
+
+    def start_application_first(source, target):
+        if not started:
+            started.append(subprocess.Popen([sys.executable, "-IS", "-c", script, path, ADD.format("mine")]))
+            while not file_use.is_awaited(path):
+                time.sleep(0.005)
+        rename(source, target)
+
+    monkeypatch.setattr(replacement, "replace_file", start_application_first)
+    with pytest.raises(InUseError):
+        replacement.install(draft, path, snapshots.stamp_of(path))
+    assert started[0].wait() == 0
+    assert notes(path) == ["mine"]

@@ -1,0 +1,101 @@
+"""Whole files through the commands, on nodes that are stopped or run in their own process."""
+
+import asyncio
+import os
+import random
+import signal
+
+import pytest
+from support.command import meshnode
+from support.nodes import Process, free_port, pair_of_homes
+from support.whole_files import BALLAST, SCHEMA, eventually, execute, notes, query
+
+pytestmark = pytest.mark.slow
+
+
+class Stopped:
+    def __init__(self, home):
+        self.home, self.path = home, home.with_suffix(".db")
+
+    async def run(self, *words, code=0):
+        result = await meshnode(*map(str, words), home=self.home)
+        assert result.code == code, result
+        return result
+
+    async def send(self, other):
+        await self.run("export-events", self.home.with_suffix(".bundle"), "--all", "--force")
+        await other.run("import-events", self.home.with_suffix(".bundle"))
+
+    def add(self, body):
+        execute(self.path, f"INSERT INTO note VALUES ('{body}')")
+
+
+@pytest.fixture
+def ports():
+    return free_port(), free_port()
+
+
+@pytest.fixture
+async def homes(tmp_path, ports):
+    return [Stopped(home) for home in await pair_of_homes(tmp_path, ports)]
+
+
+async def test_stopped_nodes(homes):
+    a, b = homes
+    execute(a.path, SCHEMA)
+    assert "Would sync" in (await a.run("adopt", a.path, "--whole", "--dry-run")).out
+    assert "as a whole file" in (await a.run("adopt", a.path, "--whole")).out
+    await a.send(b)
+    assert "adopt FILE --whole --existing replace" in (await b.run("status")).out
+    await b.run("adopt", b.path, "--whole", "--existing", "replace")
+    assert "Start the node before you open it here" in (await b.run("status")).out
+
+    a.add("a"), b.add("b")
+    await b.send(a), await a.send(b)
+    (conflict,) = (await b.run("conflicts", "--output", "json")).json
+    assert "Keep the version from a" in (await b.run("conflicts", "show", conflict["id"])).out
+    assert "choose a side" in (await meshnode("doctor", "adopted", home=b.home)).out
+    chosen = await b.run("conflicts", "resolve", "--every", "--prefer", "a")
+    assert f"is kept in {b.home / 'before-adopt'}" in chosen.out
+    assert notes(b.path) == ["a"]
+
+    b.add("unread")
+    *_, first = listed = (await b.run("history", "--output", "json")).json
+    assert len(listed) == 5
+    assert "Reverted 1 file" in (await b.run("revert", first["id"], "--yes")).out
+    await b.send(a)
+    assert notes(a.path) == notes(b.path) == []
+    await b.run("check")
+    await b.run("release")
+    assert (await b.run("status", "--output", "json")).json["files"] == []
+
+
+@pytest.mark.skipif(os.name != "posix", reason="needs SIGSTOP")
+async def test_a_node_killed_during_replacement_leaves_the_old_file_or_the_new_one(homes, ports):
+    a, b = homes
+    execute(a.path, f"PRAGMA journal_mode = WAL; {SCHEMA}; {BALLAST.format(1000)}")
+    await a.run("adopt", a.path, "--whole")
+    await b.run("adopt", b.path, "--whole")
+    await a.send(b)
+    chance, expected = random.Random(0), []
+    async with Process.on_loopback(a.home, *ports) as writer:
+        for turn in range(int(os.environ.get("MESHNODE_CASES", "1")) * 4):
+            a.add(turn)
+            async with Process.on_loopback(b.home, *ports[::-1]) as victim:
+                waiting = asyncio.create_task(writer.client.wait(timeout_s=30))
+                inode = b.path.stat().st_ino
+                while not any(b.path.parent.glob(".meshnode-draft.*")) and b.path.stat().st_ino == inode:  # noqa: ASYNC110
+                    await asyncio.sleep(0.001)
+                await asyncio.sleep(chance.random() * 0.06)
+                os.kill(victim.pid, signal.SIGKILL)
+            assert query(b.path, "PRAGMA integrity_check") == [("ok",)]
+            assert notes(b.path) in (expected, [*expected, str(turn)])
+            expected.append(str(turn))
+            if notes(b.path) == expected:  # the application carries on before the node has recorded the new file
+                b.add("b"), expected.append("b")
+            async with Process.on_loopback(b.home, *ports[::-1]) as restarted:
+                assert (await restarted.client.wait(timeout_s=30)).complete
+                await waiting
+                await eventually(lambda: notes(a.path) == notes(b.path) == expected)
+                await restarted.stop()
+            assert not any(b.path.parent.glob(".meshnode-draft.*"))
