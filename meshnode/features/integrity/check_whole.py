@@ -32,7 +32,8 @@ def _file_fault(tx: Tx, home: Path, file: WholeFile) -> str:
         reading = snapshots.take(path, folder / "copy", lambda _done, _total: None)
         if isinstance(reading, Defect):
             return "" if known.base is None else status.defect_text(reading)
-        if snapshots.stamp_of(path) == known.stamp and reading != known.reading:
+        is_unwritten = snapshots.stamp_of(path) == known.stamp
+        if is_unwritten and not isinstance(known.reading, Defect) and reading.digest != known.reading.digest:
             return status.defect_text(Defect.DAMAGED)
     return ""
 

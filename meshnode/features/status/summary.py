@@ -86,7 +86,9 @@ def _with_advice(file: AdoptedFileView, status: Status) -> AdoptedFileView:
     """Say whether a whole file may be opened here now, without a conflict that this device can foresee."""
     peers = [peer for peer in status.peers if not peer.retired and peer.role != "reader"]
     sending = [each for each in peers if each.ahead or each.awaits_backlog or each.site in status.folder_unread]
-    if not file.may_open:
+    if not file.may_open and file.state == states.IN_USE:
+        advice = "Close it here, without changing it."
+    elif not file.may_open:
         advice = "Do not open it here yet."
     elif not status.running:
         advice = "Start the node before you open it here: another device may have changed it."

@@ -31,9 +31,11 @@ from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import CLOSED_MESSAGE, wall_ms
 from meshnode.store.blobs import content as blobs
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import whole_files
 from meshnode.store.tables.adopted_files import Wait
 from meshnode.store.tables.whole_files import WholeFile
 from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.notifier import ChangeNotifier
 from meshnode.util.tasks import run_in_thread_shielded
 from meshnode.util.temp_files import TempFile
 
@@ -45,6 +47,7 @@ POLL_S = 0.5
 QUIET_S = access.Timing().quiet_s  # before a closed file is read, or a defect is believed
 OPEN_QUIET_S = 3.0  # before an open file is read, since that can delay the application's commits
 _REST_FACTOR: Final = 10  # an open file must also be quiet for this many times as long as its last reading took
+_REST_S: Final = 0.1  # between rounds, while the store keeps changing
 _RETRY_S: Final = (5.0, 600.0)  # the first and the longest pause after an error
 _PASSES: Final = 3  # reading a file can checkpoint its WAL, after which it must be read again
 
@@ -71,13 +74,16 @@ class Follower:
         stamp, changed = None, asyncio.Event()
         quiet_since = retry_at = retry_s = 0.0
         while True:
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(_REST_S)
+            await ChangeNotifier.wait(changed, POLL_S)
             found, now = await asyncio.to_thread(snapshots.stamp_of, self.path), time.monotonic()
             if found != stamp:
                 stamp, quiet_since, retry_at = found, now, now
-            if now - quiet_since < QUIET_S or not (now >= retry_at or (changed.is_set() and not retry_s)):
-                continue
+            if changed.is_set() and not retry_s:  # after an error, the pause holds whatever arrives
+                retry_at = now
             changed = self._runtime.storage.changed.listen()
+            if now < retry_at or (found != self._state.stamp and now - quiet_since < QUIET_S):
+                continue
             await self.sync(only_if_closed=now - quiet_since < max(OPEN_QUIET_S, _REST_FACTOR * self._reading_s))
             has_failed = bool(self._state.error) and not self._state.wait
             retry_s = min(max(2 * retry_s, _RETRY_S[0]), _RETRY_S[1]) if has_failed else 0.0
@@ -89,6 +95,8 @@ class Follower:
         async with self.lock:
             error, wait = "", Wait.NONE
             try:
+                if self.file not in await self._runtime.storage.read(whole_files.read_all):  # it has been released
+                    return
                 self._state = await self._runtime.storage.read(partial(state.load, file=self.file))
                 await self._finish_installation()
                 for _ in range(_PASSES):
@@ -142,8 +150,8 @@ class Follower:
         table, mixed = await runtime.storage.read(
             lambda tx: (version_table.read(tx, schema), status.mixed_modes(tx, context.membership, schema))
         )
-        if mixed:
-            raise StoreError(mixed)
+        if mixed or not table.is_usable:
+            raise StoreError(mixed or table.problem)
         graph, base, is_writer = table.graph, self._state.base, may_write(context)
         if is_writer and site_text(context.site) not in table.devices:
             await writing.write(runtime, partial(writing.set_device, schema=schema, syncs=True))
@@ -222,6 +230,9 @@ class Follower:
             # The draft goes last, because its absence is part of the proof that it was renamed.
             await self._finish_installation(new_stamp)
             await run_in_thread_shielded(draft.discard)
+            # Every failed attempt would leave a copy. That of a damaged file stays, since it may have the only WAL.
+            if copy and self._state.copy != str(copy) and not isinstance(self._state.reading, Defect):
+                await asyncio.to_thread(replacement.remove_database, copy)
 
     def _fill(self, draft: TempFile, graph: Graph, version: Version) -> None:
         """Write a version, whose content has arrived, into a draft. This blocks."""
@@ -249,7 +260,9 @@ class Follower:
         def record(context: Context, tx: Tx) -> None:
             state.save(tx, self.file, finished)
             if is_done and installation.copy:
-                text = f"{self.path} was replaced with the mesh's version; its own is in {installation.copy}"
+                text = (
+                    f"{self.path} was replaced with the mesh's version, and what it held is kept in {installation.copy}"
+                )
                 context.record_notice(tx, "replaced", None, text)
 
         await self._runtime.storage.transact(record)

@@ -7,7 +7,7 @@ import math
 import os
 import stat
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -50,9 +50,9 @@ class WholeFileService:
     def __init__(self, runtime: Runtime, caught_up: Callable[[], Awaitable[bool]]) -> None:
         self._runtime = runtime
         self._caught_up = caught_up
-        self._followers: dict[int, Follower] = {}
-        self._tasks: dict[int, asyncio.Task[None]] | None = None  # None while nothing runs in the background
-        self._rounds: dict[int, asyncio.Task[None]] = {}  # those that callers have asked for
+        self._followers: dict[WholeFile, Follower] = {}
+        self._tasks: dict[WholeFile, asyncio.Task[None]] | None = None  # None while nothing runs in the background
+        self._rounds: dict[WholeFile, asyncio.Task[None]] = {}  # those that callers have asked for
         runtime.sync_whole_files = self.sync
 
     async def find(self, path: Path) -> WholeFile | None:
@@ -79,15 +79,11 @@ class WholeFileService:
         if known is None:
             await asyncio.to_thread(path.parent.mkdir, parents=True, exist_ok=True)
             await runtime.write(lambda engine: engine.register_table(spec, linked=runtime.peers.linked))
-        else:
-            await self._stop_following(known)
-        try:
+        async with (await self._follower(known)).lock if known else nullcontext():
             file = await runtime.storage.transact(
                 lambda _context, tx: _record(tx, known or whole_files.add(tx, spec.schema, str(path)), existing)
             )
-        finally:
-            await self._refresh()
-        await self._followers[file.no].sync()
+        await (await self._follower(file)).sync()
         now = await self._view(file)
         waiting = now.problem if now.state != states.UP_TO_DATE else ""
         return replace(view, waiting=waiting, question=now.question, backup=now.backup if existing else "")
@@ -100,14 +96,11 @@ class WholeFileService:
             if may_write(context) and version_table.read(tx, file.schema).devices:
                 writing.set_device(context, tx, file.schema, syncs=False)
 
-        await self._refresh()
-        follower = self._followers[file.no]
-        await self._stop_following(file)
-        try:
-            await follower.sync()
+        follower = await self._follower(file)
+        await follower.sync()
+        async with follower.lock:
             await writing.write(self._runtime, forget)
-        finally:
-            await self._refresh()
+        await self._refresh()
         return ReleasedView(database=str(follower.path), tables=[])
 
     async def views(self) -> list[AdoptedFileView]:
@@ -126,9 +119,9 @@ class WholeFileService:
         """Run a round for each file, even if it is not quiet, and wait that long. Return why a file is not current."""
         await self._refresh()
         published = {each: each.published for each in self._followers.values()}
-        for no, follower in self._followers.items():
-            if no not in self._rounds or self._rounds[no].done():  # a round that outlasts one caller serves the next
-                self._rounds[no] = asyncio.create_task(follower.sync(), name="meshnode-whole-round")
+        for file, follower in self._followers.items():
+            if file not in self._rounds or self._rounds[file].done():  # one that outlasts a caller serves the next
+                self._rounds[file] = asyncio.create_task(follower.sync(), name="meshnode-whole-round")
         if self._rounds:
             await asyncio.wait(
                 self._rounds.values(), timeout=None if seconds == math.inf else max(seconds, _LEAST_WAIT_S)
@@ -142,7 +135,7 @@ class WholeFileService:
 
     async def follow(self) -> None:
         """Keep the files current, and free the content of deleted versions, until cancelled."""
-        self._tasks = tasks = dict[int, asyncio.Task[None]]()
+        self._tasks = tasks = dict[WholeFile, asyncio.Task[None]]()
         freed, clock = dict[str, int](), asyncio.get_running_loop().time
         try:
             await self._refresh()
@@ -172,16 +165,20 @@ class WholeFileService:
             return left
 
     async def _refresh(self) -> None:
-        """Give every file a follower, and a task if the node runs in the background."""
-        for file in await self._runtime.storage.read(whole_files.read_all):
-            if file.no not in self._followers:
-                self._followers[file.no] = Follower(self._runtime, file, self._caught_up)
-            if self._tasks is not None and file.no not in self._tasks:
-                self._tasks[file.no] = asyncio.create_task(self._followers[file.no].follow(), name="meshnode-whole")
+        """Give each file a follower, and a task if the node runs in the background. End those of released files."""
+        files = await self._runtime.storage.read(whole_files.read_all)
+        self._followers = {
+            file: self._followers.get(file) or Follower(self._runtime, file, self._caught_up) for file in files
+        }
+        for file, follower in self._followers.items():
+            if self._tasks is not None and file not in self._tasks:
+                self._tasks[file] = asyncio.create_task(follower.follow(), name="meshnode-whole")
+        running = (self._tasks or {}, self._rounds)
+        await cancel_and_wait(*(tasks.pop(file) for tasks in running for file in tasks.keys() - files))
 
-    async def _stop_following(self, file: WholeFile) -> None:
-        self._followers.pop(file.no, None)
-        await cancel_and_wait((self._tasks or {}).pop(file.no, None), self._rounds.pop(file.no, None))
+    async def _follower(self, file: WholeFile) -> Follower:
+        await self._refresh()
+        return self._followers[file]
 
     async def _view(self, file: WholeFile) -> AdoptedFileView:
         runtime = self._runtime

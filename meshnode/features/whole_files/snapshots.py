@@ -15,8 +15,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
-import msgspec
-
 from meshnode.errors import StoreError, UsageError
 from meshnode.features.adoption.file import access, app_file, newer_sqlite
 from meshnode.features.whole_files import pages
@@ -31,6 +29,7 @@ from meshnode.util.sqlite_uri import sqlite_uri
 Progress: TypeAlias = Callable[[int, int], object]  # gets the bytes done and the total, and may raise to stop the work
 
 _COPY_PAGES: Final = 4096
+_PRAGMAS: Final = ("page_size", "auto_vacuum", "schema_version")
 _DAMAGE: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 _MISSING_CODE: Final = re.compile(r"no such collation sequence: (.+)|(?:unknown|no such) function: (.+?)(?:\(\))?")
 _TICK_S: Final = 0.02  # two writes within one tick of the kernel's clock get the same time
@@ -98,16 +97,18 @@ def examine(copy: Path) -> Reading:
     try:
         with closing(sqlite3.connect(sqlite_uri(copy, "ro", immutable=True), uri=True)) as db:
             db.text_factory = read_text
-            page_size = db.execute("PRAGMA page_size").fetchone()[0]
             has_rows = _check(db)
+            page_size, auto_vacuum, cookie = (db.execute(f"PRAGMA {each}").fetchone()[0] for each in _PRAGMAS)
     except sqlite3.Error as error:
         if _is_damage(error):
             return Defect.DAMAGED
         raise StoreError(f"cannot check the copy {copy}: {error}") from error
     if isinstance(has_rows, Defect):
         return has_rows
-    content = Content(pages.digest_of(chunks_of(copy)), copy.stat().st_size, page_size, has_rows)
-    return Defect.DAMAGED if content.size % page_size else msgspec.convert(content, Content)
+    size = copy.stat().st_size
+    if size % page_size:
+        return Defect.DAMAGED
+    return Content(pages.digest_of(chunks_of(copy)), size, page_size, has_rows, None if auto_vacuum else cookie)
 
 
 def chunks_of(copy: Path) -> Iterator[bytes]:

@@ -99,8 +99,11 @@ def recognized(state: FileState, graph: Graph) -> FileState:
     base, reading = state.base, state.reading
     if isinstance(reading, Defect):
         return replace(state, is_suspect=base is not None)
+    current = graph.current
+    if current is not None and current.digest == reading.digest and not (base and base.supersedes(current)):
+        return at_version(state, current)
     if state.gives_way:
-        return at_version(state, graph.current) if graph.current and graph.current.digest == reading.digest else state
+        return state
     equal = graph.with_digest(reading.digest)
     if base is None:
         return at_version(state, equal[0]) if equal else state
@@ -110,7 +113,7 @@ def recognized(state: FileState, graph: Graph) -> FileState:
         return at_version(state, unseen[0])
     if reading.digest == state.confirmed:
         return replace(state, is_suspect=False)
-    if base.record.content.has_rows and not reading.has_rows:
+    if reading.looks_emptied(base.record.content):
         return replace(state, is_suspect=True)
     # An earlier version in place of a lost file is a backup. In a healthy file, it is the application's own change.
     return at_version(state, equal[0]) if equal and state.is_suspect else state

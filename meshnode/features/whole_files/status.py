@@ -54,9 +54,8 @@ def file_view(tx: Tx, home: Path, membership: Membership, file: WholeFile) -> Ad
     if blocked := mixed_modes(tx, membership, file.schema) or table.problem:
         found = _Assessment(states.PAUSED, blocked)
     elif known.error and found.state == states.SYNCING:
-        found = found._replace(
-            state=states.IN_USE if known.wait else states.PAUSED, problem=known.error, wait=known.wait
-        )
+        problem = f"{found.problem}: {'a program has it open' if known.wait is Wait.CLOSE else known.error}"
+        found = found._replace(state=states.IN_USE if known.wait else states.PAUSED, problem=problem, wait=known.wait)
     return AdoptedFileView(
         database=str(path),
         schema=file.schema,
@@ -142,7 +141,7 @@ def _paused(known: FileState) -> _Assessment:
     if isinstance(known.reading, Defect):
         problem = defect_text(known.reading)
     elif known.reading.has_rows:
-        problem = f"it was missing, emptied or damaged, and may be another database now: {_TAKE_EITHER}"
+        problem = f"it may be another database now, since it was lost or damaged, or has shrunk: {_TAKE_EITHER}"
     else:
         problem = f"it has no rows any more: {_TAKE_EITHER}"
     return _Assessment(states.PAUSED, problem, question=Question.EXISTING)

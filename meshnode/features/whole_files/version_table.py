@@ -46,6 +46,7 @@ class VersionTable(NamedTuple):
     graph: Graph
     devices: frozenset[str] = frozenset()  # the site ids of those that sync the file
     problem: str = ""  # why the graph may lack the newest version
+    is_usable: bool = True
 
     @property
     def text(self) -> str:
@@ -78,11 +79,13 @@ def read(tx: Tx, schema: str) -> VersionTable:
     table = open_replicated_table(tx, entry) if entry.registered else "it was removed"
     if isinstance(table, str) or [each.name for each in table.key] != [*KEY] or not COLUMNS.keys() <= {*table.columns}:
         why = table if isinstance(table, str) else "it has other columns"
-        return VersionTable(schema, Graph([]), problem=f"the table {entry.text} cannot be used: {why}")
+        return VersionTable(schema, Graph([]), problem=f"the table {entry.text} cannot be used: {why}", is_usable=False)
     cells = ", ".join(f"substr({name}, 1, {_CELL_CHARACTERS})" for name in (*KEY, *COLUMNS))
     rows = tx.execute(f"SELECT {cells} FROM {table.quoted} LIMIT {MAX_ROWS + 1}").fetchall()  # noqa: S608
     if len(rows) > MAX_ROWS:
-        return VersionTable(schema, Graph([]), problem=f"the table {entry.text} has more than {MAX_ROWS:,} rows")
+        return VersionTable(
+            schema, Graph([]), problem=f"the table {entry.text} has more than {MAX_ROWS:,} rows", is_usable=False
+        )
     versions, devices, invalid = [], set(), []
     for row_id, record, attachment in rows:
         state = row_states.get(tx, table.no, cbor.encode({"id": row_id})) if type(row_id) is str else None

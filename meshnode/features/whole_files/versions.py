@@ -37,6 +37,15 @@ class Content(Struct, frozen=True):
     size: Annotated[int, Meta(ge=512, le=ATTACHMENT_BYTES)]
     page_size: Literal[512, 1024, 2048, 4096, 8192, 16384, 32768, 65536]
     has_rows: bool
+    cookie: int | None = None  # the schema cookie; None with auto-vacuum, which shrinks a file without raising it
+
+    def looks_emptied(self, earlier: Content) -> bool:
+        """Return whether the file has lost all its rows, or seems to have been created anew.
+
+        SQLite shrinks a file only in a VACUUM, which raises the cookie.
+        """
+        was_not_vacuumed = self.cookie is not None and earlier.cookie is not None and self.cookie <= earlier.cookie
+        return (earlier.has_rows and not self.has_rows) or (2 * self.size <= earlier.size and was_not_vacuumed)
 
 
 class Record(Struct, frozen=True, kw_only=True):

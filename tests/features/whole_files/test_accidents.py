@@ -1,5 +1,6 @@
 """Lost and damaged files, a full disk, invalid versions, and restored or rebuilt homes lose nothing."""
 
+import asyncio
 import errno
 import os
 import shutil
@@ -7,7 +8,7 @@ import shutil
 import msgspec
 import pytest
 from support.command import meshnode
-from support.whole_files import SCHEMA, eventually, execute, notes, sharing, sync
+from support.whole_files import BALLAST, SCHEMA, eventually, execute, notes, sharing, sync
 
 from meshnode.features.whole_files import pages, replacement
 from meshnode.runtime.storage import wall_ms
@@ -54,6 +55,33 @@ async def test_a_new_file_in_place_of_a_lost_one_syncs_only_if_the_user_says_so(
     assert a.notes == ["fresh"]
 
 
+@pytest.mark.slow
+async def test_a_small_new_database_in_place_of_a_large_one_pauses(pair):
+    a, b = pair
+    a.do(BALLAST.format(20))
+    await sync(a, b)
+    execute(f"{b.path}.new", f"{SCHEMA}; CREATE TABLE photo(data)")
+    os.replace(f"{b.path}.new", b.path)
+    assert "another database" in (await b.reaches("paused")).problem
+    a.do("DELETE FROM photo; VACUUM")
+    await a.reaches("up to date")
+
+
+@pytest.mark.slow
+async def test_a_file_that_is_released_during_a_wait_stops_syncing(mesh, pair):
+    a, b = pair
+
+    async def keep_syncing():
+        while await b.node.adopted_files():
+            await b.round()
+
+    await asyncio.gather(keep_syncing(), b.node.release_file())
+    await a.write("later")
+    await mesh.wait_synced()
+    await b.round()
+    assert b.notes == []
+
+
 async def test_a_full_disk_leaves_the_old_file(pair, monkeypatch):
     a, b = pair
 
@@ -79,6 +107,7 @@ async def forge(device, content, **changes):
     await device.node.put(TABLE, {"id": "f" * 12}, cells)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "reported"),
     [("garbage", "not an intact database"), ("digest", "digest"), ("delta", "within a page"), ("huge", "fewer pages")],
@@ -96,6 +125,7 @@ async def test_a_version_with_bad_content_is_never_installed(pair, fault, report
     await sync(a, b)
 
 
+@pytest.mark.slow
 async def test_an_invalid_row_is_reported_until_a_version_follows(pair):
     a, b = pair
     for number, record in enumerate((None, 7, b"\xff", "[" * 5000, '{"format": 2}', "x" * 500_000)):

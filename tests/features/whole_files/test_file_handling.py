@@ -50,7 +50,7 @@ def draft(path, copy, tmp_path):
 def test_only_data_changes_the_digest(path, copy):
     first = read(path, copy)
     execute(path, "PRAGMA journal_mode = WAL; SELECT * FROM note; PRAGMA schema_version = 77")
-    assert read(path, copy) == first
+    assert read(path, copy).digest == first.digest
     assert query(copy, "SELECT * FROM pragma_schema_version, pragma_journal_mode") == [(77, "wal")]
     execute(path, "PRAGMA user_version = 1")
     assert read(path, copy).digest != first.digest

@@ -88,12 +88,17 @@ async def test_only_changed_pages_are_stored_whatever_happens_to_the_file(mesh, 
         await a.write(number)
     await sync(a, b)
     assert await stored_bytes(b) - before < 100_000
-    for script in ("DELETE FROM photo WHERE rowid > 600; VACUUM", "PRAGMA page_size = 512; VACUUM", "DROP TABLE photo"):
+    for script in (
+        "DELETE FROM photo WHERE rowid > 600; VACUUM",
+        "PRAGMA page_size = 512; VACUUM",
+        "DROP TABLE photo; VACUUM",
+    ):
         b.do(script)
         await sync(b, a)
         assert a.path.read_bytes()[100:] == b.path.read_bytes()[100:]
 
 
+@pytest.mark.slow
 async def test_changes_by_rename_by_a_crashed_application_and_while_stopped(mesh, pair):
     a, b = pair
     a.do(f"VACUUM INTO '{a.path}.new'")
@@ -182,6 +187,7 @@ async def test_old_versions_are_freed_everywhere_and_late_devices_catch_up(mesh,
         assert (await device.node.check()).count == 0
 
 
+@pytest.mark.slow
 async def test_several_files_and_the_rules_for_names(mesh, pair, tmp_path):
     a, b = pair
     second, rows = (

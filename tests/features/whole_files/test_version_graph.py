@@ -73,6 +73,8 @@ def test_a_base_too_old_for_the_ancestry_is_not_overwritten():
 def test_equal_content_is_no_conflict_even_after_one_side_has_moved_on():
     one, other = version("same"), version("same")
     assert len(graph(one, other).sides) == 1
+    for base in (one, other):  # so that all devices report one version
+        assert state.recognized(FileState(base=base, reading=content("same")), graph(one, other)).base == other
     edit = version("edit", one)
     assert graph(one, other, edit).current == edit
     assert not state.needs_copy(FileState(base=other), graph(one, other, edit), edit)

@@ -43,6 +43,10 @@ _ORIGINS = {
     "merge": "Separate database that was in use. Add its rows to the mesh's",
     "edited": "Edited since it last synced. Sync those changes",
 }
+_WHOLE_ORIGINS = {
+    "replace": "New or out of date. Back it up, and replace it with their version",
+    "edited": "In use. If it differs, that is a conflict, and you choose which version to keep",
+}
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -181,8 +185,12 @@ def _adopt_asking(options: argparse.Namespace, references: dict[str, str]) -> Ad
     `references` asks which columns are undeclared foreign keys.
     """
     preview = argparse.Namespace(**{**vars(options), "dry_run": True})
-    if options.existing is None and not options.whole and _adopt_once(preview, references).question == "existing":
-        options.existing = _ask_origin("This database has rows, and so may the other devices'.", may_be_edited=False)
+    if options.existing is None and _adopt_once(preview, references).question == "existing":
+        options.existing = (
+            choose("The other devices have a version of this database. What is this one?", _WHOLE_ORIGINS)
+            if options.whole
+            else _ask_origin("This database has rows, and so may the other devices'.", may_be_edited=False)
+        )
     view = first = _adopt_once(options, references)
     while not view.whole:  # a whole file's question is in its `waiting`, with both answers
         if view.question == "existing" and options.existing is None:
