@@ -119,3 +119,10 @@ def write_tone(path):
     with wave.open(str(path), "wb") as file:
         file.setparams((1, 2, 44100, 0, "NONE", ""))
         file.writeframes((b"\0\x10" * 50 + b"\0\xf0" * 50) * 441)
+
+
+async def adopt_whole(a, b):
+    """Adopt both files whole. The second device's application has created its own, which is replaced."""
+    await a.node.adopt_file(a.file, whole=True)
+    await b.node.adopt_file(b.file, whole=True, existing="replace")
+    await sync(a, b)
