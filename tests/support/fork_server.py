@@ -1,9 +1,10 @@
 """A server that imports all of meshnode once and forks for each command that the tests run (POSIX).
 
-    python tests/support/fork_server.py SOCKET
+    python tests/support/fork_server.py SOCKET [MODULE...]
 
 Like `python -m meshnode`, each child has its own standard streams, environment, working directory, session and exit
-code. Forking saves about half a second of startup and imports per command.
+code. Forking saves about half a second of startup and imports per command. If modules are named, the server imports
+those instead of meshnode.
 
 Each connection runs one command. The client sends a JSON line and three file descriptors; the server replies with the
 pid and later the exit code. The server exits when its stdin closes.
@@ -55,8 +56,6 @@ def preload() -> None:
             importlib.import_module(found.name)
     for name in LAZY:
         importlib.import_module(name)
-    gc.collect()
-    gc.freeze()
 
 
 class Server:
@@ -182,7 +181,12 @@ def run_request(request: dict[str, Any], quick_exit: QuickExit) -> None:
 
 if __name__ == "__main__":
     quick_exit = QuickExit()
-    preload()
+    for module in sys.argv[2:]:
+        importlib.import_module(module)
+    if not sys.argv[2:]:
+        preload()
+    gc.collect()
+    gc.freeze()
     request = Server(sys.argv[1]).run()
     if request is not None:
         run_request(request, quick_exit)

@@ -109,10 +109,10 @@ async def _read_all(stream: asyncio.StreamReader | None) -> bytes:
 
 
 @cache
-def _server(build: Path) -> Path:
+def _server(build: Path, preload: tuple[str, ...]) -> Path:
     """Start a fork server for the package in `build`, and return its socket path. It exits with this process."""
     folder = Path(tempfile.mkdtemp(prefix="meshnode-forks-"))
-    program = [sys.executable, str(Path(__file__).parent / "fork_server.py"), str(folder / "socket")]
+    program = [sys.executable, str(Path(__file__).parent / "fork_server.py"), str(folder / "socket"), *preload]
     environment = {**os.environ, "PYTHONPATH": str(build)}
     pipe = subprocess.PIPE
     server = subprocess.Popen(program, stdin=pipe, stdout=pipe, env=environment, start_new_session=True)
@@ -138,10 +138,12 @@ async def fork(
     stderr: int = PIPE,
     code: str | None = None,
     build: Path | None = None,
+    preload: tuple[str, ...] = (),
 ) -> Running | asyncio.subprocess.Process:
     """Start `meshnode ARGUMENTS`, or `code` if given. Each stream is PIPE, DEVNULL or a file descriptor.
 
-    `build` is a folder with another version of the package, and becomes the working directory.
+    `build` is a folder with another version of the package, and becomes the working directory. `preload` names
+    the modules that `code` needs, if it is another program.
     """
     if build is not None:
         environment = {**environment, "PYTHONPATH": str(build)}
@@ -159,7 +161,7 @@ async def fork(
         "folder": str(build or Path.cwd()),
     }
     connection = socket.socket(socket.AF_UNIX)
-    connection.connect(str(await asyncio.to_thread(_server, build or BUILD)))
+    connection.connect(str(await asyncio.to_thread(_server, build or BUILD, preload)))
     socket.send_fds(connection, [json.dumps(request).encode() + b"\n"], theirs)
     for end, _, made in ends:
         if made:

@@ -6,14 +6,36 @@ import asyncio
 import json
 import os
 import sqlite3
-import sys
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from pathlib import Path
 
 from meshnode import Node, join
+from support.forks import fork
 from support.nodes import PATIENCE_S, free_port, loopback
 
 CONSOLE = Path(__file__).parents[1] / "features" / "adoption" / "orm_apps" / "console.py"
+
+# Importing these takes longer than anything that the applications do with them.
+ORM_MODULES = (
+    *("alembic.config", "alembic.autogenerate", "sqlalchemy.dialects.sqlite", "sqlalchemy.orm", "peewee"),
+    *("django.core.management", "django.db.backends.sqlite3.base", "django.db.migrations", "django.urls"),
+)
+RUN_AS_PYTHON = """
+import os, runpy, sys
+del sys.argv[0]
+if sys.argv[0] == "-m":
+    del sys.argv[0]
+    runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
+else:
+    sys.path.insert(0, os.path.dirname(sys.argv[0]))
+    runpy.run_path(sys.argv[0], run_name="__main__")
+"""
+
+
+async def start_python(arguments, file, environment, **streams):
+    """Start a script, or `-m MODULE`, on a database, in a process that has already imported the ORMs."""
+    environment = {**os.environ, "DATABASE": str(file), **environment}
+    return await fork([*map(str, arguments)], environment, code=RUN_AS_PYTHON, preload=ORM_MODULES, **streams)
 
 
 class Device:
@@ -36,16 +58,10 @@ class Device:
 
 @asynccontextmanager
 async def application(module, file, environment):
-    process = await asyncio.create_subprocess_exec(
-        *(sys.executable, CONSOLE, module),
-        env={**os.environ, "DATABASE": str(file), **environment},
-        stdin=asyncio.subprocess.PIPE,
-        stdout=asyncio.subprocess.PIPE,
-    )
+    process = await start_python((CONSOLE, module), file, environment, stderr=2)
     try:
         yield process
     finally:
-        process.stdin.close()
         await process.communicate()
 
 

@@ -1,16 +1,14 @@
 """Devices that each run a real node on loopback, and upgrade a shop's database with Django or Alembic."""
 
-import asyncio
-import os
 import shutil
 import sqlite3
-import sys
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from itertools import permutations
 
 from meshnode import Node, join
+from support.command import ended
 from support.nodes import PATIENCE_S, free_port, loopback
-from support.orm_mesh import CONSOLE, adopt
+from support.orm_mesh import CONSOLE, adopt, start_python
 
 ALEMBIC_PROJECT = CONSOLE.parent / "alembic_shop"
 _MANAGE = CONSOLE.parent / "django_shop" / "manage.py"
@@ -23,15 +21,8 @@ UPGRADES = {
 
 async def run_tool(file, *arguments, **environment):
     """Run Python with these arguments on a database. It must succeed."""
-    process = await asyncio.create_subprocess_exec(
-        sys.executable,
-        *arguments,
-        env={**os.environ, "DATABASE": str(file), **environment},
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.STDOUT,
-    )
-    output, _ = await asyncio.wait_for(process.communicate(), PATIENCE_S)
-    assert process.returncode == 0, output.decode()
+    result = await ended(await start_python(arguments, file, environment))
+    assert result.code == 0, result.out + result.err
 
 
 async def migrate(tool, file, version):
