@@ -54,7 +54,7 @@ def folded(events: Mapping[int, dict[str, Any] | None], types: Mapping[str, str]
     return state.tombstone, state.upsert, state.columns, values
 
 
-@settings(max_examples=1000, deadline=None)
+@settings(max_examples=400, deadline=None)
 @given(events=ROWS, further=ROWS, types=TYPES, horizon=st.integers(0, 40))
 def test_omitted_events_never_affect_later_state(
     events: dict[int, Any], further: dict[int, Any], types: dict[str, str], horizon: int

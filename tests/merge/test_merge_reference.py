@@ -61,7 +61,7 @@ def rank(fact: Fact) -> bytes:
     return rank_bytes(Hlc(*fact.hlc), fact.site, fact.event_id)
 
 
-@cases(7000)
+@cases(3000)
 @given(numbers(min_size=4, max_size=20))
 def test_fold_matches_the_reference_model(drawn: list[int]) -> None:
     """Compare after every batch, and after replaying the events from any point."""

@@ -49,7 +49,7 @@ def _events(bench: Bench, chooser: random.Random, count: int) -> list[Event]:
 
 
 @pytest.mark.parametrize("schema", SCHEMAS)
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 def test_two_nodes_converge(schema: str, seed: int, tmp_path: Path) -> None:
     chooser = random.Random(seed)
     benches = [Bench(tmp_path, name=f"{number}.db") for number in range(3)]

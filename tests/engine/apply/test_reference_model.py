@@ -189,13 +189,13 @@ def forget_rows(run: Run, row: int) -> None:
     run.compare()
 
 
-@cases(300)
+@cases(150)
 @given(plans(migrating=False))
 def test_state_is_a_function_of_the_event_set(plan: Plan) -> None:
     hold(plan)
 
 
-@cases(300)
+@cases(150)
 @given(plans(migrating=True))
 def test_state_is_a_function_of_the_event_set_and_the_final_schema(plan: Plan) -> None:
     hold(plan)

@@ -23,7 +23,7 @@ def check(measured: Measured, at_most: float) -> None:
 
 @pytest.mark.parametrize("features", [FEATURES, (FEATURE_OFFER,)], ids=["deflated", "not deflated"])
 def test_batches_of_a_hundred(tmp_path: Path, features: tuple[str, ...]) -> None:
-    measured = batches(tmp_path, features=features)
+    measured = batches(tmp_path, features=features, count=NODES)
     check(measured, BATCHES_AT_MOST)
     assert measured.afterwards.frames["batch"] == len(measured.events) * (NODES - 1), "each went once to each node"
 

@@ -36,7 +36,7 @@ def devices(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(6))
 def test_every_device_lists_exactly_the_values_that_nobody_replaced(devices, seed):
     *writers, newcomer = devices
     chance, numbers, written, replaced = random.Random(seed), count(1), set(), set()

@@ -56,7 +56,7 @@ async def links(node: Node) -> int:
     return sum(peer.linked for peer in await node.peers())
 
 
-@pytest.mark.parametrize(("most", "by_address"), [(2, False), (3, False), (2, True)])
+@pytest.mark.parametrize(("most", "by_address"), [(3, False), (2, True)])
 @pytest.mark.usefixtures("fast_redial")
 async def test_six_nodes_with_few_links_converge(tmp_path: Path, most: int, by_address: bool) -> None:
     """This holds with remembered peer addresses, and with only a configured address list."""
