@@ -80,17 +80,20 @@ async def test_two_nodes(tmp_path: Path) -> None:
     assert (found.ceilings, found.goodput) == (None, None)
 
 
+@pytest.mark.full
 async def test_multi_peer_scenarios(tmp_path: Path) -> None:
     found = await found_by(tmp_path, "fan-out", "idle")
     assert positive(found.fan_out)
     assert positive(found.idle)
 
 
+@pytest.mark.full
 async def test_a_bulk_stream(tmp_path: Path) -> None:
     found = await found_by(tmp_path, "goodput")
     assert positive(found.goodput)
 
 
+@pytest.mark.full
 async def test_an_attachment(tmp_path: Path) -> None:
     found = await found_by(tmp_path, "attachment")
     assert found.attachment is not None

@@ -106,6 +106,9 @@ def test_stored_conflicts_can_be_resolved(desk, expected):
 
 
 @runs_the_release
+@pytest.mark.parametrize(
+    "commit", [*(pytest.param(each, marks=pytest.mark.full) for each in COMMITS[:-1]), COMMITS[-1]]
+)
 def test_an_upgraded_home_syncs_with_its_peer_and_adopts_the_released_file_again(desk, laptop):
     # 0.1.1 left nothing by which to tell its file from another, and the file has been edited since.
     done(desk, "adopt", str(desk / "released.db"), "--schema", "released", "--existing", "edited")
@@ -123,6 +126,7 @@ def test_an_upgraded_home_syncs_with_its_peer_and_adopts_the_released_file_again
     done(desk, "check")
 
 
+@pytest.mark.full
 @runs_the_release
 def test_a_backup_is_restored_whole_and_syncs_with_its_peer(desk, laptop, expected, tmp_path):
     restored = tmp_path / "restored"

@@ -57,7 +57,7 @@ def test_pairing_sync_and_bundles(builds, tmp_path):
     guest.run("check")
 
 
-@pytest.mark.parametrize("release", [OLDEST_RELEASE, LATEST_RELEASE])
+@pytest.mark.parametrize("release", [pytest.param(OLDEST_RELEASE, marks=pytest.mark.full), LATEST_RELEASE])
 def test_commands_and_attached_apps_use_a_running_node_of_the_other_version(builds, release, unpack, tmp_path):
     unpack(f"format-{RELEASES[release]}")
     node, client = (Device(tmp_path / "laptop", build) for build in builds)
@@ -80,6 +80,7 @@ def test_the_oldest_release_opens_keys_that_the_current_build_protected(build_of
     assert (old.home / "site.key").read_bytes() == plain
 
 
+@pytest.mark.full
 def test_the_oldest_release_meets_no_table_definition_and_gets_them_after_an_upgrade(build_of, tmp_path):
     host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(OLDEST_RELEASE))
     host.run("init", "--name", "host")
@@ -98,6 +99,7 @@ def test_the_oldest_release_meets_no_table_definition_and_gets_them_after_an_upg
             assert titles(upgraded) == {"n1": "Milk"}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("release", [OLDEST_RELEASE, RELEASE_0_1_1])
 def test_a_release_meets_no_ancestry_until_it_is_upgraded(release, build_of, tmp_path):
     host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(release))

@@ -129,6 +129,7 @@ def test_a_device_can_be_exported_before_it_is_migrated(unpack, tmp_path):
     assert_reports(tmp_path / "new", expected)
 
 
+@pytest.mark.full
 @pytest.mark.needs("git", "tar")
 async def test_watch_follows_an_older_writer_and_then_the_migration(unpack, build_of, tmp_path):
     unpack("format-4")

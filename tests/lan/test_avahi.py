@@ -17,7 +17,10 @@ from meshnode.home.directory import Home
 from meshnode.model.site import short_text
 from meshnode.net.mdns.announcement import attestation_opener, parse_txt_untrusted
 
-pytestmark = pytest.mark.needs("root", "ip", "tc", "avahi-daemon", "avahi-browse", "avahi-publish", "dbus-daemon")
+pytestmark = [
+    pytest.mark.full,
+    pytest.mark.needs("root", "ip", "tc", "avahi-daemon", "avahi-browse", "avahi-publish", "dbus-daemon"),
+]
 
 FIRST, SECOND = 0, 1  # avahi starts before the node on the first host, and after it on the second
 

@@ -13,7 +13,7 @@ from support.nodes import PATIENCE_S, TABLE, Process, note
 
 from meshnode.home.config_file import change_settings
 
-pytestmark = pytest.mark.needs("root", "ip", "nft")
+pytestmark = [pytest.mark.full, pytest.mark.needs("root", "ip", "nft")]
 
 
 def node_at(lab, host, home):

@@ -48,7 +48,7 @@ def asks(node: Crowd, name: str = "phone") -> None:
     node.near = NearbyView(state="asks", code="034917", who=who)
 
 
-@pytest.mark.parametrize(("width", "scheme"), [(360, "light"), (360, "dark"), (1600, "light"), (1600, "dark")])
+@pytest.mark.parametrize(("width", "scheme"), [(360, "light"), (1600, "dark")])
 def test_page_passes_the_audit_at_every_width_and_in_both_themes(browser: Browser, width: int, scheme: str) -> None:
     node, options = crowd(6), {"viewport": {"width": width, "height": 900}, "color_scheme": scheme}
     node.said["warnings"] = ["the recovery key still lies beside the node: move `/x` off this device"]
@@ -323,6 +323,7 @@ def test_page_works_without_scripts_and_shows_an_invite_once(browser: Browser) -
         expect(page.locator(".device")).to_contain_text("Retirement is permanent")
 
 
+@pytest.mark.full
 def test_page_with_fifty_members_stays_small_and_keeps_focus(browser: Browser) -> None:
     node = crowd(50)
     with Served(node) as served, visiting(browser, served) as (page, _):

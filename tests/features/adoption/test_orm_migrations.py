@@ -9,11 +9,10 @@ import shutil
 import django
 import pytest
 from support.orm_mesh import sync
-from support.shop_mesh import ALEMBIC_PROJECT, UPGRADES, run_tool, shop_mesh, sync_between
+from support.shop_mesh import ALEMBIC_PROJECT, run_tool, shop_mesh, sync_between
 
 pytestmark = pytest.mark.slow
 
-TOOLS = pytest.mark.parametrize("tool", UPGRADES)
 REVIEWS = "SELECT sku, text FROM shop_review JOIN shop_product p ON p.id = product_id ORDER BY text"
 
 
@@ -31,7 +30,7 @@ def assert_converged(shops):
     assert others == [first] * len(others)
 
 
-@TOOLS
+@pytest.mark.parametrize("tool", ["django", pytest.param("alembic", marks=pytest.mark.full)])
 async def test_devices_that_upgrade_at_different_times_keep_every_edit(tmp_path, tool):
     async with shop_mesh(tmp_path, tool) as shops:
         a, b, c = shops
@@ -131,7 +130,7 @@ async def test_devices_that_upgrade_at_different_times_keep_every_edit(tmp_path,
             assert models == [("product", 4), ("review", 4), ("supplier", renamed)]
 
 
-@TOOLS
+@pytest.mark.parametrize("tool", ["alembic", pytest.param("django", marks=pytest.mark.full)])
 async def test_values_that_cannot_be_shown_are_kept_in_conflicts(tmp_path, tool):
     async with shop_mesh(tmp_path, tool) as shops:
         a, b, c = shops

@@ -12,6 +12,8 @@ from support.working_copies import Killed, adopted, sync
 
 from meshnode.errors import UsageError
 
+pytestmark = pytest.mark.full
+
 KEYS = {
     "rowid": "id INTEGER PRIMARY KEY",
     "autoincrement": "id INTEGER PRIMARY KEY AUTOINCREMENT",
@@ -181,7 +183,6 @@ def check(members, schema, workload):
     assert {tag for tag in missing if tag not in listed} == set()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("seed", "options"),
     [(120, {}), (134, {"restores": True}), (150, {})],

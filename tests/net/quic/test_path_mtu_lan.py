@@ -13,7 +13,7 @@ from support.quic import ALICE, BOB, FAST, PATIENCE_S, Station, identity
 from meshnode.model.site import SiteKey
 from meshnode.net.quic.endpoint import Endpoint, Link
 
-pytestmark = pytest.mark.needs("root", "ip", "tc")
+pytestmark = [pytest.mark.full, pytest.mark.needs("root", "ip", "tc")]
 
 POURED = 2_000_000  # bytes; fits in a connection's window
 RESUMED_S = 5.0
