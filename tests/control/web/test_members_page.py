@@ -295,6 +295,7 @@ def test_invite_is_withdrawn_and_a_stale_page_gets_an_error(browser: Browser, sc
         assert node.open_invites == []
 
 
+@pytest.mark.full
 def test_page_works_without_scripts_and_shows_an_invite_once(browser: Browser) -> None:
     node = crowd(1)
     node.company = ("nas (9e37a9ea)",)
