@@ -1,4 +1,4 @@
-"""Simulate applications on adopted files: `python tests/sim/apps --seed 17 [--seeds 100] [--trace] [--shrink]`."""
+"""Simulate applications: `python tests/sim/apps --seed 17 [--seeds 100] [--trace] [--shrink]`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).parents[2]))
 
 from meshnode.util.gc_tuning import tune_gc
-from sim.apps.plan import FEATURES, plan_of
+from sim.apps.plan import EVERYDAY, FEATURES, TRANSACTIONS, plan_of
 from sim.apps.run import Outcome, run
 
 
@@ -22,7 +22,7 @@ def shrink(outcome: Outcome) -> Outcome:
         size = (size + 1) // 2
         for start in reversed(range(0, len(outcome.plan.steps), size)):
             steps = outcome.plan.steps
-            smaller = run(replace(outcome.plan, steps=steps[:start] + steps[start + size :]))
+            smaller = run(replace(outcome.plan, steps=steps[:start] + steps[start + size :], is_shortened=True))
             if checker in smaller.failed:
                 outcome = smaller
     return outcome
@@ -33,6 +33,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python tests/sim/apps", description=__doc__)
     parser.add_argument("--seed", type=int, default=1, help="the first seed")
     parser.add_argument("--seeds", type=int, default=1, help="how many seeds")
+    parser.add_argument("--tier", choices=TRANSACTIONS, default=EVERYDAY, help="which kind of run")
     parser.add_argument("--features", nargs="*", choices=FEATURES, help="use these instead of the seed's choice")
     parser.add_argument("--steps", nargs="*", type=int, help="run only these steps")
     parser.add_argument("--trace", action="store_true", help="print what happens")
@@ -41,7 +42,8 @@ def main() -> int:
     tune_gc()
     failed, happened = Counter[str](), Counter[str]()
     for seed in range(options.seed, options.seed + options.seeds):
-        outcome = run(plan_of(seed, options.features, options.steps), tell=print if options.trace else None)
+        plan = plan_of(seed, options.features, options.steps, options.tier)
+        outcome = run(plan, tell=print if options.trace else None)
         failed.update(outcome.failed)
         happened += outcome.happened
         if outcome.findings:

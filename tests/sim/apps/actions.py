@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from operator import attrgetter, length_hint
+from operator import length_hint
 
 import meshnode
-from meshnode import Attachment
-from meshnode.api.views.conflicts import ConflictView
 from meshnode.errors import BusyError, NoRoomError, NotFoundError, UsageError
 from meshnode.features.integrity.repair_service import repair_home
 from meshnode.home.directory import Home
 from meshnode.limits import MIB
 from meshnode.node.local import open_local
+from sim.apps import commands, notes, typed
 from sim.apps.application import Transaction
-from sim.apps.checkers import QUICK
+from sim.apps.checkers import QUICK, attachment_names
 from sim.apps.device import Device
+from sim.apps.history import Write
 from sim.apps.mesh import GLANCE_S, Mesh, describe
 from sim.apps.oracle import check
 from sim.apps.sandbox import PAYLOAD_BYTES
@@ -29,6 +29,10 @@ DAY_S = 86_400
 
 
 async def write(mesh: Mesh, device: Device, chance: Chance) -> None:
+    device = _writer(mesh, device)
+    if mesh.has("typed"):
+        await typed.write(mesh, device, chance)
+        return
     attachments = []
     if mesh.has("blobs") and device.is_running and chance.hit(0.25):
         name = f"v{mesh.history.next_number()}"
@@ -38,19 +42,46 @@ async def write(mesh: Mesh, device: Device, chance: Chance) -> None:
     await mesh.write(
         device,
         lambda db: Transaction(
-            db, mesh.schema, mesh.history, chance, large=mesh.has("blobs"), attachments=attachments
+            db, mesh.schema, mesh.history, chance, name=device.name, large=mesh.has("blobs"), attachments=attachments
         ).statements(),
     )
 
 
+def _writer(mesh: Mesh, device: Device) -> Device:
+    return mesh.members[0] if device.is_reader else device
+
+
 async def race(mesh: Mesh, _device: Device, chance: Chance) -> None:
     """Write on two devices at once. They make the same choices, so they write the same cells if their files agree."""
-    for device in chance.shuffled(mesh.members)[:2]:
+    for device in chance.shuffled(mesh.writers)[:2]:
         await write(mesh, device, chance.branch("race"))
 
 
+async def put(mesh: Mesh, device: Device, chance: Chance) -> None:
+    """Write one cell through the API."""
+    device, table, column = _writer(mesh, device), chance.pick(mesh.schema.tables), chance.pick(("b", "b", "w"))
+    if not await _is_current(device):
+        return
+    value = chance.pick((1, 2, 3)) if column == "w" else mesh.history.issue(f"v{mesh.history.next_number()}")
+    value = None if chance.hit(0.2) or (column == "w" and mesh.plain_file) else value  # a plain file refuses a clash
+    for key in chance.shuffled([row["id"] for row in mesh.rows(device)[table][:4]])[:1]:
+        if await commands.put(mesh, device, table, key, column, value):
+            mesh.did(device, "puts", f"{value!r} in {table}[{key!r}].{column}")
+            if mesh.plain_file:
+                mesh.plain_file.repeat([(f"UPDATE {table} SET {column} = ? WHERE id = ?", (value, key), None)])
+
+
+async def edit_note(mesh: Mesh, device: Device, chance: Chance) -> None:
+    if await _is_current(device := _writer(mesh, device)):
+        await mesh.notes.edit(device, chance)
+
+
 async def migrate(mesh: Mesh, device: Device, _chance: Chance) -> None:
-    await mesh.migrate(device)
+    """Run the application's next migration. Devices that take turns all upgrade before they write again."""
+    for each in mesh.members if mesh.plain_file else [device]:
+        await mesh.migrate(each)
+    if mesh.plain_file:
+        mesh.plain_file.migrate()
 
 
 async def copy_file(mesh: Mesh, device: Device, _chance: Chance) -> None:
@@ -62,12 +93,14 @@ async def copy_file(mesh: Mesh, device: Device, _chance: Chance) -> None:
 async def put_file_back(mesh: Mesh, device: Device, chance: Chance) -> None:
     """Replace the file with the application's backup, after the node has read it."""
     device = chance.pick([each for each in mesh.members if each.file_copy] or [device])
-    if device.file_copy and device.is_adopted and await _is_current(device):
+    if device.file_copy and await _is_current(device):
         await device.until_closed()
         device.file.write_bytes(device.file_copy)
         mesh.sandbox.date_files()
-        for each in mesh.view(device):
-            each.put_back |= bool(each.replaced)
+        replaced = mesh.history.replacements().possible
+        for each in mesh.shown(device):
+            each.put_back |= bool(replaced[each])
+        mesh.had_accident = True
         mesh.did(device, "puts its file back")
 
 
@@ -102,18 +135,37 @@ async def sync(mesh: Mesh, device: Device, _chance: Chance) -> None:
     """Connect all devices and wait. That must succeed, unless the users have given it a reason not to."""
     await mesh.connect(mesh.members)
     mesh.did(device, "syncs all")
-    versions = set()
-    for each in mesh.members:
-        with each.connect() as db:
-            versions.add(version_of(db))
-    if versions == {mesh.newest_version} and all(each.is_adopted and not each.is_full for each in mesh.members):
+    is_migrated = all(_version(mesh, each) == mesh.newest_version for each in mesh.members)
+    if is_migrated and not any(each.is_released or each.is_full for each in mesh.members):
         await _attach_again(mesh)
         await check(mesh, QUICK)
+        mesh.history.record_sync()
         mesh.synced_ms, mesh.synced_step = mesh.now_ms, mesh.history.step
         for each in mesh.members:
             each.has_synced_events = True
     else:
         await mesh.wait(GLANCE_S)
+
+
+async def end_turn(mesh: Mesh) -> None:
+    """Let every change reach every file. That usually needs no `wait`, which would take most of a run's time."""
+    await mesh.connect(mesh.members)
+    await asyncio.sleep(0.5)
+    if mesh.difference():
+        await check(mesh, QUICK)
+
+
+def _version(mesh: Mesh, device: Device) -> int:
+    with device.connect() as db:
+        return version_of(db) if mesh.schema.migrations else 0
+
+
+async def set_clock(mesh: Mesh, device: Device, chance: Chance) -> None:
+    """Set a device's clock wrong or right again. Devices reject writes that are over five minutes ahead."""
+    if len(mesh.members) == len(mesh.devices):  # a device whose clock went back refuses to invite another
+        error_s = chance.pick((0, 120, 20, -20, -120))
+        mesh.sandbox.clock_errors_ms[device.home] = 1000 * error_s
+        mesh.did(device, "sets its clock", f"{error_s} s ahead")
 
 
 async def restart(mesh: Mesh, device: Device, chance: Chance) -> None:
@@ -149,7 +201,23 @@ async def crash(mesh: Mesh, device: Device, chance: Chance) -> None:
 async def join(mesh: Mesh, _device: Device, _chance: Chance) -> None:
     for device in mesh.devices[len(mesh.members) :][:1]:
         await mesh.join(device)
+        while mesh.plain_file and _version(mesh, device) < mesh.newest_version:
+            await mesh.migrate(device)
         mesh.did(device, "joins")
+
+
+async def retire(mesh: Mesh, _device: Device, _chance: Chance) -> None:
+    """Lose the last device, with whatever it has not sent, and revoke it."""
+    if len(mesh.members) == len(mesh.devices) > 2:
+        authority, lost = mesh.members[0], mesh.members[-1]
+        await lost.start()
+        site = (await lost.node.status()).site
+        await lost.stop()
+        await authority.start()
+        with suppress(BusyError, NotFoundError):  # a restored authority must catch up first
+            await authority.node.retire(site)
+            mesh.devices.pop(), mesh.members.pop()
+            _lost_disk(mesh, lost, "is retired", -1, set())
 
 
 async def carry_bundle(mesh: Mesh, device: Device, chance: Chance) -> None:
@@ -215,7 +283,7 @@ async def evict(mesh: Mesh, device: Device, chance: Chance) -> None:
 
 
 async def back_up(mesh: Mesh, device: Device, _chance: Chance) -> None:
-    if device.is_adopted:
+    if not device.is_released:
         await device.start()
         await device.node.backup(device.backup, force=True)
         device.backup_step = mesh.history.step
@@ -225,7 +293,7 @@ async def back_up(mesh: Mesh, device: Device, _chance: Chance) -> None:
 async def restore(mesh: Mesh, device: Device, chance: Chance) -> None:
     """Lose the home, and sometimes the application's file too, and restore the last backup."""
     device = chance.pick([each for each in mesh.members if each.backup.exists()] or [device])
-    if not (device.backup.exists() and device.is_adopted):
+    if device.is_released or not device.backup.exists():
         return
     await device.lose_home()
     if loses_file := chance.hit(0.5):
@@ -233,7 +301,8 @@ async def restore(mesh: Mesh, device: Device, chance: Chance) -> None:
         device.file.unlink()
     await asyncio.to_thread(meshnode.restore, device.backup, device.home)
     device.is_full = Home(device.home).config.blob_quota_mib > 0
-    _lost_disk(mesh, device, "restores home and file" if loses_file else "restores its home", device.backup_step)
+    action = "restores home and file" if loses_file else "restores its home"
+    _lost_disk(mesh, device, action, device.backup_step, mesh.shown(device))
     await device.start()
 
 
@@ -249,53 +318,48 @@ async def rebuild(mesh: Mesh, device: Device, _chance: Chance) -> None:
     home = Home(device.home)
     home.database_path.write_bytes(b"")
     await repair_home(home, lambda: open_local(home, writing=True))
-    _lost_disk(mesh, device, "rebuilds", -1)
+    _lost_disk(mesh, device, "rebuilds", -1, mesh.shown(device))
     await device.start()
 
 
-def _lost_disk(mesh: Mesh, device: Device, action: str, backup_step: int) -> None:
+def _lost_disk(mesh: Mesh, device: Device, action: str, backup_step: int, shown: set[Write]) -> None:
     """Record what the device did since both its backup and the last `wait`, unless its file still shows that."""
     device.has_synced_events &= backup_step > mesh.synced_step
-    safe_step, shown = max(backup_step, mesh.synced_step), mesh.view(device)
+    safe_step, replaced = max(backup_step, mesh.synced_step), mesh.history.replacements().possible
+    recent = {each for each in mesh.history.writes if each.device == device.name and each.step > safe_step}
     if not any(each.has_synced_events for each in mesh.members):
-        _lost_every_store(mesh)
-    for value, each in mesh.history.writes.items():
-        written = each.device == device.name and each.step > safe_step and each not in shown
-        each.at_risk |= written or any(name == device.name and step > safe_step for name, step in each.replaced)
-        if each.device == device.name and each.step > safe_step and str(value).startswith("meshnode-attachment:"):
-            device.lost_attachments.append(Attachment.parse(value).name)
-        if written and length_hint(value) > PAYLOAD_BYTES:
-            mesh.lost_values.append(value.encode() if isinstance(value, str) else value)
+        # Only the files are certain to have anything from before the last `wait`.
+        in_files = {write for each in mesh.members for write in mesh.shown(each)}
+        for each in (each for each in mesh.history.writes if each.step <= mesh.synced_step):
+            each.at_risk |= each not in in_files or bool(replaced[each])
+            mesh.lost_attachments.update(attachment_names(each))
+    for each in mesh.history.writes:
+        each.at_risk |= (each in recent and each not in shown) or not recent.isdisjoint(replaced[each])
+        if each in recent:
+            mesh.lost_attachments.update(attachment_names(each))
+            if each not in shown and length_hint(value := each.cell.value) > PAYLOAD_BYTES:
+                mesh.lost_values.append(value.encode() if isinstance(value, str) else value)
+    mesh.had_accident = True
     mesh.did(device, action)
-
-
-def _lost_every_store(mesh: Mesh) -> None:
-    """Record that only the files are certain to have anything from before the last `wait`."""
-    shown = {write for device in mesh.members for write in mesh.view(device)}
-    for value, each in mesh.history.writes.items():
-        if each.step <= mesh.synced_step:
-            each.at_risk |= each not in shown or bool(each.replaced)
-            if str(value).startswith("meshnode-attachment:"):
-                mesh.members[0].lost_attachments.append(Attachment.parse(value).name)
 
 
 async def _attach_again(mesh: Mesh) -> None:
     """Add the attachments again whose only copy may have been on a lost disk. `wait` rightly fails without them."""
-    for device in mesh.members:
-        while device.lost_attachments:
-            name = device.lost_attachments.pop()
-            await device.node.add_attachment(name.encode(), name=name)
+    while mesh.lost_attachments:
+        name = min(mesh.lost_attachments)
+        mesh.lost_attachments.remove(name)
+        await mesh.members[0].node.add_attachment(name.encode(), name=name)
 
 
 async def release(mesh: Mesh, device: Device, _chance: Chance) -> None:
     """Release the file, or adopt the released one again."""
-    device = next((each for each in mesh.members if not each.is_adopted), device)
+    device = next((each for each in mesh.members if each.is_released), device)
     await device.start()
-    if not device.is_adopted:
+    if device.is_released:
         await _adopt_again(mesh, device)
     elif await _is_current(device):
         await device.node.release_file()
-        device.is_adopted = False
+        device.is_released = mesh.had_accident = True
         mesh.history.at_release[device.name] = mesh.rows(device)
         mesh.did(device, "releases")
 
@@ -308,6 +372,8 @@ async def _adopt_again(mesh: Mesh, device: Device) -> None:
 
 async def _is_current(device: Device) -> bool:
     """Return whether `status` says that the node has signed all of the file's writes."""
+    if device.is_released:
+        return False
     await device.start()
     await device.flush()
     return not any(file.problem or file.unsigned for file in await device.node.adopted_files())
@@ -317,83 +383,35 @@ async def _is_current(device: Device) -> bool:
 
 
 async def resolve(mesh: Mesh, device: Device, chance: Chance) -> None:
-    device = chance.pick([each for each in mesh.members if each.is_running and await each.node.conflicts()] or [device])
-    if not (device.is_adopted and await _is_current(device) and await device.node.conflicts()):
+    with_conflicts = [each for each in mesh.writers if each.is_running and await each.node.conflicts(limit=1)]
+    if not (with_conflicts and await _is_current(device := chance.pick(with_conflicts))):
         return
-    async with mesh.deciding(device):
-        listed = await device.node.conflicts()
-        for conflict in chance.shuffled(listed)[:1]:
-            chosen, other = chance.shuffled((conflict.ours, conflict.theirs))
-            try:
-                await device.node.resolve_conflict(conflict.id, prefer=chosen.site)
-            except (UsageError, BusyError) as error:  # `ConflictsResolve` tries again once everything has arrived
-                mesh.did(device, "cannot resolve", f"{describe(conflict)}: {error}")
-            else:
-                rejected = mesh.history.in_conflict(conflict)
-                if chosen.site != other.site:
-                    rejected -= mesh.history.on_side(conflict, chosen)
-                mesh.history.replace(device.name, rejected - mesh.view(device).keys())
-                for each in rejected if chosen.site != other.site else ():
-                    each.rejected = True
-                if not other.kept:
-                    mesh.history.rejected_unread.add((conflict.id, other.site))
-                _reject_other_heads(mesh, conflict, listed)
-                _repeat_restored_row(mesh, device, conflict, chosen.site)
-                mesh.did(device, "resolves", f"for {chosen.name} the {describe(conflict)}")
-
-
-def _repeat_restored_row(mesh: Mesh, device: Device, conflict: ConflictView, site: str) -> None:
-    """Choosing a deleted row writes it again, even if the file has it because the delete waits for a migration."""
-    shown, lost = (conflict.ours, conflict.theirs) if conflict.shown == "ours" else (conflict.theirs, conflict.ours)
-    if conflict.kind == "write" and conflict.column is None and shown.value is None and lost.site == site:
-        for value, cell in mesh.view(device).items():
-            value.repeated |= (cell.table, cell.key) == (conflict.table, tuple(conflict.key.values()))
-    elif conflict.kind == "write" and conflict.column is None and lost.value is None and shown.site == site:
-        # The edit is the later side. Choosing it undoes the delete too, with the links that were deleted with the row.
-        key, parents = tuple(conflict.key.values()), mesh.schema.parents["j"]
-        for value in mesh.history.writes.values():  # the file may not show the links yet
-            cell = value.cell
-            rows = [(cell.table, cell.key)]
-            if cell.table == "j":
-                rows += [(parents[name], (each,)) for name, each in zip("xy", cell.key, strict=True)]
-            value.repeated |= (conflict.table, key) in rows and {name for name, _ in value.replaced} == {lost.name}
-
-
-def _reject_other_heads(mesh: Mesh, resolved: ConflictView, listed: list[ConflictView]) -> None:
-    """Choosing a cell's value decides against all the others that were listed for that cell."""
-    cell = attrgetter("kind", "table", "key", "column")
-    for each in listed if resolved.kind == "write" and resolved.column else ():
-        for write in mesh.history.in_conflict(each) - mesh.history.in_conflict(resolved):
-            write.rejected |= cell(each) == cell(resolved)
+    for conflict in chance.shuffled(await mesh.conflicts(device))[:1]:
+        name = chance.pick((conflict.ours, conflict.theirs)).name
+        try:
+            await commands.choose(mesh, device, conflict, name)
+        except (UsageError, BusyError) as error:  # `conflicts_resolve` tries again once everything has arrived
+            mesh.did(device, "cannot resolve", f"{describe(conflict)}: {error}")
+        else:
+            mesh.did(device, "resolves", f"for {name} the {describe(conflict)}")
 
 
 async def revert(mesh: Mesh, device: Device, chance: Chance) -> None:
     """Revert a row to the time of an earlier step."""
-    keys = [cell for write in mesh.history.writes.values() if (cell := write.cell).table != "j"]
-    if not (keys and device.is_adopted and await _is_current(device)):
-        return
-    (table, (key,), _), to_ms = chance.pick(keys), chance.pick(mesh.step_times_ms)
-    async with mesh.deciding(device):
-        with suppress(NotFoundError):
-            is_shown = any(row["id"] == key for row in mesh.rows(device)[table])
-            listed = await device.node.conflicts()
-            report = await device.node.revert(table, {"id": key}, to_ms=to_ms)
-            still_open = {each.id for each in await device.node.conflicts()}
-            for each in (each for each in listed if each.id not in still_open):  # a write through the API decides
-                for value in mesh.history.in_conflict(each):
-                    value.rejected = True
-                unread = (side for side in (each.ours, each.theirs) if not side.kept)
-                mesh.history.rejected_unread.update((each.id, side.site) for side in unread)
-            if len(report.rows) == 1 and not is_shown:  # the user named this row, and only the report shows it
-                mesh.history.replace(device.name, mesh.history.among({c.column: c.old for c in report.rows[0].changes}))
-            elif len(report.rows) == 1:  # the report also shows the values that wait for a migration
-                for value in mesh.history.among({each.column: each.old for each in report.rows[0].changes}):
-                    value.rejected = True
-            if len(report.rows) == 1:
-                for value in mesh.history.among({each.column: each.new for each in report.rows[0].changes}):
-                    value.repeated = True
-            if report.changed:
-                mesh.did(device, "reverts", f"{table}[{key!r}] to step {mesh.step_times_ms.index(to_ms)}")
+    rows = [row for write in mesh.history.writes if (row := write.cell.row).table != "j"]
+    if rows and await _is_current(device := _writer(mesh, device)):
+        (table, (key,), _), to_ms = chance.pick(rows), chance.pick(mesh.step_times_ms)
+        if await commands.revert(mesh, device, table=table, key={"id": key}, to_ms=to_ms):
+            mesh.did(device, "reverts", f"{table}[{key!r}] to step {mesh.step_times_ms.index(to_ms)}")
+
+
+async def undo(mesh: Mesh, device: Device, chance: Chance) -> None:
+    """Undo one of the latest transactions, whichever device made it."""
+    if await _is_current(device := _writer(mesh, device)):
+        latest = (await device.node.activity(limit=5)).transactions
+        for each in chance.shuffled([each for each in latest if notes.TABLE not in each.tables])[:1]:
+            if await commands.revert(mesh, device, transaction=each.id):
+                mesh.did(device, "undoes", f"{each.name}'s {[(row.action, row.table, row.key) for row in each.rows]}")
 
 
 async def heal(mesh: Mesh) -> None:
@@ -404,8 +422,10 @@ async def heal(mesh: Mesh) -> None:
     await mesh.connect(mesh.members)
     for device in mesh.members:
         await device.node.set_config({"blob_quota_mib": 0})
-        if not device.is_adopted:
+        if device.is_released:
             await _adopt_again(mesh, device)
         while mesh.has("migrations") and await mesh.migrate(device):
             pass
+    while mesh.plain_file and mesh.has("migrations") and mesh.plain_file.migrate():
+        pass
     await _attach_again(mesh)

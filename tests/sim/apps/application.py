@@ -9,14 +9,17 @@ from typing import Any
 from sim.apps.history import History
 from sim.apps.profiles import LOCAL
 from sim.apps.sandbox import PAYLOAD_BYTES
-from sim.apps.schema import CONVERSION, LEVEL, TEXTS, Schema, columns_of
+from sim.apps.schema import CONVERSION, DEFAULTS, LEVEL, TEXTS, Schema, columns_of
 from sim.chance import Chance
 
 Statement = tuple[str, tuple[Any, ...]]
 
 
 class Transaction:
-    """Chooses the statements of one transaction. `attachments` are stored already, and are used up first."""
+    """Chooses the statements of one transaction. `attachments` are stored already, and are used up first.
+
+    Two devices with the same `chance` write the same cells, but each decides by its `name` which of them to clear.
+    """
 
     def __init__(
         self,
@@ -25,10 +28,12 @@ class Transaction:
         history: History,
         chance: Chance,
         *,
+        name: str,
         large: bool,
         attachments: list[str],
     ) -> None:
         self._db, self._schema, self._history, self._chance = db, schema, history, chance
+        self._own_chance = chance.branch(name)
         self._large, self._attachments = large, attachments
 
     def statements(self) -> Iterator[Statement]:
@@ -54,7 +59,9 @@ class Transaction:
             )
         if kind < 84:
             column = chance.pick(self._writable(table))
-            return f"UPDATE {table} SET {column} = ? WHERE id = ?", (self._value(table, column), row)
+            value = self._value(table, column)
+            is_cleared = self._own_chance.hit(0.3) and column not in DEFAULTS
+            return f"UPDATE {table} SET {column} = ? WHERE id = ?", (None if is_cleared else value, row)
         if kind < 87:
             return f"UPDATE {table} SET id = coalesce(?, id) WHERE id = ?", (self._new_id(table), row)
         if kind < 90:
@@ -80,9 +87,9 @@ class Transaction:
         if column == "u":
             return chance.pick(("x", "y", "z", "X", None))
         if column == "w":
-            return chance.pick((1, 2, 3, 1.0, None, None))
+            return chance.pick((1, 2, 3, 1.0, None))
         if column in ("r0", "r1"):
-            return self._some_id(self._schema.parents[table][column]) if chance.hit(0.7) else None
+            return self._some_id(self._schema.parents[table][column]) if chance.hit(0.8) else None
         if column in ("lo", "hi"):
             return issue(chance.between(0, 9) * LEVEL + number * CONVERSION)
         if column == "price":
@@ -92,4 +99,4 @@ class Transaction:
         if column in TEXTS and self._large and chance.hit(0.3):
             text = f"v{number}".ljust(PAYLOAD_BYTES + 1, ".")
             return issue(text if chance.hit(0.5) else text.encode())
-        return None if column in TEXTS and chance.hit(0.1) else issue(f"v{number}")
+        return issue(f"v{number}")

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
-from itertools import combinations, permutations
+from functools import cached_property
+from itertools import combinations, permutations, product
 from operator import length_hint
 from typing import Final
 
 from meshnode import Attachment
 from meshnode.api.views.conflicts import ConflictView, SideView
 from meshnode.errors import MeshError
+from sim.apps.cells import EXISTS, Cell, Missing, Row, Rows, Snapshot, key_of, row_of
 from sim.apps.device import Device
-from sim.apps.history import Cell, Link, Rows, View, Write, key_of, placeholder_tag
+from sim.apps.history import HIDING, Kind, Replacements, Write
 from sim.apps.mesh import Finding, Mesh, describe
 from sim.apps.profiles import LOCAL
 from sim.apps.sandbox import PAYLOAD_BYTES
@@ -21,29 +23,42 @@ from sim.apps.schema import CONVERSION, columns_of
 from sim.chance import Chance
 from sim.watch import EXCUSE
 
-HIDING: Final = ("unique", "id", "orphan", "invalid")  # kinds of conflict that hide a whole row
 RETENTION: Final = ("compaction", "eviction", "history_days")
 FEW_CONFLICTS: Final = 5  # of more, only a sample is resolved, because each side costs a restart
 CONTENT_WAIT_S: Final = 5
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class State:
     """What the users see while their files are equal."""
 
     mesh: Mesh
     rows: Rows
-    shown: View
     conflicts: dict[Device, list[ConflictView]]  # open and closed
 
     @classmethod
     async def of(cls, mesh: Mesh) -> State:
-        rows = mesh.rows(mesh.members[0])
-        conflicts = {device: await device.node.conflicts(everything=True) for device in mesh.members}
-        return cls(mesh, rows, mesh.history.view(rows), conflicts)
+        conflicts = {device: await mesh.conflicts(device, everything=True) for device in mesh.members}
+        return cls(mesh, mesh.rows(mesh.members[0]), conflicts)
 
+    @cached_property
+    def file(self) -> Snapshot:
+        return self.mesh.history.snapshot(self.rows)
+
+    @cached_property
+    def shown(self) -> dict[Cell, list[Write]]:
+        """Each cell, with the writes that may be behind its value."""
+        return {cell: self.mesh.history.behind(cell, self.file) for cell in self.file}
+
+    @cached_property
+    def replaced(self) -> Replacements:
+        return self.mesh.history.replacements()
+
+    @cached_property
     def every_conflict(self) -> list[ConflictView]:
-        return [conflict for listed in self.conflicts.values() for conflict in listed]
+        """The conflicts of all devices, without those that another lists in the same way."""
+        every = (each for listed in self.conflicts.values() for each in listed)
+        return list({(x.id, x.status, *sorted(map(repr, (x.ours.value, x.theirs.value)))): x for x in every}.values())
 
     def open_conflicts(self, device: Device) -> list[ConflictView]:
         return [conflict for conflict in self.conflicts[device] if conflict.status == "open"]
@@ -57,68 +72,131 @@ Checker = Callable[[State], Findings]
 
 
 async def nothing_lost(state: State) -> Findings:
-    """A value that no user saw and replaced is shown, or is in an open conflict."""
-    listed = _listed(state.mesh, state.every_conflict())
-    for write in state.mesh.history.writes.values():
-        if write.replaced or write.rejected or write in state.shown or write in listed:
+    """A value that no user saw and replaced is shown in its cell, or is in an open conflict about it."""
+    history = state.mesh.history
+    kept = history.in_conflicts(each for each in state.every_conflict if each.status == "open")
+    kept.update(*state.shown.values())
+    for write in history.writes:
+        if write.kind is not Kind.EDIT or write.rejected or write in kept or state.replaced.possible[write]:
             continue
+        if write.cell.value is None and _is_deleted(state, write.cell.row):
+            continue  # the delete has cleared the cell too
         if write.at_risk:
             state.excuse("only on a lost disk")
-        elif _was_rejected_unread(state, write):
-            state.excuse("rejected before its content had arrived")
         else:
             yield Finding(f"{write}, is neither shown nor in an open conflict")
 
 
-def _was_rejected_unread(state: State, write: Write) -> bool:
-    history = state.mesh.history
-    return any(
-        (conflict.id, side.site) in history.rejected_unread and write in history.on_side(conflict, side)
-        for conflict in state.every_conflict()
-        for side in (conflict.ours, conflict.theirs)
-    )
-
-
-def _listed(mesh: Mesh, conflicts: Iterable[ConflictView]) -> set[Write]:
-    return {write for each in conflicts if each.status == "open" for write in mesh.history.in_conflict(each)}
+def _is_deleted(state: State, row: Row) -> bool:
+    shown = (row_of(row.table, each) for each in state.rows[row.table])
+    if any(each.tag == row.tag if row.tag else each.key == row.key for each in shown):
+        return False
+    return any(each.cell.value is Missing.ROW for each in state.mesh.history.to_cell(row, EXISTS))
 
 
 async def nothing_returns(state: State) -> Findings:
-    """A value that a user saw and replaced or deleted is not shown again, unless a conflict announces it."""
-    announced = {write for each in state.every_conflict() for write in state.mesh.history.in_conflict(each)}
-    for write, cell in state.shown.items():
-        if not write.replaced or write in announced:
+    """A cell shows a value that a user wrote to it. A replaced one is back only if a conflict announces it."""
+    announced = state.mesh.history.in_conflicts(state.every_conflict)
+    for cell, writes in state.shown.items():
+        if cell.value is None or not announced.isdisjoint(writes):  # a null that is back has lost another value
             continue
-        if write.repeated:
-            state.excuse("written again")
-        elif write.at_risk:
+        if not writes and not isinstance(cell.value, Row):
+            yield Finding(f"no user wrote {cell.value!r:.24} to {cell.row}.{cell.column}")
+        edits = [each for each in writes if each.kind is not Kind.MIGRATION]
+        removals = [state.replaced.certain[each] for each in edits]
+        if not (edits and all(removals)):
+            continue
+        # A migration writes the value again, which outlives a delete of the row. The row's other cells are checked.
+        if len(edits) < len(writes) and all(each.cell.value is Missing.ROW for each in removals[-1]):
+            continue
+        if any(each.at_risk for each in edits):
             state.excuse("replaced on a lost disk")
-        elif _is_converted_in_restored_row(state, write, cell):
-            state.excuse("converted while its row's delete is in an open conflict")
         else:
-            yield Finding(f"{write}, is shown in {cell.table}{list(cell.key)} although {write.replaced} replaced it")
+            yield Finding(f"{edits[-1]}, is shown in {cell.row} although {removals[-1][0]}, replaced it")
 
 
-def _is_converted_in_restored_row(state: State, write: Write, cell: Cell) -> bool:
-    """Return whether a migration rewrote a value, and an open conflict offers each delete that had removed it.
+async def references_hold(state: State) -> Findings:
+    """A reference leads to the row that a writer of its cell meant, and not to another with the same id."""
+    for cell, writes in state.shown.items():
+        if isinstance(cell.value, Row):
+            state.mesh.happened["references"] += 1
+            if not writes:
+                yield Finding(f"no user made {cell.row}.{cell.column} refer to {cell.value}")
 
-    A conflict about a whole row lists only the cells that have not been written since.
-    """
-    if cell.column != "price" or ("convert", cell.table) not in state.mesh.schema.migrations:
-        return False
-    deleters = {
-        side.name
-        for each in state.every_conflict()
-        if (each.status, each.table, each.column, key_of(each.key)) == ("open", cell.table, None, cell.key)
-        for side in (each.ours, each.theirs)
-        if each.kind == "write" and side.kept and side.value is None
-    }
-    return all(device in deleters for device, _ in write.replaced)
+
+async def conflicts_are_concurrent(state: State) -> Findings:
+    """A conflict between two values of a cell has two writes behind it that did not see each other."""
+    has_seen, columns = state.replaced.has_seen, state.mesh.schema.columns
+    for conflict in (each for each in state.every_conflict if each.status == "open" and each.column in columns):
+        if conflict.ours.kept and conflict.theirs.kept:
+            state.mesh.happened["conflicts between values"] += 1
+            pairs = product(_causes(state, conflict, conflict.ours), _causes(state, conflict, conflict.theirs))
+            if not all(has_seen(one, other) or has_seen(other, one) for one, other in pairs):
+                continue
+            if _was_restored(state, conflict):
+                state.excuse("a node wrote the values again to restore their row")
+            elif _had_contested_id(state, conflict):
+                state.excuse("the write may be meant for the row that had this id on its device")
+            else:
+                yield Finding(f"no two concurrent writes explain the {describe(conflict)}")
+
+
+def _causes(state: State, conflict: ConflictView, side: SideView) -> set[Write]:
+    """Return the writes of a side's value, and the edits that can make a node write it again to satisfy a CHECK."""
+    history = state.mesh.history
+    writes = history.on_side(conflict, side)
+    if conflict.table in state.mesh.schema.checked and (other := {"lo": "hi", "hi": "lo"}.get(conflict.column)):
+        edits = history.to_cell(row_of(conflict.table, conflict.key), other)
+        writes |= {each for each in edits if each.device == side.name and each.kind is Kind.EDIT}
+    return writes
+
+
+def _was_restored(state: State, conflict: ConflictView) -> bool:
+    """Return whether a side's device has kept the row against a delete, which is a conflict of its own."""
+    authors = {conflict.ours.name, conflict.theirs.name}
+    return any(
+        (each.table, each.key, each.column, delete.value) == (conflict.table, conflict.key, None, None)
+        and kept.name in authors
+        for each in state.every_conflict
+        for kept, delete in permutations((each.ours, each.theirs))
+    )
+
+
+def _had_contested_id(state: State, conflict: ConflictView) -> bool:
+    """Return whether a side's device and another have each inserted a row under this id."""
+    row = row_of(conflict.table, conflict.key)
+    if row.table in state.mesh.schema.profile.dense:  # renumbering, too, gives two rows the next free id
+        return True
+    inserts = (each for each in state.mesh.history.to_cell(row, EXISTS) if each.cell.value is True)
+    devices = {each.device for each in inserts if each.cell.row.key == row.key}
+    is_contested = state.mesh.schema.is_numbered(row.table) and len(devices) > 1
+    return is_contested and not devices.isdisjoint((conflict.ours.name, conflict.theirs.name))
+
+
+async def equals_plain_file(state: State) -> Findings:
+    """Devices that sync after every transaction have no conflicts, and end as one file without a node would."""
+    if state.mesh.plain_file is None:
+        return
+    for device in state.mesh.members:
+        for conflict in await device.node.conflicts():
+            yield Finding(f"{device.name} lists the {describe(conflict)}")
+    for table, rows in state.mesh.history.rows(state.mesh.plain_file.db).items():
+        if differing := set(map(repr, rows)) ^ set(map(repr, state.rows[table])):
+            yield Finding(f"{table} differs from a plain file's in {' and '.join(sorted(differing)[:2]):.600}")
+
+
+async def edits_merge(state: State) -> Findings:
+    """Under merge rules, every increment counts once, and every line and tag is kept once."""
+    notes = state.mesh.notes
+    for device in state.mesh.members if notes.expected else ():
+        rows, conflicts = await notes.rows(device), await device.node.conflicts()
+        for check in (notes.wrong_sums, notes.lost_items, notes.extra_items):
+            for text in check(rows, conflicts):
+                yield Finding(f"on {device.name}, {text}")
 
 
 async def hidden_rows_cannot_be_shown(state: State) -> Findings:
     """SQLite or the profile refuses every row that a conflict hides."""
-    history = state.mesh.history
     for device in state.mesh.members:
         for conflict in state.open_conflicts(device):
             hidden = conflict.theirs if conflict.shown == "ours" else conflict.ours
@@ -128,21 +206,30 @@ async def hidden_rows_cannot_be_shown(state: State) -> Findings:
             await device.until_unlocked()
             with device.connect(foreign_keys=True) as db:
                 broken = _against_profile(state.mesh, db)
-                if not _insert(db, conflict.table, hidden.value | conflict.key):
+                if not _insert(db, conflict.table, values := hidden.value | conflict.key):
                     continue
                 if _against_profile(state.mesh, db) > broken:
                     continue
-                links = set(history.links(history.rows(db))) - set(history.links(state.rows))
-            if conflict.kind == "orphan" and any(
-                not link.parent or link not in history.written_links for link in links
-            ):
-                state.excuse("another row has the id of the parent")
-            elif conflict.kind == "orphan" and _was_also_given(state, device, links):
-                state.excuse("two devices gave it a parent with one id")
-            elif conflict.kind == "orphan" and not _forked_tags(state).isdisjoint(link.parent for link in links):
-                state.excuse("two devices moved its parent to one id")
-            else:
+            cells = state.file.cells(row_of(conflict.table, values), values)
+            if conflict.kind != "orphan" or all(_has_its_parent(state, each) for each in cells):
                 yield Finding(f"{device.name} could show the row of its {describe(conflict)}")
+
+
+def _has_its_parent(state: State, cell: Cell) -> bool:
+    """Return whether an orphan's cell leads to the row that its writers meant, and not just to one with that id."""
+    history, parent = state.mesh.history, cell.value
+    if not isinstance(parent, Row) or not state.mesh.schema.is_numbered(parent.table):
+        return True
+    meant = {each.cell.value for each in history.behind(cell._replace(value=parent._replace(tag=None)))}
+    if not any(history.identities.may_be(each, parent) for each in meant):
+        return False
+    # Two devices that give one row the same new id make two rows, which have one tag.
+    clashes = (each for each in state.every_conflict if each.kind == "id")
+    is_forked = any(each.ours.value.get("tag") == each.theirs.value.get("tag") == parent.tag for each in clashes)
+    if parent.tag is None or is_forked or any(each.tag != parent.tag for each in meant):
+        state.excuse("several rows may be the orphan's parent")
+        return False
+    return True
 
 
 def _against_profile(mesh: Mesh, db: sqlite3.Connection) -> int:
@@ -168,23 +255,6 @@ async def profile_holds(state: State) -> Findings:
             yield Finding(f"{device.name} has the local values {others}")
 
 
-def _was_also_given(state: State, device: Device, links: set[Link]) -> bool:
-    """Return whether another writer made one of these references lead to a row that a clash hides."""
-    shown = {(table, key_of(row)) for table, rows in state.rows.items() for row in rows}
-    hidden = (each for each in state.open_conflicts(device) if each.kind in ("id", "unique", "orphan"))
-    clashes = (each for each in hidden if each.kind != "orphan" or (each.table, tuple(each.key.values())) in shown)
-    rows = ((each.table, (each.theirs if each.shown == "ours" else each.ours).value | each.key) for each in clashes)
-    tags = {row.get("tag") or placeholder_tag(table, row) for table, row in rows}
-    return any(link._replace(parent=tag) in state.mesh.history.written_links for link in links for tag in tags)
-
-
-def _forked_tags(state: State) -> set[str]:
-    """Return the tags that two rows with one id have had, so that they do not say which a reference meant."""
-    clashes = (each for each in state.every_conflict() if each.kind == "id")
-    pairs = ((each.ours.value.get("tag"), each.theirs.value.get("tag")) for each in clashes)
-    return {ours for ours, theirs in pairs if ours and ours == theirs}
-
-
 def _insert(db: sqlite3.Connection, table: str, row: dict[str, object]) -> bool:
     """Insert a row without committing, and return whether it meets all constraints, including the deferred ones."""
     cells = {name: row[name] for name in columns_of(db, table) if name in row}
@@ -195,43 +265,6 @@ def _insert(db: sqlite3.Connection, table: str, row: dict[str, object]) -> bool:
     except sqlite3.IntegrityError:
         return False
     return set(db.execute("PRAGMA foreign_key_check")) <= dangling
-
-
-async def references_hold(state: State) -> Findings:
-    """A reference leads to the row that its writer meant, and not to another with the same id."""
-    history = state.mesh.history
-    for link in () if state.mesh.has("dangling") else history.links(state.rows):
-        state.mesh.happened["references"] += 1
-        children, parents = _merged_with(state, link.child), _merged_with(state, link.parent)
-        if any(link._replace(child=x, parent=y) in history.written_links for x in children for y in parents):
-            continue
-        if history.ambiguous_tags.isdisjoint(children | parents):
-            yield Finding(f"no user wrote {link}")
-        else:
-            state.excuse("a row has no tag, or had several")
-
-
-def _merged_with(state: State, name: str | None) -> set[str | None]:
-    """Return the names of a row and of those that a `merge` rule is reported to have made one with it."""
-    rules, found = state.mesh.schema.profile.rules, {name}
-    pairs, merged = [], set()
-    for each in state.every_conflict():
-        if each.kind == "duplicate" and each.table in rules and rules[each.table].on_clash == "merge":
-            ours, theirs = each.ours.value, each.theirs.value
-            column = "id" if state.mesh.schema.has_text_key(each.table) else "tag"
-            # A row without a tag takes the other's, with no conflict to show that it had none.
-            untagged = (placeholder_tag(each.table, row) for row in (ours, theirs))
-            pairs.append({ours.get(column), theirs.get(column), *untagged})
-            merged.add((each.table, theirs["id"] if ours["id"] == each.key["id"] else ours["id"]))  # the shown row
-    # Once the shown row has taken the other's tag, only a conflict about that cell has its own.
-    pairs += [
-        {each.ours.value, each.theirs.value}
-        for each in state.every_conflict()
-        if each.column == "tag" and (each.table, each.key.get("id")) in merged
-    ]
-    for _ in pairs:
-        found.update(*(pair for pair in pairs if pair & found))
-    return found
 
 
 async def same_conflicts(state: State) -> Findings:
@@ -246,8 +279,8 @@ async def same_conflicts(state: State) -> Findings:
 
 
 async def listed_once(state: State) -> Findings:
-    """No device lists two conflicts between the same values of one cell or row, unless one ran an earlier release."""
-    for device in () if state.mesh.has("upgrade") else state.mesh.members:
+    """No device lists two conflicts between the same values of one cell or row."""
+    for device in state.mesh.members:
         for one, other in combinations(state.open_conflicts(device), 2):
             if {one.kind, other.kind} <= {"write", "value", "incomplete"} and _subject(one) == _subject(other):
                 yield Finding(f"{device.name} lists both the {describe(one)} and the {describe(other)}")
@@ -268,7 +301,7 @@ async def converted_once(state: State) -> Findings:
     """A data migration applies to a value at most once."""
     for table in state.mesh.schema.tables:
         for row in state.rows[table]:
-            if (row["price"] or 0) % CONVERSION > 1:
+            if (row.get("price") or 0) % CONVERSION > 1:
                 yield Finding(
                     f"the price of {table}{list(key_of(row))} was converted {row['price'] % CONVERSION} times"
                 )
@@ -279,7 +312,7 @@ async def files_valid(state: State) -> Findings:
     checks = {"PRAGMA integrity_check": [("ok",)], "SELECT n - (SELECT count(*) FROM t0) FROM total": [(0,)]}
     if not state.mesh.has("dangling"):
         checks["PRAGMA foreign_key_check"] = []
-    for device in state.mesh.members:
+    for device in () if state.mesh.has("typed") else state.mesh.members:
         with device.connect() as db:
             results = {sql: db.execute(sql).fetchall() for sql in checks}
         for sql, expected in checks.items():
@@ -290,20 +323,25 @@ async def files_valid(state: State) -> Findings:
 async def attachments_readable(state: State) -> Findings:
     """Every device has the content of the attachments in its file and in its open conflicts."""
     for device in state.mesh.members:
-        needed = state.shown.keys() | _listed(state.mesh, state.conflicts[device])
-        for value, write in state.mesh.history.writes.items():
-            if write in needed and str(value).startswith("meshnode-attachment:"):
-                attachment = Attachment.parse(value)
-                try:
-                    pieces = [each async for each in device.node.read_attachment(attachment, timeout_s=CONTENT_WAIT_S)]
-                except MeshError as error:
-                    if write.put_back and any(map(state.mesh.has, RETENTION)):
-                        state.excuse("an old file refers to content that was dropped")
-                    else:
-                        yield Finding(f"{device.name} cannot read {write}: {error}")
+        needed = state.mesh.history.in_conflicts(state.open_conflicts(device)).union(*state.shown.values())
+        for write in (each for each in state.mesh.history.writes if each in needed and attachment_names(each)):
+            attachment = Attachment.parse(write.cell.value)
+            try:
+                pieces = [each async for each in device.node.read_attachment(attachment, timeout_s=CONTENT_WAIT_S)]
+            except MeshError as error:
+                if write.put_back and any(map(state.mesh.has, RETENTION)):
+                    state.excuse("an old file refers to content that was dropped")
                 else:
-                    if b"".join(pieces) != attachment.name.encode():
-                        yield Finding(f"{device.name} has other content for {write}")
+                    yield Finding(f"{device.name} cannot read {write}: {error}")
+            else:
+                if b"".join(pieces) != attachment.name.encode():
+                    yield Finding(f"{device.name} has other content for {write}")
+
+
+def attachment_names(write: Write) -> list[str]:
+    """Return the name of the attachment that a write refers to, if any."""
+    value = write.cell.value
+    return [Attachment.parse(value).name] if isinstance(value, str) and value.startswith("meshnode-attachment:") else []
 
 
 async def check_is_clean(state: State) -> Findings:
@@ -337,6 +375,7 @@ async def conflicts_resolve(state: State) -> Findings:
                 state.excuse("only on a lost disk")
             else:
                 yield Finding(f"{device.name} lacks a value of its {describe(conflict)}")
+    listed = [(device, conflict) for device, conflict in listed if not device.is_reader]
     shuffled = Chance(state.mesh.plan.seed, "conflicts").shuffled(listed)
     one_per_kind = {(each.kind, each.column is None): (device, each) for device, each in shuffled}
     for device, conflict in listed if len(listed) <= FEW_CONFLICTS else one_per_kind.values():
@@ -371,38 +410,38 @@ async def _ends_by_moving(device: Device, cycle: ConflictView, kept: SideView) -
 
 def _has_lost_a_value(mesh: Mesh, device: str, table: str) -> bool:
     """Return whether a device's lost disk may have had the only copy of a large value in this table."""
-    large = (each for value, each in mesh.history.writes.items() if length_hint(value) > PAYLOAD_BYTES)
-    return any(each.at_risk and (each.device, each.cell.table) == (device, table) for each in large)
+    large = (each for each in mesh.history.writes if length_hint(each.cell.value) > PAYLOAD_BYTES)
+    return any(each.at_risk and (each.device, each.cell.row.table) == (device, table) for each in large)
 
 
 async def _choose(state: State, device: Device, conflict: ConflictView, side: SideView) -> list[Write]:
     """Resolve a conflict, and return the chosen values that the user does not get."""
-    mesh = state.mesh
-    writes, has_one_author = mesh.history.on_side(conflict, side), conflict.ours.site == conflict.theirs.site
-    if has_one_author and conflict.shown == "neither" and all(each.replaced for each in writes):
+    mesh, history, replaced = state.mesh, state.mesh.history, state.replaced.possible
+    cells = [each for each in history.cells_on(conflict, side) if conflict.column or each.value is not None]
+    chosen = [writes for cell in cells if (writes := set(history.behind(cell)))]  # the candidates for each value
+    current = [writes for writes in chosen if not any(replaced[each] for each in writes)]
+    has_one_author = conflict.ours.site == conflict.theirs.site
+    if has_one_author and conflict.shown == "neither" and not current:
         return []  # `prefer` chooses the side that lost, and this one was shown until a user replaced it
     if has_one_author and side is getattr(conflict, conflict.shown, None):
         await device.node.acknowledge_conflict(conflict.id)  # `prefer` would choose the other side
-        writes = {each for each in writes if not each.replaced}  # a row that is shown keeps its later edits
+        chosen = current  # a row that is shown keeps its later edits
     else:
         await device.node.resolve_conflict(conflict.id, prefer=side.site)
     mesh.happened["sides chosen"] += 1
     await device.flush()
-    missing = writes - mesh.view(device).keys()
-    old_key = key_of(conflict.key)
+    conflicts, shown = await mesh.conflicts(device, everything=True), mesh.shown(device)
     # An incomplete row's side also lists the cells that it did not edit, which may have changed under a new key.
-    is_moved = conflict.kind == "incomplete" and old_key not in map(key_of, mesh.rows(device)[conflict.table])
-    if is_moved and (outdated := {each for each in missing if each.replaced_under - {old_key}}):
-        state.excuse("replaced under the row's new key")
-        missing -= outdated
-    conflicts = await device.node.conflicts(everything=True)
-    lost = missing - _listed(mesh, conflicts)
-    for each in conflicts if conflict.column is not None else ():
-        if each.kind in HIDING and each.detail:  # the cell's row is still hidden, as a user has decided
-            lost -= mesh.history.in_conflict(each)
+    if conflict.kind == "incomplete" and key_of(conflict.key) not in map(key_of, mesh.rows(device)[conflict.table]):
+        chosen = current
+    missing = [writes for writes in chosen if writes.isdisjoint(shown)]
+    # The cell's row may still be hidden, as a user has decided.
+    hiding = [each for each in conflicts if conflict.column is not None and each.kind in HIDING and each.detail]
+    listed = history.in_conflicts([*hiding, *(each for each in conflicts if each.status == "open")])
+    lost = [min(writes, key=lambda write: write.number) for writes in missing if writes.isdisjoint(listed)]
     if missing and not lost:
         state.excuse("another conflict hides the chosen side")
-    return sorted(lost, key=lambda write: write.number)
+    return lost
 
 
 def _has_hidden_parent(mesh: Mesh, conflict: ConflictView, side: SideView, others: list[ConflictView]) -> bool:
@@ -417,6 +456,9 @@ QUICK: Final[tuple[Checker, ...]] = (
     nothing_returns,
     hidden_rows_cannot_be_shown,
     references_hold,
+    conflicts_are_concurrent,
+    equals_plain_file,
+    edits_merge,
     converted_once,
     files_valid,
     profile_holds,
@@ -432,3 +474,6 @@ CHECKERS: Final = (
     restart_signs_nothing,
     conflicts_resolve,
 )
+
+COUNTED_AFTER_ACCIDENTS: Final = (conflicts_are_concurrent, listed_once)
+"""After an accident, a needless or repeated conflict is the price of losing nothing."""

@@ -30,8 +30,7 @@ class Device:
         self.file_copy = b""  # the application's own backup
         self.backup_step = -1
         self.has_synced_events = False  # its store has all that the members had at the last `wait`
-        self.lost_attachments: list[str] = []
-        self.is_running = self.is_adopted = self.is_isolated = self.is_full = False
+        self.is_running = self.is_released = self.is_isolated = self.is_full = self.is_reader = False
         self.node: Node
         self._sandbox, self._wal = sandbox, Path(f"{self.file}-wal")
         self.folder.mkdir()
@@ -84,7 +83,7 @@ class Device:
 
     async def adopt(self, profile: Path | None = None) -> None:
         await self.node.adopt_file(self.file, profile=profile)
-        self.is_adopted = True
+        self.is_released = False
 
     async def answer(self, is_connected: Callable[[], Awaitable[bool]]) -> bool:
         """Say that the file is a copy of the mesh's data, if the node has asked. Return whether it had."""
@@ -116,10 +115,13 @@ class Device:
     def connect(self, *, foreign_keys: bool = False) -> Iterator[sqlite3.Connection]:
         """Open the file as the application. Do not await in the block: the node would wait for a lock in real time."""
         with closing(sqlite3.connect(self.file, isolation_level=None, timeout=0)) as db:
-            db.create_function("julianday", 0, lambda: self._sandbox.wall_ns() / 86_400e9 + UNIX_EPOCH_JULIAN_DAY)
+            db.create_function("julianday", 0, lambda: self._wall_ms() / 86_400e3 + UNIX_EPOCH_JULIAN_DAY)
             db.execute(f"PRAGMA foreign_keys = {foreign_keys}")
             yield db
         self._sandbox.date_files()
+
+    def _wall_ms(self) -> float:
+        return self._sandbox.wall_ns() / 10**6 + self._sandbox.clock_errors_ms.get(self.home, 0)
 
     async def until_unlocked(self) -> None:
         """Wait for the file's write lock to be free, as a busy timeout would."""

@@ -16,11 +16,14 @@ from meshnode.features.adoption.file.row_checks import RowChecks
 from meshnode.features.adoption.file.tables import Rule
 from meshnode.features.adoption.service import AdoptionService
 from meshnode.features.adoption.sync import base_rows, checkout, references, signing
-from meshnode.features.adoption.sync.base_rows import Action
+from meshnode.features.adoption.sync.base_rows import Action, Unsigned
+from meshnode.features.adoption.sync.views import FileView
 from meshnode.features.adoption.working_copy import WorkingCopy
 from meshnode.features.conflicts import resolution as cell_resolution
+from meshnode.merge import rules
+from meshnode.merge.heads import RowHeads
 from meshnode.model import event
-from meshnode.model.conflict import Status
+from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.store.delivery import peers
 
 Patch = AbstractContextManager[object]
@@ -32,25 +35,56 @@ def _around(owner: Any, name: str, wrapper: Callable[..., Any]) -> Patch:
     return patch.object(owner, name, lambda *args, **options: wrapper(original, *args, **options))
 
 
-def _thrown_away(action: Action) -> Patch:
+def _thrown_away(is_affected: Callable[[Unsigned], bool]) -> Patch:
     def settle(original, workspace, page, row, *more):
         base = page.base(row)
-        if base is not None and base.unsigned is not None and base.unsigned.action is action:
-            in_file = None if action is Action.DELETE else replace(base, values=base.mesh_row, kept={}, unsigned=None)
-            page.finish(row, in_file)
+        if base is not None and base.unsigned is not None and is_affected(base.unsigned):
+            is_delete = base.unsigned.action is Action.DELETE
+            page.finish(row, None if is_delete else replace(base, values=base.mesh_row, kept={}, unsigned=None))
         return original(workspace, page, row, *more)
 
     return _around(signing, "_sign_row", settle)
 
 
-def updates_thrown_away() -> Patch:
-    """An UPDATE is not signed, and the next checkout undoes it. The files still converge."""
-    return _thrown_away(Action.UPDATE)
+def reference_edits_thrown_away() -> Patch:
+    """An UPDATE of nothing but foreign keys is not signed, and the next checkout undoes it. The files converge."""
+    return _thrown_away(lambda each: each.action is Action.UPDATE and set() < set(each.written) <= {"r0", "r1"})
 
 
 def deletes_thrown_away() -> Patch:
     """A DELETE is not signed, and the next checkout puts the row back."""
-    return _thrown_away(Action.DELETE)
+    return _thrown_away(lambda each: each.action is Action.DELETE)
+
+
+def seen_values_conflict() -> Patch:
+    """Overwriting another device's value lists a conflict, although the file showed that value."""
+
+    def changes(original, view, edited=(), uncertain=()):
+        ranks, site = view._stored.state.columns, view._workspace.context.site
+        view._unseen |= {name: ranks[name] for name in edited if name in ranks and ranks[name][SITE_OF_RANK] != site}
+        return original(view, edited, uncertain)
+
+    return _around(FileView, "changes", changes)
+
+
+def losing_nulls_unlisted() -> Patch:
+    """A null that loses to a concurrent edit gets no conflict."""
+
+    def clashes(original, heads, columns):
+        found = original(heads, columns)
+        return [each for each in found if each.column is None or each.heads[each.column].cells[each.column] is not None]
+
+    return _around(RowHeads, "clashes", clashes)
+
+
+def conversions_undone() -> Patch:
+    """A migration's changes to existing cells are not signed, and the next checkout puts the old values back."""
+    return _thrown_away(lambda each: each.action is Action.UPDATE and bool(each.unproven))
+
+
+def increments_dropped() -> Patch:
+    """Of two concurrent increments, only the later one counts."""
+    return patch.object(rules, "_add", lambda _ancestor, _edit, winner: winner)
 
 
 def hidden_rows_recorded_as_resolved() -> Patch:

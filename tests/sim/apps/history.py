@@ -1,84 +1,95 @@
-"""The oracle's record: every written value, and whether a user saw it and replaced it.
+"""The oracle's record: every write to every cell, and what its user saw there.
 
-It is built from what users can see, which is their files and the list of conflicts. It knows nothing of events,
-clocks or merge rules. Values are unique, so a value identifies its write wherever it turns up.
+It is built from what users can see, which is their files and the list of conflicts. It knows nothing of events or
+clocks. A delete is a write to each cell of its row.
+
+Several writes can give a cell the same value, so a file does not always tell which of them it shows. A user who
+overwrites the value *may* then have replaced any of them, and has *certainly* replaced one that the device wrote itself
+or had synced. Each checker uses the reading that cannot accuse the product wrongly. Most values are unique, so the two
+readings usually agree.
 """
 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from collections import defaultdict
+from collections.abc import Container, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import Any, Final, NamedTuple
 
 from meshnode.api.views.conflicts import ConflictView, SideView
+from sim.apps.cells import Cell, Identities, Missing, Row, Rows, Snapshot, key_of, row_of
 from sim.apps.profiles import LOCAL, LOCAL_ID
-from sim.apps.schema import CONVERSION, TRACKED, Schema
+from sim.apps.schema import Schema
 
-Rows = dict[str, list[dict[str, Any]]]
-
-
-class Cell(NamedTuple):
-    table: str
-    key: tuple[Any, ...]
-    column: str
+HIDING: Final = ("unique", "id", "orphan", "invalid")  # kinds of conflict that hide a whole row
 
 
-class Link(NamedTuple):
-    """A reference between two rows, named by their tags. A row with a text key is named by that."""
-
-    table: str
-    child: str | None
-    column: str
-    parent: str | None
+class Kind(Enum):
+    EDIT = auto()  # a value that a user chose, and that must not be lost
+    IMPLIED = auto()  # a delete, a null in an insert, or a side effect of a command
+    MIGRATION = auto()  # carries the cell's value to the next version, and replaces nothing
 
 
 @dataclass(eq=False, slots=True)
 class Write:
-    """One written value."""
-
     number: int
     device: str
-    cell: Cell  # where it was written
     step: int
-    replaced: list[tuple[str, int]] = field(default_factory=list)  # the device and step of each who saw and removed it
-    replaced_under: set[tuple[Any, ...]] = field(default_factory=set)  # the keys that its row had at those times
+    cell: Cell
+    kind: Kind
+    seen: Any  # the value that it overwrote
+    file: Snapshot  # in which the user saw that
+    synced: int  # every device had received the writes with lower numbers
     rejected: bool = False  # a user chose the other side of its conflict, although the file may still have shown it
-    repeated: bool = False  # a user wrote it again: by moving its row, reverting or resolving
     put_back: bool = False  # an old copy of a file had it, after it was replaced
-    at_risk: bool = False  # a disk was lost that may have had the only copy, or the only record of its replacement
+    at_risk: bool = False  # a device was lost that may have had the only copy, or the only record of its replacement
 
     def __str__(self) -> str:
-        table, key, column = self.cell
-        return f"value {self.number}, which {self.device} wrote to {table}{list(key)}.{column} in step {self.step}"
+        row, column, value = self.cell
+        return f"{f'{value}'[:24]}, which {self.device} wrote to {row}.{column} in step {self.step}"
 
 
-View = dict[Write, Cell]
-"""The values that a file shows, and where."""
+class Replacements(NamedTuple):
+    """For each write, the later writes whose users saw it and replaced it."""
+
+    possible: defaultdict[Write, list[Write]]
+    certain: defaultdict[Write, list[Write]]
+
+    def has_seen(self, later: Write, earlier: Write) -> bool:
+        """Return whether a chain of certain replacements leads from one write to another."""
+        reached, new = set[Write](), {earlier}
+        while new:
+            reached |= new
+            new = {each for write in new for each in self.certain[write]} - reached
+        return later in reached
 
 
 class History:
-    def __init__(self, schema: Schema) -> None:
+    def __init__(self, schema: Schema, *, enforces_references: bool) -> None:
         self.step = -1
-        self.writes: dict[Any, Write] = {}  # by value
-        self.rejected_unread: set[tuple[str, str]] = set()  # conflict and site of each side whose content was missing
-        self.written_links: set[Link] = set()
-        self.ambiguous_tags: set[str | None] = {None}  # REPLACE gives a row another tag, and some rows have none
+        self.writes: list[Write] = []
+        self.identities = Identities(schema)
         self.broken_rules: set[str] = set()  # the tables in which a user has put two rows side by side
         self.at_release: dict[str, Rows] = {}  # the rows with which each file was released, until it is adopted again
-        self._schema = schema
-        self._issued: dict[Any, int] = {}
-        self._edited_tags: dict[tuple[Cell, Any], str] = {}  # the tag of the row in which a user set a cell to a value
+        self._schema, self._enforces_references = schema, enforces_references
+        self._issued: set[Any] = set()
+        self._synced = 0
+        self._by_row: dict[Row, defaultdict[str, list[Write]]] = {}
+        self._left_behind = defaultdict[object, list[Any]](list)  # by device and cell, its values since the last sync
 
     def next_number(self) -> int:
-        """Return the number to build the next value from."""
+        """Return the number to build the next unique value from."""
         return len(self._issued) + 1
 
     def issue(self, value: Any) -> Any:
-        """Register a new value, and return it. It becomes a write once a transaction has committed it."""
-        assert identity(value) not in self._issued
-        self._issued[identity(value)] = self.next_number()
+        """Register a new unique value, and return it."""
+        assert value not in self._issued
+        self._issued.add(value)
         return value
+
+    # --- Files
 
     def rows(self, db: sqlite3.Connection) -> Rows:
         """Return the synced rows of a file."""
@@ -91,101 +102,176 @@ class History:
             ]
         return found
 
-    def view(self, rows: Rows) -> View:
-        return {self.writes[value]: cell for value, cell in _cells(rows) if value in self.writes}
+    def snapshot(self, rows: Rows) -> Snapshot:
+        for table in rows:
+            for values in rows[table]:
+                self.identities.see(row_of(table, values))
+        return Snapshot(self._schema, rows, enforces_references=self._enforces_references)
 
-    def links(self, rows: Rows) -> Iterator[Link]:
-        """Yield the references to rows with integer keys, which devices choose independently."""
-        for table, parents in self._schema.parents.items():
-            for column, parent_table in parents.items():
-                tags = {row["id"]: row["tag"] for row in rows[parent_table] if isinstance(row["id"], int)}
-                for row in rows[table]:
-                    if row.get(column) in tags:
-                        name = row["id"] if self._schema.has_text_key(table) else row["tag"]
-                        yield Link(table, name, column, tags[row[column]])
+    # --- Recording
 
-    def record(self, device: str, before: Rows, after: Rows) -> None:
-        """Record what a user did to a file."""
-        seen, left = self.view(before), self.view(after)
-        self.replace(device, seen.keys() - left.keys())
-        new_keys = {(cell.table, cell.key): left[write].key for write, cell in seen.items() if write in left}
-        for write in seen.keys() - left.keys():
-            table, key, _ = seen[write]
-            write.replaced_under.add(new_keys.get((table, key), key))  # the same transaction may have moved the row
-        for write, cell in left.items():
-            write.repeated |= write not in seen or seen[write].key != cell.key
-        for value, cell in _cells(after):
-            if value in self._issued and value not in self.writes:
-                self.writes[value] = Write(self._issued[value], device, cell, self.step)
-        self.written_links |= set(self.links(after)) - set(self.links(before))
-        for named in (self._with_coming_tags, _with_placeholder_tags):
-            self.written_links |= set(self.links(named(after))) - set(self.links(named(before)))
+    def record(self, device: str, before: Rows, after: Rows, kind: Kind = Kind.EDIT) -> None:
+        """Record what one statement, migration or command did to a file. A change of key deletes and inserts."""
+        old_file, new_file = self.snapshot(before), self.snapshot(after)
+        for table in after:
+            old, new = ({key_of(each): each for each in rows[table]} for rows in (before, after))
+            removed, added = [key for key in old if key not in new], [key for key in new if key not in old]
+            moved = [Row(table, key, (old | new)[key]["tag"]) for key in (*removed, *added)]
+            if len(removed) == len(added) == 1 and not any(each.tag for each in moved):  # no tag shows that it moved
+                self.identities.join(*moved)
+            for key in (*removed, *new):
+                was, now = old.get(key), new.get(key)
+                if repr(was) == repr(now):
+                    continue
+                if was and now and was["tag"] != now["tag"] and self._schema.is_numbered(table):
+                    if kind is Kind.EDIT:  # REPLACE
+                        self.identities.join(row_of(table, was), row_of(table, now))
+                    else:  # a command has given the id to another row
+                        self._record_row(device, table, was, None, old_file, new_file, kind)
+                        was = None
+                self._record_row(device, table, was, now, old_file, new_file, kind)
+            # Without triggers, using an id again leaves the same file as a REPLACE of the row that had it.
+            for released in self.at_release.get(device, {}).get(table, ()):
+                if now := new.get(key_of(released)):
+                    self.identities.join(row_of(table, released), row_of(table, now))
+
+    def _record_row(
+        self,
+        device: str,
+        table: str,
+        was: Mapping[str, Any] | None,
+        now: Mapping[str, Any] | None,
+        old_file: Snapshot,
+        new_file: Snapshot,
+        kind: Kind,
+    ) -> None:
+        old_cells = list(old_file.cells(row_of(table, was), was)) if was else []
+        if now is None:
+            for cell in old_cells:
+                self._record_cell(device, cell._replace(value=Missing.ROW), Kind.IMPLIED, cell.value, old_file)
+            return
+        seen = {cell.column: cell.value for cell in old_cells}
+        changed = {name: value for name, value in now.items() if not was or repr(value) != repr(was.get(name, ...))}
+        for cell in list(new_file.cells(row_of(table, now), changed))[1 if was else 0 :]:
+            is_implied = kind is Kind.EDIT and not was and cell.value is None
+            old_value = seen.get(cell.column, Missing.ROW)
+            self._record_cell(device, cell, Kind.IMPLIED if is_implied else kind, old_value, old_file)
+
+    def _record_cell(self, device: str, cell: Cell, kind: Kind, seen: Any, file: Snapshot) -> None:
+        # The node reads only the result of several quick writes, so one that sets a cell back may be no write at all.
+        earlier = self._left_behind[device, cell.row.table, cell.row.key, cell.column]
+        if kind is Kind.EDIT and any(self._agree(each, cell.value) for each in earlier):
+            kind = Kind.IMPLIED
+        earlier.append(None if seen is Missing.ROW else seen)
+        self.add(device, cell, kind, seen, file)
+
+    def add(self, device: str, cell: Cell, kind: Kind, seen: Any, file: Snapshot) -> None:
+        write = Write(len(self.writes), device, self.step, cell, kind, seen, file, self._synced)
+        self.identities.see(cell.row)
+        self.writes.append(write)
+        self._by_row.setdefault(cell.row, defaultdict(list))[cell.column].append(write)
+
+    def record_broken_rules(self, before: Rows, after: Rows) -> None:
         rules = self._schema.profile.rules
         self.broken_rules |= {
             name for name in rules if rules[name].repeats(after[name]) - rules[name].repeats(before[name])
         }
-        for table in self._schema.tables:
-            # Without triggers, using an id again leaves the same file as a REPLACE of the row that had it.
-            released = self.at_release.get(device, {}).get(table, [])
-            earlier = {row["id"]: row for row in (*released, *before[table])}
-            for row in after[table]:
-                was = earlier.get(row["id"], row)
-                if was["tag"] != row["tag"]:
-                    self.ambiguous_tags |= {row["tag"], was["tag"]}
-                elif row["tag"] is not None:
-                    self._edited_tags |= dict.fromkeys(_filled(table, row) - _filled(table, was), row["tag"])
 
-    def _with_coming_tags(self, rows: Rows) -> Rows:
-        """Add the tags of rows that show only an edit, because it has arrived before their insert."""
+    def record_sync(self) -> None:
+        """Record that every device has every write so far."""
+        self._synced = len(self.writes)
+        self._left_behind.clear()
 
-        def tag(table: str, row: Mapping[str, Any]) -> str | None:
-            return row["tag"] or min(filter(None, map(self._edited_tags.get, _filled(table, row))), default=None)
+    def record_merges(self, conflicts: Iterable[ConflictView]) -> None:
+        """Learn which rows have become one, as duplicates or by a profile's `merge` rule."""
+        for each in conflicts:
+            if each.kind == "duplicate":
+                # The shown row may have taken the other's tag, so only their keys are certain.
+                keys = (Row(each.table, key_of(side.value), None) for side in (each.ours, each.theirs))
+                self.identities.join(*(row for key in keys for row in self.identities.under(key)))
 
-        return {table: [{**row, "tag": tag(table, row)} for row in rows[table]] for table in rows}
+    def reject(self, conflict: ConflictView, *sides: SideView, sparing: Container[Write] = ()) -> None:
+        """Record that a user has decided against some sides of a conflict."""
+        for side in sides:
+            for write in self.on_side(conflict, side) if side.kept else self._by_author(conflict, side):
+                write.rejected |= write not in sparing
 
-    def replace(self, device: str, writes: Iterable[Write]) -> None:
-        for write in writes:
-            write.replaced.append((device, self.step))
+    # --- Finding the writes behind a value
+
+    def to_cell(self, row: Row, column: str) -> list[Write]:
+        """Return the writes that may have been to this cell."""
+        return [
+            write for each in self.identities.alike(row) if each in self._by_row for write in self._by_row[each][column]
+        ]
+
+    def behind(self, cell: Cell, file: Snapshot | None = None) -> list[Write]:
+        """Return the writes that may have given a cell its value, in a file or else in a conflict."""
+        # ON DELETE SET NULL shows a reference as null for as long as its parent is missing.
+        may_be_masked = file is not None and cell.value is None and self._schema.sets_null(cell.row.table, cell.column)
+        return [
+            each
+            for each in self.to_cell(cell.row, cell.column)
+            if self._agree(value := each.cell.value, cell.value)
+            or (may_be_masked and isinstance(value, Row) and not file.certainly_has(value))
+        ]
+
+    def _agree(self, one: Any, other: Any) -> bool:
+        return self.identities.may_be(one, other) if isinstance(one, Row) and isinstance(other, Row) else one == other
+
+    def shown(self, rows: Rows) -> set[Write]:
+        file = self.snapshot(rows)
+        return {write for cell in file for write in self.behind(cell, file)}
+
+    def cells_on(self, conflict: ConflictView, side: SideView) -> list[Cell]:
+        """Return the cells of one side of a conflict, whose value is a cell's or a row's."""
+        no_file = Snapshot(self._schema, {})  # so a reference may mean any row that has had the id
+        if conflict.column is not None:
+            is_known = side.kept and conflict.column in self._schema.columns
+            return [no_file.cell(row_of(conflict.table, conflict.key), conflict.column, side.value)] * is_known
+        if side.value is None:
+            return []
+        values = {**conflict.key, **side.value}
+        row = row_of(conflict.table, values)
+        cells = list(no_file.cells(row, values))
+        if conflict.kind in (*HIDING, "incomplete", "duplicate"):  # it lists the whole row, without its nulls
+            cells += [Cell(row, name, None) for name in {*self._schema.columns.values()} - {x.column for x in cells}]
+        return cells
 
     def on_side(self, conflict: ConflictView, side: SideView) -> set[Write]:
-        """Return the writes on one side of a conflict, whose value is a cell's or a row's."""
-        cells = side.value if isinstance(side.value, Mapping) else {conflict.column: side.value}
-        return self.among(cells)
+        return {write for cell in self.cells_on(conflict, side) for write in self.behind(cell)}
 
-    def among(self, cells: Mapping[Any, Any]) -> set[Write]:
-        """Return the writes among a row's values."""
-        values = (identity(value) for column, value in cells.items() if column in TRACKED)
-        return {self.writes[value] for value in values if value in self.writes}
+    def in_conflicts(self, conflicts: Iterable[ConflictView]) -> set[Write]:
+        return {write for each in conflicts for side in (each.ours, each.theirs) for write in self.on_side(each, side)}
 
-    def in_conflict(self, conflict: ConflictView) -> set[Write]:
-        return self.on_side(conflict, conflict.ours) | self.on_side(conflict, conflict.theirs)
+    def _by_author(self, conflict: ConflictView, side: SideView) -> Iterator[Write]:
+        """Yield the writes that a side may stand for while its content has not arrived."""
+        names = self._schema.columns
+        for column in {names[each] for each in names if conflict.column in (None, each)}:
+            writes = self.to_cell(row_of(conflict.table, conflict.key), column)
+            yield from (each for each in writes if each.device == side.name)
 
+    def deleted_with(self, row: Row, device: str) -> list[Cell]:
+        """Return the cells that a device deleted in the same steps as a row. Restoring the row may restore them too."""
+        deletes = [each for each in self.writes if each.device == device and each.cell.value is Missing.ROW]
+        steps = {each.step for each in deletes if self.identities.may_be(each.cell.row, row)}
+        return [each.cell._replace(value=each.seen) for each in deletes if each.step in steps]
 
-def placeholder_tag(table: str, row: Mapping[str, Any]) -> str:
-    """Return the name of a row for as long as it has no tag."""
-    return f"{table}{list(key_of(row))}"
+    def replacements(self) -> Replacements:
+        """Work out who replaced what. That waits until now, because two rows may since have turned out to be one."""
+        found = Replacements(defaultdict(list), defaultdict(list))
+        for write in (each for each in self.writes if each.kind is not Kind.MIGRATION):
+            seen = write.cell._replace(value=write.seen)
+            earlier = [each for each in self.behind(seen, write.file) if each.number < write.number]
+            # A null or a missing row needs no write, but any other value does.
+            authors = [] if write.seen in (None, Missing.ROW) else [x for x in earlier if x.kind is not Kind.MIGRATION]
+            for each in earlier:
+                found.possible[each].append(write)
+                had_it = each.device == write.device or each.number < write.synced
+                if authors == [each] or (had_it and self._is_exactly(each.cell, seen)):
+                    found.certain[each].append(write)
+        return found
 
-
-def _with_placeholder_tags(rows: Rows) -> Rows:
-    return {table: [{**row, "tag": row["tag"] or placeholder_tag(table, row)} for row in rows[table]] for table in rows}
-
-
-def _cells(rows: Rows) -> Iterator[tuple[Any, Cell]]:
-    for table in rows:
-        for row in rows[table]:
-            for column in TRACKED:
-                if row.get(column) is not None:
-                    yield identity(row[column]), Cell(table, key_of(row), column)
-
-
-def _filled(table: str, row: Mapping[str, Any]) -> set[tuple[Cell, Any]]:
-    return {(Cell(table, key_of(row), column), value) for column, value in row.items() if value is not None}
-
-
-def key_of(row: Mapping[str, Any]) -> tuple[Any, ...]:
-    return (row["id"],) if "id" in row else (row["x"], row["y"])
-
-
-def identity(value: Any) -> Any:
-    """Return the same for a price before and after its conversion."""
-    return value - value % CONVERSION if isinstance(value, int) else value
+    def _is_exactly(self, one: Cell, other: Cell) -> bool:
+        if self._schema.has_text_key(one.row.table):
+            return (one.row.key, one.value) == (other.row.key, other.value)
+        return one == other and one.row.tag is not None

@@ -7,21 +7,26 @@ import re
 import sqlite3
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import asynccontextmanager
-from itertools import combinations
+from contextlib import asynccontextmanager, suppress
+from itertools import combinations, pairwise
 from pathlib import Path
 from typing import NamedTuple
 
 from meshnode.api.views.conflicts import ConflictView
 from meshnode.errors import BusyError
+from meshnode.home.directory import Home
 from sim.apps.application import Statement
+from sim.apps.cells import Rows
 from sim.apps.device import Device
-from sim.apps.history import History, Rows, View
-from sim.apps.plan import Plan
+from sim.apps.history import History, Kind, Write
+from sim.apps.notes import Notes
+from sim.apps.plain_file import PlainFile
+from sim.apps.plan import ACCIDENT_FEATURES, Plan
 from sim.apps.profiles import LOCAL
 from sim.apps.sandbox import Sandbox
 from sim.apps.schema import version_of
 from sim.apps.shared_folder import SharedFolder
+from sim.apps.typed import Item
 from sim.watch import EXCUSE
 
 GLANCE_S = 3  # the timeout of one `wait`
@@ -42,10 +47,14 @@ class Mesh:
     def __init__(self, plan: Plan, sandbox: Sandbox, folder: Path, tell: Callable[[str], None] | None) -> None:
         self.plan, self.sandbox, self.folder, self._tell = plan, sandbox, folder, tell
         self.schema = plan.schema
-        self.history = History(self.schema)
+        self.history = History(self.schema, enforces_references=not self.has("dangling"))
+        self.notes = Notes(self, by_sql=self.has("adopted"))
+        self.plain_file = PlainFile(self.schema, foreign_keys=not self.has("dangling")) if self.has("turns") else None
+        self.had_accident = not ACCIDENT_FEATURES.keys().isdisjoint(plan.features)
         self.happened = Counter[str]()
         self.findings: list[Finding] = []
         self.lost_values: list[bytes] = []  # large ones, whose only copy may have been on a lost disk
+        self.lost_attachments: set[str] = set()  # likewise, by name
         self.devices = [Device(sandbox, folder, number) for number in range(plan.devices)]
         self.shared_folder = SharedFolder()
         self.members: list[Device] = []
@@ -65,6 +74,14 @@ class Mesh:
     @property
     def now_ms(self) -> int:
         return self.sandbox.wall_ns() // 10**6
+
+    @property
+    def is_traced(self) -> bool:
+        return self._tell is not None
+
+    @property
+    def writers(self) -> list[Device]:
+        return [each for each in self.members if not each.is_reader]
 
     def note(self, text: str) -> None:
         """Add a line to the trace."""
@@ -86,22 +103,28 @@ class Mesh:
             device.sync_folder.mkdir()
             settings["sync_folder"] = str(device.sync_folder)
         device.configure(peers, history_days=int(self.has("history_days")), **settings)
-        await device.start(await self._invite(self.members[0]) if self.members else "")
-        with device.connect() as db:
-            db.executescript(self.schema.sql)
-        profile = self.folder / "profile.toml"
-        profile.write_text(self.schema.profile.toml)
-        await device.adopt(profile if self.schema.profile.toml else None)
+        device.is_reader = self.has("reader") and device is self.devices[-1]
+        await device.start(await self._invite("reader" if device.is_reader else "member") if self.members else "")
+        if self.has("typed"):
+            device.file = Home(device.home).database_path
+            await device.node.table("t0", Item).create(key="id")
+        else:
+            with device.connect() as db:
+                db.executescript(self.schema.sql)
+            profile = self.folder / "profile.toml"
+            profile.write_text(self.schema.profile.toml)
+            await device.adopt(profile if self.schema.profile.toml else None)
         self.members.append(device)
         self.synced_ms = 0
 
-    async def _invite(self, inviter: Device) -> str:
+    async def _invite(self, role: str) -> str:
+        inviter = self.members[0]
         await inviter.start()
         try:
-            return (await inviter.node.invite()).invite
+            return (await inviter.node.invite(role=role)).invite
         except BusyError:  # it was just restored, and asks the user to try again in 30 seconds
             await asyncio.sleep(30)
-            return (await inviter.node.invite()).invite
+            return (await inviter.node.invite(role=role)).invite
 
     def cut(self, device: Device) -> None:
         """Disconnect a device from all others."""
@@ -169,21 +192,36 @@ class Mesh:
         with device.connect() as db:
             return self.history.rows(db)
 
-    def view(self, device: Device) -> View:
-        return self.history.view(self.rows(device))
+    def difference(self) -> str:
+        """Describe where two files differ, or return an empty string."""
+        first, *others = self.members
+        for other in others:
+            for (table, ours), theirs in zip(self.rows(first).items(), self.rows(other).values(), strict=True):
+                if repr(ours) != repr(theirs):  # unlike ==, this tells 1 from 1.0
+                    only = [f"{row}"[:300] for row in ours + theirs if (row in ours) != (row in theirs)]
+                    return f"{table} differs between {first.name} and {other.name}: {' and '.join(only[:2])}"
+        return ""
+
+    def shown(self, device: Device) -> set[Write]:
+        return self.history.shown(self.rows(device))
+
+    async def conflicts(self, device: Device, *, everything: bool = False) -> list[ConflictView]:
+        """Return a device's conflicts, except those of `notes`, which has checkers of its own."""
+        listed = await device.node.conflicts(everything=everything)
+        self.history.record_merges(listed)
+        return [each for each in listed if each.table in self.schema.synced]
 
     async def write(self, device: Device, statements: Callable[[sqlite3.Connection], Iterable[Statement]]) -> None:
         """Run a transaction of the application, without the statements that break a constraint."""
         await device.until_unlocked()
         with device.connect(foreign_keys=not self.has("dangling")) as db:
             db.execute("BEGIN IMMEDIATE")
-            before, done = self.history.rows(db), []
+            states, done = [self.history.rows(db)], []
             for sql, values in statements(db):
-                try:
-                    if db.execute(sql, values).rowcount:
-                        done.append(sql.replace("?", "{!r}").format(*map(_short, values)))
-                except sqlite3.IntegrityError:
-                    continue
+                with suppress(sqlite3.IntegrityError):
+                    if (cursor := db.execute(sql, values)).rowcount:
+                        done.append((sql, values, cursor.lastrowid))
+                        states.append(self.history.rows(db))
             for table in self.schema.profile.with_local:
                 db.execute(f"UPDATE {table} SET {LOCAL} = 'on {device.name}' WHERE id = (SELECT max(id) FROM {table})")
             if self.schema.profile.dangling(db) and not self.has("dangling"):  # it keeps stated references itself
@@ -193,9 +231,13 @@ class Mesh:
                 db.execute("COMMIT")
             except sqlite3.IntegrityError:  # a deferred foreign key
                 db.execute("ROLLBACK")
-            else:
-                self.history.record(device.name, before, self.history.rows(db))
-                self.did(device, "writes", "; ".join(done))
+                return
+        for before, after in pairwise(states):
+            self.history.record(device.name, before, after)
+        self.history.record_broken_rules(states[0], states[-1])
+        if self.plain_file:
+            self.plain_file.repeat(done)
+        self.did(device, "writes", "; ".join(sql.replace("?", "{!r}").format(*map(_short, x)) for sql, x, _ in done))
 
     async def execute(self, device: Device, *statements: str) -> None:
         """Run statements as one transaction. Text like 'v1' in them is a new unique value."""
@@ -207,8 +249,9 @@ class Mesh:
         """Run the application's next migration. Return False if the file has had them all."""
         await device.until_unlocked()
         with device.connect() as db:
-            script = self.schema.migration(db)
+            script, before = self.schema.migration(db), self.history.rows(db)
             db.executescript(script)
+            self.history.record(device.name, before, self.history.rows(db), Kind.MIGRATION)
             self.newest_version = max(self.newest_version, version_of(db))
         if script:
             self.did(device, "migrates", script[:80])
@@ -216,13 +259,23 @@ class Mesh:
         return bool(script)
 
     @asynccontextmanager
-    async def deciding(self, device: Device) -> AsyncIterator[None]:
-        """Record what a command in the block does to the device's file as a write by its user."""
+    async def deciding(self, device: Device, kind: Kind = Kind.IMPLIED) -> AsyncIterator[None]:
+        """Record what a command in the block does to the device's file as writes by its user."""
         async with device.isolated():
             before = self.rows(device)
             yield
             await device.flush()
-            self.history.record(device.name, before, self.rows(device))
+            self.history.record(device.name, before, self.rows(device), kind)
+
+    @asynccontextmanager
+    async def overruling(self, device: Device) -> AsyncIterator[None]:
+        """Record that the conflicts which a write in the block ends were decided. That is the API's rule."""
+        listed = await self.conflicts(device)
+        yield
+        still_open = {each.id for each in await self.conflicts(device)}
+        for each in listed:
+            if each.id not in still_open:
+                self.history.reject(each, each.ours, each.theirs)
 
 
 def describe(conflict: ConflictView) -> str:

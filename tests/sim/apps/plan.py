@@ -1,4 +1,8 @@
-"""The parameters of a run, derived from its seed."""
+"""The parameters of a run, derived from its seed and its tier.
+
+The tier *everyday* has long runs of ordinary use. The tier *accidents* has short runs in which devices also lose data,
+clocks or membership.
+"""
 
 from __future__ import annotations
 
@@ -7,40 +11,57 @@ from dataclasses import dataclass
 from typing import Final
 
 from meshnode.limits import CATCH_UP_BACKLOG
-from sim.apps.schema import Schema, random_schema
+from sim.apps.schema import Schema, TypedSchema, random_schema
 from sim.chance import Chance
 
-STEPS: Final = 50
-FIRST_WITH_FOLDER: Final = 200_000
-FIRST_WITH_PROFILE: Final = 100_000  # tests rely on the histories of lower seeds
-ALWAYS: Final = {"write": 22, "race": 10, "pause": 3, "cut": 5, "connect": 5, "sync": 3, "restart": 3}
+EVERYDAY, ACCIDENTS = "everyday", "accidents"
+TRANSACTIONS: Final = {EVERYDAY: 150, ACCIDENTS: 50}
+TRANSACTIONS_IN: Final = {"write": 1, "race": 2, "crash": 1, "put": 1}  # in each action
+
+ALWAYS: Final = {"write": 42, "race": 7, "pause": 3, "cut": 5, "connect": 5, "sync": 2, "restart": 2}
 """The actions of every run, with their weights. Each is a function in `actions`."""
 
-FEATURES: Final = {
-    "crashes": {"crash": 5},
-    "resolution": {"resolve": 6},
-    "migrations": {"migrate": 5},
-    "blobs": {"fill_quota": 2},
-    "compaction": {"compact": 4},
-    "eviction": {"evict": 3, "sync": 2},
-    "history_days": {"days_pass": 2},
-    "backups": {"back_up": 3, "restore": 2},
-    "file_backups": {"copy_file": 3, "put_file_back": 2},
-    "release": {"release": 3},
-    "repair": {"repair": 1, "rebuild": 1},
-    "revert": {"revert": 3},
-    "bundles": {"carry_bundle": 5},
-    "late_join": {"join": 2},
-    "relay": {},  # the first and the last device never connect
+EVERYDAY_FEATURES: Final = {
+    "crashes": {"crash": 3},
+    "resolution": {"resolve": 5},
+    "migrations": {"migrate": 3},
+    "put": {"put": 4},
+    "undo": {"revert": 2, "undo": 2},
+    "rules": {"edit_note": 10},  # a further table has merge rules
+    "reader": {},  # the last device may not write
+    "blobs": {"fill_quota": 1},
+    "compaction": {"compact": 2},
+    "history_days": {"days_pass": 1},
+    "bundles": {"carry_bundle": 3},
+    "folder": {"carry_folder": 6, "cut": 3},
+    "late_join": {"join": 1},
+    "relay": {},  # each device connects only to its neighbors
     "dangling": {},  # the application does not enforce foreign keys
-    "upgrade": {"upgrade": 2},  # of two devices, one starts with a release that has no ancestry
     "profile": {},  # the application has a random one
-    "folder": {"carry_folder": 12, "cut": 5},
+    "typed": {},  # the application embeds the node, and has a typed table instead of a file
+    "turns": {},  # the devices sync after every step
 }
-"""A run has about a third of these, so that each pair meets often and no run is too disturbed to check."""
+ACCIDENT_FEATURES: Final = {
+    "backups": {"back_up": 4, "restore": 3},
+    "repair": {"repair": 1, "rebuild": 2},
+    "release": {"release": 4},
+    "file_backups": {"copy_file": 4, "put_file_back": 3},
+    "eviction": {"evict": 4, "sync": 3},
+    "clocks": {"set_clock": 3},
+    "retirement": {"retire": 1},
+    "upgrade": {"upgrade": 3},  # of two devices, one starts with a release that has no ancestry
+}
+FEATURES: Final = EVERYDAY_FEATURES | ACCIDENT_FEATURES
+"""A run has about a third of its tier's features, so that each pair meets often and no run is too disturbed."""
 
-NEED_ANCESTRY: Final = frozenset(("backups", "repair", "late_join", "relay", "profile"))
-"""`upgrade` is not combined with these. Earlier releases can lose a conflict in them, and have no profiles."""
+RARE: Final = ("typed", "turns")  # half as likely as the others, because they exclude so much
+
+EXCLUDED_BY: Final = {
+    "typed": {"migrations", "blobs", "dangling", "profile", "turns"},
+    "turns": {"resolution", "undo", "folder"},  # a plain file has no conflicts and no undo
+    # Earlier releases can lose a conflict in these, and lack the others.
+    "upgrade": {"backups", "repair", "late_join", "relay", "profile", "folder", "reader", "retirement"},
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,8 +70,10 @@ class Plan:
 
     seed: int
     schema: Schema
+    tier: str = EVERYDAY
     features: tuple[str, ...] = ()
     steps: tuple[tuple[int, str], ...] = ()  # each action has a number, which seeds its choices
+    is_shortened: bool = False  # some of the seed's steps are left out
     devices: int = 3
     job_s: float = 0.001  # mean time of a job on a thread
     latency_s: float = 0.005
@@ -58,29 +81,51 @@ class Plan:
     catch_up_backlog: int = CATCH_UP_BACKLOG  # backlog length from which current state is sent first
 
 
-def plan_of(seed: int, features: Sequence[str] | None = None, steps: Sequence[int] | None = None) -> Plan:
+def plan_of(
+    seed: int, features: Sequence[str] | None = None, steps: Sequence[int] | None = None, tier: str = EVERYDAY
+) -> Plan:
     """Derive the plan for a seed. `features` replaces its choice, and `steps` keeps only those steps."""
     chance = Chance(seed, "plan")
     if features is None:
-        features = chance.branch("features").some(list(FEATURES), 0.3)
-        if seed < FIRST_WITH_PROFILE:
-            features = [name for name in features if name != "profile"]
-        if seed < FIRST_WITH_FOLDER or "upgrade" in features:
-            features = [name for name in features if name != "folder"]
-        if not NEED_ANCESTRY.isdisjoint(features):
-            features = [name for name in features if name != "upgrade"]
-    weights = [*ALWAYS.items(), *(each for name in features for each in FEATURES[name].items())]
-    actions = [action for action, weight in weights for _ in range(weight)]
-    order = chance.branch("steps")
-    every = [(number, order.pick(actions)) for number in range(STEPS)]
+        features = _features(chance.branch("features"), tier)
+    every = _steps(chance.branch("steps"), features, TRANSACTIONS[tier])
+    devices = chance.branch("devices").pick((2, 2, 2, 3, 3, 3, 3, 4, 5) if tier == EVERYDAY else (3,))
+    if "reader" in features or "late_join" in features:
+        devices = max(devices, 3)  # two write from the start
+    schema = random_schema(Chance(seed, "schema"), with_profile="profile" in features)
     return Plan(
         seed=seed,
-        schema=random_schema(Chance(seed, "schema"), with_profile="profile" in features),
+        schema=TypedSchema() if "typed" in features else schema,
+        tier=tier,
         features=tuple(features),
         steps=tuple(each for each in every if steps is None or each[0] in steps),
-        devices=2 if "upgrade" in features else 3,
+        is_shortened=steps is not None,
+        devices=2 if "upgrade" in features else devices,
         job_s=chance.pick((0.0002, 0.001, 0.005)),
         latency_s=chance.pick((0.001, 0.005, 0.04)),
         batch_events=chance.pick((128, 128, 1, 3)),
         catch_up_backlog=chance.pick((CATCH_UP_BACKLOG, CATCH_UP_BACKLOG, 10)),
     )
+
+
+def _features(chance: Chance, tier: str) -> list[str]:
+    features = [name for name in EVERYDAY_FEATURES if chance.hit(0.17 if name in RARE else 0.35)]
+    if tier == ACCIDENTS:  # the accidents happen to files, and the outcome of a merge rule is exact only without them
+        features = [name for name in features if name not in (*RARE, "rules")]
+        features += chance.some(list(ACCIDENT_FEATURES), 0.3) or [chance.pick(list(ACCIDENT_FEATURES))]
+    for name, excluded in EXCLUDED_BY.items():
+        if name in features:
+            features = [each for each in features if each not in excluded]
+    return features
+
+
+def _steps(chance: Chance, features: Sequence[str], transactions: int) -> list[tuple[int, str]]:
+    weights = [*ALWAYS.items(), *(each for name in features for each in FEATURES[name].items())]
+    actions = [action for action, weight in weights for _ in range(weight)]
+    if "turns" in features:
+        actions = [each for each in actions if each not in ("race", "cut", "connect", "fill_quota")]
+    steps: list[tuple[int, str]] = []
+    while transactions > 0:
+        steps.append((len(steps), action := chance.pick(actions)))
+        transactions -= TRANSACTIONS_IN.get(action, 0)
+    return steps

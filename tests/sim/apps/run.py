@@ -15,8 +15,8 @@ from sim.apps import actions
 from sim.apps.checkers import CHECKERS
 from sim.apps.earlier_release import earlier_releases
 from sim.apps.mesh import Finding, Mesh
-from sim.apps.oracle import Unsynced, check
-from sim.apps.plan import STEPS, Plan
+from sim.apps.oracle import Failed, check
+from sim.apps.plan import Plan
 from sim.apps.sandbox import Sandbox
 from sim.chance import Chance
 from sim.run import TRACEBACK, remembered_signatures
@@ -40,8 +40,8 @@ class Outcome:
     def text(self) -> str:
         """The first finding of each checker, and the command that replays the run."""
         plan, first = self.plan, {finding.checker: finding.text for finding in reversed(self.findings)}
-        command = ["python tests/sim/apps --trace --seed", plan.seed, "--features", *plan.features]
-        if len(plan.steps) < STEPS:
+        command = ["python tests/sim/apps --trace --tier", plan.tier, "--seed", plan.seed, "--features", *plan.features]
+        if plan.is_shortened:
             command += ["--steps", *(number for number, _ in plan.steps)]
         lines = [f"seed {plan.seed}: {checker}: {text}" for checker, text in first.items()]
         return "\n".join([*lines, f"    {' '.join(map(str, command))}"])
@@ -54,6 +54,10 @@ async def random_steps(mesh: Mesh) -> None:
         mesh.step_times_ms.append(mesh.now_ms)
         await asyncio.sleep(0.002 + chance.spread(chance.pick((0.005, 0.1))))
         await getattr(actions, action)(mesh, chance.pick(mesh.members), chance)
+        if mesh.has("turns"):
+            await actions.end_turn(mesh)
+        if mesh.findings:
+            raise Failed
 
 
 def run(plan: Plan, script: Script = random_steps, tell: Callable[[str], None] | None = None) -> Outcome:
@@ -72,10 +76,13 @@ async def _run(mesh: Mesh, script: Script) -> None:
         for device in mesh.devices[: -1 if mesh.has("late_join") else None]:
             await mesh.join(device)
         await check(mesh, ())
+        if mesh.has("rules"):
+            await mesh.notes.add_to(mesh.members[0])
+            await check(mesh, ())
         await script(mesh)
         await actions.heal(mesh)
         await check(mesh, CHECKERS)
-    except Unsynced:
+    except Failed:
         pass
     except Exception as error:
         text = "".join(traceback.format_exception(error)[-TRACEBACK:]).strip()

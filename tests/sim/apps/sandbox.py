@@ -13,12 +13,16 @@ from typing import Any
 from unittest.mock import patch
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec.structs import replace
 from support.mesh_context import START_MS
 from support.schema_template import migrate_from_template
 
+from meshnode.engine.core.environment import Environment
 from meshnode.features.adoption.file.access import Timing
+from meshnode.home.database_file import DatabaseFile
 from meshnode.limits import CAPTURE_RETRY_S, KIB
 from meshnode.net.host.adapters import Selection
+from meshnode.runtime.storage import environment
 from meshnode.runtime.verifier_pool import VerifierPool
 from meshnode.util.file_watch import DatabaseWatch
 from sim.apps import loop as loops
@@ -38,6 +42,7 @@ class Sandbox:
         self.loop.after_thread = self.date_files
         self.network = udp.Network(self.loop, plan.latency_s)
         self.watches: list[_Watch] = []
+        self.clock_errors_ms: dict[Path, int] = {}  # by home
         self._plan = plan
         self._modified_ns: dict[str, int] = {}
 
@@ -82,6 +87,7 @@ class Sandbox:
             ),
             "aioquic.quic.stream.QuicStream.__hash__": lambda stream: stream.stream_id or 0,  # a set orders their sends
             "asyncio.run_coroutine_threadsafe": loops.run_coroutine_threadsafe,
+            "meshnode.runtime.storage.environment": self._environment,
             "meshnode.runtime.storage.ThreadPoolExecutor": executor,
             "meshnode.runtime.verifier_pool.ThreadPoolExecutor": executor,
             "meshnode.store.sqlite.writer.ThreadPoolExecutor": executor,
@@ -97,6 +103,11 @@ class Sandbox:
             "meshnode.features.adoption.follower.LoopHost.timing": Timing(lease_s=0),  # a lease waits in real time
             "meshnode.store.sqlite.migrations.migrate": migrate_from_template,
         }
+
+    def _environment(self, file: DatabaseFile) -> Environment:
+        """Give a node's engine the clock of its device."""
+        home = file.path.parent
+        return replace(environment(file), wall_ms=lambda: self.wall_ns() // 10**6 + self.clock_errors_ms.get(home, 0))
 
     def _limits(self) -> dict[str, Any]:
         """Return lower values for the limits that a short run would never reach."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 from sim.apps.profiles import LOCAL, LOCAL_ID, Profile, random_profile
 from sim.chance import Chance
@@ -20,11 +20,13 @@ ON_DELETE: Final = ("ON DELETE CASCADE", "ON DELETE SET NULL", "", "DEFERRABLE I
 MIGRATIONS: Final = ("add", "convert", "rebuild", "derive", "rename")
 
 TEXTS: Final = ("a", "title", "b", "extra")  # `a` is renamed to `title`, and `extra` is added
-TRACKED: Final = ("tag", *TEXTS, "price", "lo", "hi")
-"""The columns in which every written value is unique. The others must repeat, to collide or to refer to rows."""
+COLUMNS: Final = {name: name for name in ("tag", *TEXTS, "price", "lo", "hi", "u", "w", "r0", "r1", "x", "y")}
+COLUMNS["title"] = "a"
+"""The columns that users write, each with its first name."""
 
 LEVEL: Final = 10**6  # `lo` and `hi` are compared by their millions
 CONVERSION: Final = 10  # the last digit of `price` counts how often the migration `convert` was applied to it
+DEFAULTS: Final = {"lo": 0, "hi": 10 * LEVEL, "extra": 3}
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +66,7 @@ class Schema:
         junction_on_delete: str = "",
         profile: Profile | None = None,
     ) -> None:
+        self.columns = dict(COLUMNS)
         self.profile = profile or Profile()
         junction_key = f"{LOCAL_ID} INTEGER PRIMARY KEY, UNIQUE" if self.profile.states_key else "PRIMARY KEY"
         named = {f"t{at}": table for at, table in enumerate(tables)}
@@ -71,6 +74,10 @@ class Schema:
         self.keys = {name: table.key for name, table in named.items()}
         self.parents = {name: dict(zip(("r0", "r1"), table.parents, strict=True)) for name, table in named.items()}
         self.parents["j"] = {"x": "t0", "y": "t1"}
+        self.checked = {name for name, table in named.items() if table.has_check}  # CHECK (lo <= hi)
+        self._on_delete = {
+            (name, f"r{no}"): action for name, table in named.items() for no, action in enumerate(table.on_delete)
+        }
         self.migrations = migrations  # each is one of MIGRATIONS, and a table
         self.sql = ";\n".join(
             [
@@ -92,6 +99,26 @@ class Schema:
 
     def has_text_key(self, table: str) -> bool:
         return self.keys.get(table) in ("text", "nocase")
+
+    def is_numbered(self, table: str) -> bool:
+        return self.keys.get(table) in ("rowid", "autoincrement")
+
+    def sets_null(self, table: str, column: str) -> bool:
+        return "SET NULL" in self._on_delete.get((table, column), "")
+
+    def folded(self, table: str, key: Any) -> Any:
+        """Return the same for all spellings of a key."""
+        return key.lower() if self.keys[table] == "nocase" else key
+
+    def comparable(self, table: str, column: str, value: Any) -> Any:
+        """Return the same for all forms that a written value may take, and None for a null or a default."""
+        if value is None or value == DEFAULTS.get(column):
+            return None
+        if column == "price":
+            return value - value % CONVERSION
+        if column == "w" and (rule := self.profile.rules.get(table)) and rule.on_clash == "renumber":
+            return "a number"
+        return repr(value) if isinstance(value, float) else value  # 1.0 is not 1
 
     def is_converted(self, db: sqlite3.Connection, table: str) -> bool:
         """Return whether the file has had a migration that converts the table's prices."""
@@ -115,6 +142,14 @@ class Schema:
             "rename": f"ALTER TABLE {table} RENAME a TO title",
         }[kind]
         return f"BEGIN IMMEDIATE; {script}; PRAGMA user_version = {version + 1}; COMMIT"
+
+
+class TypedSchema(Schema):
+    """One typed table, which lives in the node's own database. The application has no file."""
+
+    def __init__(self) -> None:
+        super().__init__([Table("text", ("t0", "t0"))], [])
+        self.synced, self.parents, self.sql = ["t0"], {"t0": {}}, ""
 
 
 def random_schema(chance: Chance, *, with_profile: bool = False) -> Schema:

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from sim.apps.commands import choose
 from sim.apps.scenarios import TEXT_KEYS, act, play
 from sim.apps.schema import Schema, Table
 
@@ -20,8 +21,7 @@ async def choosing_a_delete_clears_other_losers(mesh):
         await b.flush()
     await act(mesh, a, "sync")
     (on_row,) = (each for each in await b.node.conflicts() if each.column is None)
-    async with mesh.deciding(b):
-        await b.node.resolve_conflict(on_row.id, prefer="b")
+    await choose(mesh, b, on_row, "b")
 
 
 async def edit_of_a_row_that_was_inserted_again_unseen(mesh):
@@ -113,7 +113,7 @@ def test_a_conflict_from_before_an_upgrade_ends_on_both_devices(prefer):
         await mesh.execute(b, "UPDATE t0 SET w = 2, a = 'v2'")
         await act(mesh, a, "sync", "upgrade", "sync")
         (conflict,) = (each for each in await a.node.conflicts() if each.column == "w")
-        await b.node.resolve_conflict(conflict.id, prefer=prefer)
+        await choose(mesh, b, conflict, prefer)
         await act(mesh, a, "sync")
         assert [each.column for each in await a.node.conflicts()] == ["a"]
 

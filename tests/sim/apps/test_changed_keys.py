@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from sim.apps.commands import choose
 from sim.apps.scenarios import SCHEMA, TEXT_KEYS, act, play
 
 pytestmark = pytest.mark.slow
@@ -26,9 +27,7 @@ async def prefer(mesh, device, winner, loser):
     """Resolve the conflict between two devices, and sync."""
     listed = await device.node.conflicts()
     (conflict,) = (each for each in listed if {each.ours.name, each.theirs.name} == {winner.name, loser.name})
-    async with mesh.deciding(device):
-        await device.node.resolve_conflict(conflict.id, prefer=winner.name)
-    mesh.history.replace(device.name, mesh.history.in_conflict(conflict) - mesh.view(device).keys())
+    await choose(mesh, device, conflict, winner.name)
     await act(mesh, device, "sync")
 
 
@@ -80,7 +79,8 @@ def test_the_edits_of_two_devices_are_decided_at_once_or_in_turn(at_once):
         if at_once:
             (card,) = await a.node.explain_conflicts([each.id for each in await a.node.conflicts()])
             assert [each.label for each in card.choices] == ["Apply the edit", "Discard the edit", "Dismiss"]
-            await a.node.settle_conflicts(card.conflicts, choice="keep")
+            async with mesh.deciding(a):
+                await a.node.settle_conflicts(card.conflicts, choice="keep")
             await act(mesh, a, "sync")
         else:
             await prefer(mesh, a, a, b)

@@ -12,6 +12,8 @@ class OneMigration(Schema):
     def __init__(self, statement):
         super().__init__([Table("text", ("t0", "t0"))] * 2, [("rename", "t0")])
         self._statement = statement
+        if "DROP price" in statement:
+            del self.columns["price"]
 
     def migration(self, db):
         return super().migration(db) and f"BEGIN IMMEDIATE; {self._statement}; PRAGMA user_version = 1; COMMIT"

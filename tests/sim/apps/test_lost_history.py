@@ -6,6 +6,7 @@ import pytest
 
 import meshnode
 from sim.apps.actions import heal, send_bundle
+from sim.apps.commands import put
 from sim.apps.sandbox import PAYLOAD_BYTES
 from sim.apps.scenarios import TEXT_KEYS, act, play
 from sim.apps.schema import Schema, Table
@@ -336,7 +337,7 @@ def test_a_rebuilt_store_does_not_replace_the_writes_that_it_has_lost():
         await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v1')")
         await mesh.execute(b, "INSERT INTO t0 (id, a) VALUES ('k', 'v2')")
         await act(mesh, a, "sync", "cut", "rebuild")
-        await a.node.put("t0", {"id": "k"}, {"a": "unaware"})
+        assert await put(mesh, a, "t0", "k", "a", "unaware")
 
     assert play(script, schema=TEXT_KEYS).findings == []
 

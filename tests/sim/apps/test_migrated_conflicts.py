@@ -5,8 +5,11 @@ import asyncio
 import pytest
 
 from meshnode.errors import UsageError
+from sim.apps.commands import choose
 from sim.apps.scenarios import act, play
 from sim.apps.schema import Schema, Table
+
+pytestmark = pytest.mark.slow
 
 
 async def values_typed_just_before_a_migration(mesh):
@@ -56,8 +59,7 @@ async def choice_of_a_parent_whose_id_was_used_again(mesh):
     await mesh.execute(b, "DELETE FROM t0 WHERE id = 7", "INSERT INTO t0 (id, tag) VALUES (7, 'v4')")
     await act(mesh, b, "sync")
     (conflict,) = await b.node.conflicts()
-    await b.node.resolve_conflict(conflict.id, prefer=conflict.ours.site)
-    await b.flush()
+    await choose(mesh, b, conflict, "b")
     assert [row["r0"] for row in mesh.rows(b)["t1"]] != [7]
 
 
@@ -87,13 +89,11 @@ async def row_renumbered_after_a_rename_that_its_author_lacks(mesh):
     assert [row["title"] for row in mesh.rows(a)["t0"]] == [None, "v3"]
 
 
-@pytest.mark.slow
 def test_a_converted_row_is_not_restored_before_the_migration():
     outcome = play(converted_parent_restored_by_an_older_version, "migrations", devices=3)
     assert outcome.findings == []
 
 
-@pytest.mark.slow
 def test_a_new_id_keeps_the_value_of_a_renamed_column():
     schema = Schema([Table("rowid", ("t0", "t0")), Table("rowid", ("t0", "t0"))], [("rename", "t0")])
     outcome = play(row_renumbered_after_a_rename_that_its_author_lacks, "migrations", schema=schema)
@@ -189,7 +189,6 @@ def test_a_choice_follows_a_rename_in_a_file_without_a_base():
     assert play(rename_while_the_file_waits_to_be_matched, "migrations", schema=schema).findings == []
 
 
-@pytest.mark.slow
 def test_a_delete_has_not_seen_an_edit_under_the_former_name_of_a_column():
     async def script(mesh):
         a, b = mesh.members

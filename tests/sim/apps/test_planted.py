@@ -4,12 +4,15 @@ import pytest
 
 from sim.apps import faults
 from sim.apps.checkers import CHECKERS
+from sim.apps.notes import KEPT
 from sim.apps.plan import plan_of
 from sim.apps.profiles import Profile, Rule
 from sim.apps.run import run
-from sim.apps.scenarios import SCHEMA, act, play
+from sim.apps.scenarios import EVERYDAY_SEEDS, SCHEMA, act, play
 from sim.apps.schema import Schema, Table
 from sim.faults import events_not_counted
+
+pytestmark = pytest.mark.slow
 
 CAUGHT_BY = {
     "wait_ends": faults.hidden_row_delays_checkout,
@@ -18,6 +21,9 @@ CAUGHT_BY = {
     "nothing_returns": faults.deletes_thrown_away,
     "hidden_rows_cannot_be_shown": faults.column_taken_for_unique,
     "references_hold": faults.birth_tokens_ignored,
+    "conflicts_are_concurrent": faults.seen_values_conflict,
+    "equals_plain_file": faults.conversions_undone,
+    "edits_merge": faults.increments_dropped,
     "same_conflicts": faults.conflicts_only_at_the_loser,
     "listed_once": faults.conflicts_listed_twice,
     "converted_once": faults.versions_not_checked,
@@ -47,25 +53,61 @@ async def collisions(mesh):
     await act(mesh, a, "sync", "migrate", "sync")
 
 
+async def overwriting(mesh):
+    a, b = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, tag, a) VALUES (1, 'v1', 'v2')")
+    await act(mesh, a, "sync")
+    await mesh.execute(b, "UPDATE t0 SET a = 'v3'")
+
+
+async def migrating_in_turn(mesh):
+    await mesh.execute(mesh.members[0], "INSERT INTO t0 (id, tag, price) VALUES (1, 'v1', 50)")
+    await act(mesh, mesh.members[0], "sync", "migrate", "sync")
+
+
+async def counting_apart(mesh):
+    for device in mesh.members:
+        mesh.cut(device)
+        row = (await mesh.notes.rows(device))[KEPT]
+        await mesh.notes.save(device, KEPT, row, {"views": 1})
+        mesh.notes.expected[KEPT].views += 1
+
+
+SCENARIOS = {
+    "conflicts_are_concurrent": (overwriting,),
+    "equals_plain_file": (migrating_in_turn, "migrations", "turns"),
+    "edits_merge": (counting_apart, "rules"),
+}
+
+
 def test_every_checker_has_a_fault():
     assert CAUGHT_BY.keys() == {"wait_ends", "files_equal", "no_errors", *(each.__name__ for each in CHECKERS)}
 
 
-def test_the_scenario_passes_without_a_fault():
-    outcome = play(collisions, "migrations")
-    assert outcome.findings == []
+@pytest.mark.parametrize(
+    "scenario", [(collisions, "migrations"), *SCENARIOS.values()], ids=lambda each: each[0].__name__
+)
+def test_the_scenario_passes_without_a_fault(scenario):
+    assert play(*scenario).findings == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("checker", CAUGHT_BY)
 def test_one_checker_alone_catches_its_fault(checker):
-    schema = WITH_RULE if checker == "profile_holds" else SCHEMA
+    script, *features = SCENARIOS.get(checker, (collisions, "migrations"))
     with CAUGHT_BY[checker]():
-        assert play(collisions, "migrations", schema=schema).failed == {checker}
+        failed = play(script, *features, schema=WITH_RULE if checker == "profile_holds" else SCHEMA).failed
+    # A reference that leads to the wrong row has also lost the right one.
+    assert failed == {checker} | ({"nothing_lost"} if checker == "references_hold" else set())
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("fault", [faults.updates_thrown_away, faults.hidden_rows_recorded_as_resolved])
-def test_random_runs_notice_silent_loss(fault):
+@pytest.mark.parametrize(
+    ("fault", "checker"),
+    [
+        (faults.reference_edits_thrown_away, "nothing_lost"),
+        (faults.seen_values_conflict, "conflicts_are_concurrent"),
+        (faults.losing_nulls_unlisted, "nothing_lost"),
+    ],
+)
+def test_the_fixed_everyday_seeds_catch_an_everyday_mistake(fault, checker):
     with fault():
-        assert any("nothing_lost" in run(plan_of(seed, features=())).failed for seed in range(1, 5))
+        assert any(checker in run(plan_of(seed)).failed for seed in EVERYDAY_SEEDS)

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from sim.apps.commands import choose
 from sim.apps.profiles import Profile, Rule
 from sim.apps.scenarios import SCHEMA, act, play
 from sim.apps.schema import Schema, Table
@@ -137,9 +138,7 @@ def test_a_chosen_value_follows_its_row_to_a_new_key_without_ancestry(preferred)
         await mesh.execute(a, "UPDATE t0 SET id = 2")
         await act(mesh, a, "sync")
         for conflict in await a.node.conflicts():
-            async with mesh.deciding(a):
-                await a.node.resolve_conflict(conflict.id, prefer=getattr(conflict, preferred).site)
-            mesh.history.replace("a", mesh.history.in_conflict(conflict) - mesh.view(a).keys())
+            await choose(mesh, a, conflict, getattr(conflict, preferred).name)
         await act(mesh, a, "sync")
         expected = (2, "v2", "v3") if preferred == "ours" else (2, "v4", "v5")
         assert [(row["id"], row["a"], row["b"]) for row in mesh.rows(b)["t0"]] == [expected]

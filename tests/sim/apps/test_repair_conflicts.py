@@ -10,6 +10,8 @@ from sim.apps.profiles import Profile, Rule
 from sim.apps.scenarios import act, play
 from sim.apps.schema import Schema, Table
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("rules", [{}, {"t0": Rule(("u",), "merge")}], ids=["equal", "merged"])
 def test_equal_sums_of_two_duplicates_are_a_conflict(rules):
@@ -23,7 +25,8 @@ def test_equal_sums_of_two_duplicates_are_a_conflict(rules):
         for device in (b, a):
             (conflict,) = await device.node.conflicts()
             assert (conflict.ours.value, conflict.theirs.value) == (10, 10)
-        await a.node.resolve_conflict(conflict.id, value=20)
+        async with mesh.deciding(a):
+            await a.node.resolve_conflict(conflict.id, value=20)
         await act(mesh, a, "sync")
         assert [row["price"] for row in mesh.rows(b)["t0"]] == [20]
         assert await b.node.conflicts() == []
@@ -98,7 +101,6 @@ def test_a_restored_parent_keeps_a_losing_edit_without_ancestry():
     assert play(script, "upgrade").findings == []
 
 
-@pytest.mark.slow
 def test_wait_covers_a_repair_that_needs_the_watermark_of_the_deleter(monkeypatch):
     async def script(mesh):
         a, b, c = mesh.members

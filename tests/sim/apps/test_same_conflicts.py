@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from meshnode.errors import UsageError
+from sim.apps.commands import choose, put
 from sim.apps.scenarios import TEXT_KEYS, act, play
 from sim.apps.schema import Schema, Table
 
@@ -165,7 +166,7 @@ def test_a_clash_in_two_merged_rows_is_one_conflict(prefer):
         await act(mesh, a, "sync", "cut")
         await mesh.execute(a, "UPDATE t0 SET a = 'of a'")
         await mesh.execute(b, "UPDATE t0 SET a = 'of b'")
-        await a.node.resolve_conflict((await only_conflict(mesh)).id, prefer=prefer)
+        await choose(mesh, a, await only_conflict(mesh), prefer)
         await act(mesh, a, "sync")
         assert await a.node.conflicts() == await b.node.conflicts() == []
         assert [row["a"] for row in mesh.rows(b)["t0"]] == [f"of {prefer}"]
@@ -199,7 +200,7 @@ def test_a_file_that_is_put_back_twice_lists_its_old_value_once():
         await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v1')")
         await act(mesh, a, "sync", "copy_file")
         for _ in range(2):
-            await b.node.put("t0", {"id": "k"}, {"a": "newer"})
+            assert await put(mesh, b, "t0", "k", "a", "newer")
             await mesh.wait()
             await act(mesh, a, "put_file_back", "sync")
         assert len(await a.node.conflicts()) == 1
@@ -217,7 +218,7 @@ def test_an_edit_against_the_delete_of_two_merged_rows_is_one_conflict(prefer, v
         await act(mesh, a, "sync", "cut")
         await mesh.execute(a, "UPDATE t0 SET a = 'edited'")
         await mesh.execute(b, DELETE)
-        await a.node.resolve_conflict((await only_conflict(mesh)).id, prefer=prefer)
+        await choose(mesh, a, await only_conflict(mesh), prefer)
         await act(mesh, a, "sync")
         assert await a.node.conflicts() == await b.node.conflicts() == []
         assert [row["a"] for row in mesh.rows(b)["t0"]] == values

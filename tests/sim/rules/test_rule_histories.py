@@ -11,7 +11,7 @@ from meshnode.features.conflicts import write_backs
 from meshnode.home.directory import Home
 from meshnode.node.local import open_local
 from sim.apps.actions import send_bundle
-from sim.rules.mesh import RULES, TABLE
+from sim.apps.notes import RULES, TABLE
 from sim.rules.run import play
 from sim.rules.workload import plan_of
 
@@ -25,8 +25,8 @@ def history(*modes, devices=2, **table):
 
     def decorate(script):
         async def whole(mesh):
-            await mesh.create(**table)
-            await mesh.insert(mesh.members[0], "k", **FIRST)
+            await mesh.notes.create(**table)
+            await mesh.notes.insert(mesh.members[0], "k", **FIRST)
             await sync_and_part(mesh)
             await script(mesh, *mesh.members)
 
@@ -46,14 +46,14 @@ async def sync_and_part(mesh):
 
 
 async def edit(mesh, device, key="k", **cells):
-    await mesh.save(device, key, (await mesh.notes(device))[key], cells)
+    await mesh.notes.save(device, key, (await mesh.notes.rows(device))[key], cells)
     await asyncio.sleep(1)
 
 
 async def expect(mesh, key="k", conflicts=(), **cells):
     await sync_and_part(mesh)
     for device in mesh.members:
-        row = (await mesh.notes(device))[key]
+        row = (await mesh.notes.rows(device))[key]
         assert {name: row[name] for name in cells} == cells
         assert tuple(each.column for each in await device.node.conflicts()) == conflicts
 
@@ -83,10 +83,10 @@ async def test_an_edit_races_one_that_the_file_has_not_shown(mesh, a, b):
 
 @history("adopted")
 async def test_a_migration_on_two_devices_counts_once(mesh, a, b):
-    await mesh.insert(a, "other", views=7)  # the change to a lone row could be an increment
+    await mesh.notes.insert(a, "other", views=7)  # the change to a lone row could be an increment
     await sync_and_part(mesh)
     for device, views in ((a, 1003), (b, 1002)):
-        await mesh.sql(device, "BEGIN; UPDATE notes SET views = views * 100; PRAGMA user_version = 1; COMMIT")
+        await mesh.notes.sql(device, "BEGIN; UPDATE notes SET views = views * 100; PRAGMA user_version = 1; COMMIT")
         await asyncio.sleep(3)
         await edit(mesh, device, views=views)
     await expect(mesh, views=1005)
@@ -95,7 +95,7 @@ async def test_a_migration_on_two_devices_counts_once(mesh, a, b):
 @history("api", "adopted")
 async def test_equal_inserts_and_then_increments(mesh, a, b):
     for device in (a, b):
-        await mesh.insert(device, "new", **FIRST | {"views": 0})
+        await mesh.notes.insert(device, "new", **FIRST | {"views": 0})
         await edit(mesh, device, "new", views=1)
         await device.node.compact()
     await expect(mesh, "new", views=2)
@@ -104,7 +104,7 @@ async def test_equal_inserts_and_then_increments(mesh, a, b):
 @history("api", "adopted")
 async def test_equal_inserts_of_a_count_are_a_conflict(mesh, a, b):
     for device in (a, b):
-        await mesh.insert(device, "new", **FIRST)
+        await mesh.notes.insert(device, "new", **FIRST)
     await expect(mesh, "new", views=10, conflicts=("views",))
     await a.node.resolve_conflict((await a.node.conflicts())[0].id, value=20)
     await expect(mesh, "new", views=20)
@@ -112,7 +112,7 @@ async def test_equal_inserts_of_a_count_are_a_conflict(mesh, a, b):
 
 @history("adopted")
 async def test_an_insert_equals_one_that_the_file_has_not_shown(mesh, a, b):
-    await mesh.insert(a, "new", views=1)
+    await mesh.notes.insert(a, "new", views=1)
     with b.connect() as db:
         db.execute("BEGIN IMMEDIATE")
         await mesh.connect([a, b])
@@ -125,8 +125,8 @@ async def test_an_insert_equals_one_that_the_file_has_not_shown(mesh, a, b):
 
 @history("api", "adopted")
 async def test_different_inserts_are_a_conflict(mesh, a, b):
-    await mesh.insert(a, "new", views=1)
-    await mesh.insert(b, "new", views=2)
+    await mesh.notes.insert(a, "new", views=1)
+    await mesh.notes.insert(b, "new", views=2)
     await expect(mesh, "new", views=2, conflicts=("views",))
 
 
@@ -204,7 +204,7 @@ async def test_a_stopped_node_merges_a_bundle(mesh, a, b):
             pass
     async with open_local(Home(b.home), writing=False) as node:
         assert (await node.get(TABLE, {"id": "k"})).columns["views"] == 15
-    assert (await mesh.notes(b))["k"]["views"] == 15
+    assert (await mesh.notes.rows(b))["k"]["views"] == 15
 
 
 @history("api")
@@ -213,7 +213,7 @@ async def test_a_base_that_is_not_in_the_log(mesh, a, b):
     await edit(mesh, b, views=21)
     await sync_and_part(mesh)
     assert (await a.node.compact()).events
-    await mesh.save(a, "k", {"views": 20}, {"views": 22}, {"views": 25})
+    await mesh.notes.save(a, "k", {"views": 20}, {"views": 22}, {"views": 25})
     await expect(mesh, views=26)
 
 
@@ -223,7 +223,7 @@ async def test_undoing_an_edit_that_has_yet_to_be_merged(mesh, a, b):
     await edit(mesh, b, tags='["family"]')
     with patch.object(write_backs.WriteBacks, "finish", AsyncMock()):
         await send_bundle(mesh, b, a)
-        await mesh.save(a, "k", {"tags": '["work"]'}, {"tags": "[]"})
+        await mesh.notes.save(a, "k", {"tags": '["work"]'}, {"tags": "[]"})
     await expect(mesh, tags='["family"]')
 
 
@@ -266,7 +266,7 @@ async def lists_equal_sums(mesh, device):
 @history("adopted")
 async def test_equal_increments_that_came_with_a_migration_are_a_conflict(mesh, a, b):
     for device in (a, b):
-        await mesh.sql(device, "BEGIN; PRAGMA user_version = 1; UPDATE notes SET views = views + 1; COMMIT")
+        await mesh.notes.sql(device, "BEGIN; PRAGMA user_version = 1; UPDATE notes SET views = views + 1; COMMIT")
     await lists_equal_sums(mesh, a)
 
 
@@ -274,7 +274,7 @@ async def test_equal_increments_that_came_with_a_migration_are_a_conflict(mesh, 
 async def test_so_is_one_that_equals_an_increment_which_waited_for_the_migration(mesh, a, b):
     await mesh.connect([a, b])
     for device in (a, b):
-        await mesh.sql(device, "BEGIN; PRAGMA user_version = 1; UPDATE notes SET views = views + 1; COMMIT")
+        await mesh.notes.sql(device, "BEGIN; PRAGMA user_version = 1; UPDATE notes SET views = views + 1; COMMIT")
         await asyncio.sleep(5)
     await lists_equal_sums(mesh, b)
 
@@ -285,6 +285,6 @@ async def test_an_equal_increment_of_a_released_file_is_a_conflict(mesh, a, b):
     await b.node.release_file()
     for device in (a, b):
         await asyncio.sleep(3)
-        await mesh.sql(device, "UPDATE notes SET views = views + 1")
+        await mesh.notes.sql(device, "UPDATE notes SET views = views + 1")
     await b.adopt()
     await lists_equal_sums(mesh, b)

@@ -14,9 +14,11 @@ from meshnode.merge import rules
 from meshnode.merge.heads import RowHeads
 from meshnode.model.schema_records import MergeRule
 from sim.apps.actions import send_bundle
+from sim.apps.faults import increments_dropped
+from sim.apps.notes import KEPT
 from sim.rules.checkers import CHECKERS
 from sim.rules.run import report, run
-from sim.rules.workload import DOOMED, KEPT, delete, plan_of
+from sim.rules.workload import DOOMED, delete, plan_of
 
 pytestmark = pytest.mark.slow
 
@@ -48,7 +50,7 @@ def write_backs_outlast_wait():
 
 
 FAULTS = {
-    "sums_exact": lambda: patch.object(rules, "_add", lambda _ancestor, _edit, winner: winner),
+    "sums_exact": increments_dropped,
     "nothing_lost": lambda: patch.dict(rules._TEXT_MERGES, {MergeRule.SET: lambda _ancestor, _edit, winner: winner}),
     "nothing_doubled_or_back": lambda: patch.dict(
         rules._TEXT_MERGES, {MergeRule.TEXT: lambda *all_three: "\n".join(all_three)}
@@ -65,8 +67,8 @@ async def merge_after_a_delete(mesh):
     for device in (a, b):
         mesh.cut(device)
         for key in (KEPT, DOOMED):
-            row, name, expected = (await mesh.notes(device))[key], device.name, mesh.expected[key]
-            await mesh.save(
+            row, name, expected = (await mesh.notes.rows(device))[key], device.name, mesh.notes.expected[key]
+            await mesh.notes.save(
                 device, key, row, {"views": 1, "body": f"{name}\n{row['body']}", "tags": f'["{name}"]', "title": name}
             )
             expected.views += 1

@@ -1,0 +1,89 @@
+"""Commands that change rows through the API, and what each tells the oracle, since a file may not show it yet."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from operator import attrgetter
+from typing import Any
+
+from meshnode.api.views.conflicts import ConflictView, SideView
+from meshnode.api.views.history import CellChange
+from meshnode.errors import NotFoundError
+from sim.apps.cells import EXISTS, Cell, Missing, Row, row_of
+from sim.apps.device import Device
+from sim.apps.history import Kind
+from sim.apps.mesh import Mesh
+
+
+async def put(mesh: Mesh, device: Device, table: str, key: Any, column: str, value: Any) -> bool:
+    """Write one cell. Return False if the row has just left the file."""
+    async with mesh.deciding(device), mesh.overruling(device):
+        for row in (each for each in mesh.rows(device)[table] if each["id"] == key and column in each):
+            await device.node.put(table, {"id": key}, {column: value})
+            _record_changes(mesh, device, row_of(table, row), [CellChange(column=column, old=row[column], new=value)])
+            return True
+    return False
+
+
+async def choose(mesh: Mesh, device: Device, conflict: ConflictView, name: str) -> None:
+    """Resolve a conflict in favor of a device."""
+    async with mesh.deciding(device):
+        listed = await mesh.conflicts(device)
+        # It may have ended, or got another winner, while the last frames arrived.
+        for current in (each for each in listed if each.id == conflict.id):
+            chosen, other = sorted((current.ours, current.theirs), key=lambda side: side.name != name)
+            await device.node.resolve_conflict(current.id, prefer=chosen.site)
+            _record_choice(mesh, device, current, chosen, other, listed)
+
+
+def _record_choice(
+    mesh: Mesh, device: Device, conflict: ConflictView, chosen: SideView, other: SideView, listed: list[ConflictView]
+) -> None:
+    """Record a decision, whose effect the file may not show yet."""
+    history, file = mesh.history, mesh.history.snapshot(mesh.rows(device))
+    if chosen.site == other.site and getattr(conflict, conflict.shown, None) is chosen:
+        chosen, other = other, chosen  # `prefer` chooses the side that lost
+    kept = history.on_side(conflict, chosen)
+    is_decided = chosen.site != other.site or conflict.shown != "neither"
+    history.reject(conflict, *[other] if is_decided else [chosen, other], sparing=kept if is_decided else set())
+    # Choosing a cell's value decides against all the others that were listed for that cell.
+    place = attrgetter("kind", "table", "key", "column")
+    for each in listed if conflict.kind == "write" and conflict.column else ():
+        if each is not conflict and place(each) == place(conflict):
+            history.reject(each, each.ours, each.theirs, sparing=kept)
+    cells = history.cells_on(conflict, chosen)
+    if conflict.kind == "write" and conflict.column is None and chosen.value is not None:
+        cells += history.deleted_with(row_of(conflict.table, conflict.key), other.name)
+    for cell in cells:
+        history.add(device.name, cell, Kind.IMPLIED, Missing.UNKNOWN, file)
+
+
+async def revert(mesh: Mesh, device: Device, **selection: Any) -> bool:
+    """Revert, and record the changes in the report. Return whether there were any."""
+    async with mesh.deciding(device), mesh.overruling(device):
+        with suppress(NotFoundError):
+            report = await device.node.revert(**selection)
+            for each in (each for each in report.rows if each.action != "skip"):
+                mesh.note(f"{each.action} {each.table}{each.key}: {[(c.column, c.old, c.new) for c in each.changes]}")
+                _record_changes(mesh, device, row_of(each.table, each.key), each.changes, each.action)
+            return bool(report.changed)
+    return False
+
+
+def _record_changes(mesh: Mesh, device: Device, row: Row, changes: list[CellChange], action: str = "update") -> None:
+    """Record the cells that a command has written, although a constraint or a migration may keep them from the file."""
+    history = mesh.history
+    no_file = history.snapshot({})
+    pairs = [
+        (no_file.cell(row, each.column, each.old).value, no_file.cell(row, each.column, each.new))
+        for each in changes
+        if each.column in mesh.schema.columns
+    ]
+    if action != "update":
+        pairs.append((True if action == "delete" else Missing.ROW, Cell(row, EXISTS, True)))
+    for seen, cell in pairs:
+        if action == "delete":
+            history.add(device.name, cell._replace(value=Missing.ROW), Kind.IMPLIED, seen, no_file)
+        else:
+            is_edit = seen != cell.value and (action == "update" or cell.value is not None)
+            history.add(device.name, cell, Kind.EDIT if is_edit else Kind.IMPLIED, seen, no_file)
