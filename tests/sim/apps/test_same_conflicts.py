@@ -277,3 +277,17 @@ def test_an_orphan_that_was_kept_can_be_deleted_after_compaction(editor):
         assert await b.node.conflicts() == []
 
     assert play(script).findings == []
+
+
+def test_a_deliberate_cycle_is_no_conflict_if_another_device_repeats_one_of_its_moves():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id) VALUES ('k'), ('l')")
+        await act(mesh, a, "sync", "cut")
+        for device, child, parent in ((b, "l", "k"), (b, "k", "l"), (a, "k", "l")):
+            await mesh.execute(device, f"UPDATE t0 SET r0 = '{parent}' WHERE id = '{child}'")
+            await asyncio.sleep(1)
+        await act(mesh, a, "sync")
+        assert await a.node.conflicts() == await b.node.conflicts() == []
+
+    assert play(script, schema=TEXT_KEYS).findings == []

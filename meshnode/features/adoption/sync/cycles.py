@@ -33,7 +33,7 @@ from meshnode.model.formatting import key_text
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import without_internal
 from meshnode.store.log import event_log, history_gaps
-from meshnode.store.tables import pending_rows, whole_rows
+from meshnode.store.tables import pending_rows, row_heads, whole_rows
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.queries import key_of
 
@@ -120,13 +120,21 @@ def _conflicts(
         if other is None:
             continue
         moved_in_cycle = [key for key in cycle if key in moved]
-        is_deliberate = _is_deliberate(workspace, reference, [move.rank for _, move in moves])
+        ranks = [rank for key, move in moves for rank in _equal_moves(workspace, (table.no, key), reference, move)]
+        is_deliberate = _is_deliberate(workspace, reference, ranks)
         if is_deliberate is None and listed.isdisjoint(cycle):  # it is the application's if the file had it before
             earlier = _cycles(former_parents.of, moved_in_cycle)
             is_deliberate = not moved_in_cycle or any(set(each).intersection(cycle) for each in earlier)
         if not is_deliberate:
             (key, last), (other_key, other_move) = moves[0], other
             yield key, Detail(CYCLE, last, other_move, text=_TEXT, rival=other_key)
+
+
+def _equal_moves(workspace: Workspace, row: RowId, reference: Reference, move: Version) -> list[Rank]:
+    """Return a move and the concurrent ones to the same parent, which it has won over without a conflict."""
+    heads = row_heads.get(workspace.tx, *row)
+    others = (each for each in whole_rows.history(workspace.tx, *row) if each.rank in heads) if heads else ()
+    return [move.rank, *(x.rank for x in others if not differing(dict(x.columns or {}), move.value, reference.columns))]
 
 
 def _is_deliberate(workspace: Workspace, reference: Reference, moves: Collection[Rank]) -> bool | None:
