@@ -78,7 +78,7 @@ class Session:
         self.blocks = IdBlocks(0, 1)  # the id ranges of this device
         self.mesh_id = b""
         self.now_ms = 0
-        self.has_deferred = False  # some captured rows wait for the right to write, or for a large value
+        self.has_deferred = False  # some captured rows wait for the right to write, a large value or another try
         self.schema_version = -1
         self.inode = 0  # as of the start of the round
         self.present: set[str] = set()  # the folded names of the file's schema objects
@@ -142,7 +142,7 @@ class Session:
             self._policy_generation = context.policy_generation
             mesh = workspace.mesh
             self.schema_generation, self.is_behind = mesh.generation, mesh.versions.any_ahead_of(self._version)
-            self.has_deferred = workspace.has_queued(Queue.DEFERRED)
+            self.has_deferred = workspace.has_queued(Queue.DEFERRED, Queue.WRITTEN)
             return result, file._replace(state=state), read_bindings(tx, self.file_no)
 
         result, file, self.bindings = self._transact(run)

@@ -203,3 +203,21 @@ def test_a_delete_has_not_seen_an_edit_under_the_former_name_of_a_column():
 
     schema = Schema([Table("text", ("t0", "t0"))] * 2, [("rename", "t0")])
     assert play(script, "migrations", schema=schema).findings == []
+
+
+@pytest.mark.parametrize("migration", ["convert", "derive"])
+def test_a_reader_that_migrates_first_keeps_syncing(migration):
+    async def script(mesh):
+        a, reader = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag, price) VALUES (1, 'v1', 10), (2, 'v2', 20), (3, 'v3', 30)")
+        await act(mesh, a, "sync")
+        await act(mesh, reader, "migrate")
+        await mesh.execute(a, "UPDATE t0 SET price = 40 WHERE id = 2", "DELETE FROM t0 WHERE id = 3")
+        await asyncio.sleep(5)  # or the writes could be part of the migration
+        await act(mesh, a, "migrate", "sync")
+        await mesh.execute(a, "UPDATE t0 SET b = 'v4'")
+        await act(mesh, a, "sync")
+        assert [(row["id"], row["b"]) for row in mesh.rows(reader)["t0"]] == [(1, "v4"), (2, "v4")]
+
+    schema = Schema([Table("rowid", ("t0", "t0"))] * 2, [(migration, "t0")])
+    assert play(script, "migrations", "reader", schema=schema).findings == []

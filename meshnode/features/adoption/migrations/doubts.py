@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts import conflict_store
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Values, same_value
@@ -57,6 +58,8 @@ def _settle_row(workspace: Workspace, row: RowId, doubts: list[Doubt], events: S
     for doubt in doubts:
         others = [each for each in events if each.rank != doubt.ours.rank]  # a value must not explain itself
         wins, is_conflict = _History(workspace.provenance(table), workspace.bindings[table.no], others).decide(doubt)
+        if wins and not may_write(workspace.context):
+            wins, is_conflict = False, True
         if wins and doubt.column is not None:
             changes.append(table.change(events[-1].key or {}, {doubt.column: doubt.ours.value}))
         if doubt.replaces is not None:  # the ID of an earlier conflict that this doubt takes over

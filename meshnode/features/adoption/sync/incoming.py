@@ -55,12 +55,14 @@ class Incoming:
                         changes[table_no, key] = Change(base, base)  # but its rivals or parents may have changed
                         continue
                     stored = stored.with_earlier(too_new, base.values)
-                # Skip a row with a local change that is not signed yet. Signing it queues the row again.
-                if base is None or base.unsigned is None:
-                    new = self._from_store((table_no, key), base, stored)
-                    if new and base and base.hidden:  # keep its unsynced columns for when it is shown again
-                        new.local = base.local
-                    changes[table_no, key] = Change(base, new)
+                if base is not None and base.unsigned is not None:  # signing it queues the row again
+                    # A reader's change may need no event now, because a writer has run the same migration.
+                    workspace.retry_deferred((table_no, key))
+                    continue
+                new = self._from_store((table_no, key), base, stored)
+                if new and base and base.hidden:  # keep its unsynced columns for when it is shown again
+                    new.local = base.local
+                changes[table_no, key] = Change(base, new)
         return changes
 
     def _from_store(self, row: RowId, base: BaseRow | None, stored: StoreRow | None) -> BaseRow | None:

@@ -157,10 +157,12 @@ def _sign_row(
         if not may_sign and unsigned == Unsigned(Action.UPDATE):  # no column was written, so dropping it loses nothing
             outcome.changes.clear()
 
-    if (outcome.changes or outcome.losers.doubts) and not may_sign:
+    # A reader keeps its doubts as conflicts of its own. A pause is temporary, so they wait until they can be shared.
+    is_paused = not may_sign and workspace.context.env.writes_paused()
+    if (outcome.changes and not may_sign) or (outcome.losers.doubts and is_paused):
         workspace.enqueue(row, Queue.DEFERRED, at_ms)
         sample = "this device may not write to the mesh; local changes will not replicate until it is allowed to"
-        if not workspace.context.env.writes_paused():  # a pause is temporary, and needs no notice
+        if not is_paused:
             workspace.notice(UNSIGNED, table, sample)
         return []
     if outcome.lacks_content and outcome.base is base:  # the whole change waits for a large value

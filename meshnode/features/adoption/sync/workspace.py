@@ -192,15 +192,21 @@ class Workspace:
             own.update(self.translate(reference, self.shown_parent(reference, view)))
         return own
 
-    def has_queued(self, queue: Queue) -> bool:
-        """Return whether a queue has any of the file's rows."""
-        sql = "SELECT 1 FROM meshnode_unsigned WHERE file_no = ? AND queue = ? LIMIT 1"
-        return self.tx.execute(sql, (self.file_no, queue.value)).fetchone() is not None
+    def has_queued(self, *queues: Queue) -> bool:
+        """Return whether one of these queues has any of the file's rows."""
+        marks = ", ".join("?" * len(queues))
+        sql = f"SELECT 1 FROM meshnode_unsigned WHERE file_no = ? AND queue IN ({marks}) LIMIT 1"  # noqa: S608
+        return self.tx.execute(sql, (self.file_no, *map(int, queues))).fetchone() is not None
 
     def requeue(self, queue: Queue) -> None:
         """Let the rows of a queue be signed with the next captured writes."""
         sql = "UPDATE meshnode_unsigned SET queue = ? WHERE file_no = ? AND queue = ?"
         self.tx.execute(sql, (Queue.WRITTEN.value, self.file_no, queue.value))
+
+    def retry_deferred(self, row: RowId) -> None:
+        """Let one row be signed with the next captured writes, if it was deferred."""
+        sql = "UPDATE meshnode_unsigned SET queue = ? WHERE table_no = ? AND key = ? AND queue = ?"
+        self.tx.execute(sql, (Queue.WRITTEN.value, *row, Queue.DEFERRED.value))
 
     def enqueue(self, row: RowId, queue: Queue, at_ms: int) -> None:
         """Queue a base row for signing, with the time of its change, capped at the present."""
