@@ -37,6 +37,20 @@ def is_open(path: Path) -> bool:
     return False
 
 
+def read_start(path: Path, size: int) -> bytes:
+    """Return the first bytes of a file that this process has open, or nothing if its descriptor cannot be found."""
+    if sys.platform == "win32":
+        with path.open("rb") as file:
+            return file.read(size)
+    with suppress(OSError):
+        status = path.stat()
+        for descriptor in map(int, os.listdir("/dev/fd")):
+            with suppress(OSError):
+                if os.path.samestat(os.fstat(descriptor), status):
+                    return os.pread(descriptor, size, 0)
+    return b""
+
+
 def end_lease() -> None:
     """End this thread's lease, if it has one. Otherwise it would wait for itself to open the file again."""
     if (end := getattr(_held, "end", None)) is not None:

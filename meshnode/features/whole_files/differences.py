@@ -11,7 +11,7 @@ from typing import Final
 
 from meshnode.codec.digest import Digest
 from meshnode.errors import MeshError
-from meshnode.features.whole_files import snapshots, version_table
+from meshnode.features.whole_files import pages, snapshots, version_table
 from meshnode.features.whole_files.versions import Graph, Version
 from meshnode.limits import MIB
 from meshnode.store.sqlite.database import Tx, read_text
@@ -19,7 +19,6 @@ from meshnode.store.tables.definition import quote
 
 _MAX_BYTES: Final = 32 * MIB  # of all versions together, since each is read into memory
 _MAX_STEPS: Final = 100_000_000  # of SQLite's virtual machine per query, in case a peer's file has a cycle of pages
-_JOURNAL_MODE: Final = slice(18, 20)
 
 
 @dataclass(frozen=True)
@@ -49,7 +48,7 @@ def _table_digests(source: _Source) -> dict[str, bytes] | None:
     """Hash each table of a version, or return None if it cannot be read."""
     try:
         image = bytearray().join(source.read())
-        image[_JOURNAL_MODE] = b"\1\1"  # a database in memory cannot be in WAL mode
+        image[pages.JOURNAL_MODE] = b"\1\1"  # a database in memory cannot be in WAL mode
         with closing(sqlite3.connect(":memory:")) as db:
             db.deserialize(image)
             db.text_factory = read_text

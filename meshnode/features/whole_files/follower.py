@@ -20,7 +20,7 @@ from meshnode.errors import BusyError, ClosedError, CodecError, MeshError, Store
 from meshnode.features.adoption.file import access, app_file
 from meshnode.features.whole_files import replacement, snapshots, state, status, storing, version_table, writing
 from meshnode.features.whole_files.snapshots import Progress
-from meshnode.features.whole_files.state import Defect, FileState, Installation, Stamp, Step
+from meshnode.features.whole_files.state import Defect, FileState, Identity, Installation, Stamp, Step
 from meshnode.features.whole_files.versions import Graph, Record, Version, successor
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.blobs import Blob
@@ -34,6 +34,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import whole_files
 from meshnode.store.tables.adopted_files import Wait
 from meshnode.store.tables.whole_files import WholeFile
+from meshnode.util.file_birth import birth_of
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.notifier import ChangeNotifier
 from meshnode.util.tasks import run_in_thread_shielded
@@ -168,7 +169,7 @@ class Follower:
         """Copy the file, and record what it holds."""
         stamp = await asyncio.to_thread(snapshots.stamp_of, self.path)
         await asyncio.sleep(snapshots.settles_in_s(stamp))
-        begun = time.monotonic()
+        birth, begun = await asyncio.to_thread(birth_of, self.path), time.monotonic()
         take = partial(snapshots.take, self.path, copy, self._progress("copying"), only_if_closed=only_if_closed)
         reading = await self._in_thread(take)
         self._reading_s = time.monotonic() - begun
@@ -176,9 +177,10 @@ class Follower:
         if is_new_defect:
             await asyncio.sleep(QUIET_S)  # the application may be in the middle of writing a new file
         is_unchanged = stamp == await asyncio.to_thread(snapshots.stamp_of, self.path)
-        if is_new_defect and not is_unchanged:
+        if not is_unchanged and (is_new_defect or birth != await asyncio.to_thread(birth_of, self.path)):
             raise replacement.ChangedError
-        await self._save(state.with_reading(self._state, reading, stamp if is_unchanged else None))
+        identity = Identity() if isinstance(reading, Defect) else snapshots.identity_of(copy, birth)
+        await self._save(state.with_reading(self._state, reading, stamp if is_unchanged else None, identity))
 
     async def _publish(self, graph: Graph, copy: Path) -> None:
         """Add the copy as a child of the base, or store the base again if the copy equals it."""
@@ -223,7 +225,8 @@ class Follower:
             if state.needs_copy(self._state, graph, target):
                 home, progress = self._runtime.home.path, self._progress("copying")
                 copy = await self._in_thread(partial(replacement.keep_copy, self.path, home, wall_ms(), progress))
-            installation = Installation(target, str(draft.path), app_file.inode(draft.path), str(copy or ""))
+            identity = snapshots.identity_of(draft.path, birth_of(draft.path))
+            installation = Installation(target, str(draft.path), app_file.inode(draft.path), identity, str(copy or ""))
             await self._save(replace(self._state, installing=installation))
             new_stamp = await self._in_thread(partial(replacement.install, draft, self.path, stamp))
         finally:
@@ -253,9 +256,11 @@ class Follower:
         is_done = stamp is not None or await asyncio.to_thread(replacement.has_happened, installation, self.path)
         finished = replace(self._state, installing=None, stamp=stamp)
         if is_done:
-            finished = replace(
-                state.at_version(finished, installation.version), copy=installation.copy or finished.copy
-            )
+            # On macOS, backdating the draft has changed its birth time.
+            birth = await asyncio.to_thread(birth_of, self.path) if stamp else installation.identity.birth
+            identity = replace(installation.identity, birth=birth)
+            finished = replace(finished, identity=identity, copy=installation.copy or finished.copy)
+            finished = state.at_version(finished, installation.version)
 
         def record(context: Context, tx: Tx) -> None:
             state.save(tx, self.file, finished)

@@ -17,12 +17,13 @@ from meshnode.features.whole_files.versions import Content
 from meshnode.limits import BLOB_CHUNK_BYTES
 
 CHUNK_BYTES: Final = BLOB_CHUNK_BYTES  # a multiple of every page size
+JOURNAL_MODE: Final = slice(18, 20)
+CHANGE_COUNTER: Final = slice(24, 28)
 SCHEMA_COOKIE: Final = slice(40, 44)
 
 _INDEX_BYTES: Final = 4
-# The header fields that change although the data does not: the journal mode, the change counter, the schema cookie, and
-# the counter and version of the SQLite that wrote last.
-_VOLATILE: Final = (slice(18, 20), slice(24, 28), SCHEMA_COOKIE, slice(92, 100))
+# The header fields that change although the data does not. The last is about the SQLite that wrote most recently.
+_VOLATILE: Final = (JOURNAL_MODE, CHANGE_COUNTER, SCHEMA_COOKIE, slice(92, 100))
 
 
 def digest_of(chunks: Iterable[bytes]) -> str:

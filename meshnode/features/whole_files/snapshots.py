@@ -9,27 +9,29 @@ from __future__ import annotations
 import re
 import sqlite3
 import time
+import zlib
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from meshnode.errors import StoreError, UsageError
 from meshnode.features.adoption.file import access, app_file, newer_sqlite
 from meshnode.features.whole_files import pages
-from meshnode.features.whole_files.state import Defect, Reading, Stamp
-from meshnode.features.whole_files.versions import Content
+from meshnode.features.whole_files.state import Defect, Identity, Reading, Stamp
+from meshnode.features.whole_files.versions import MAX_TABLES, Content
 from meshnode.home.database_file import create_private
 from meshnode.limits import ATTACHMENT_BYTES
 from meshnode.store.sqlite.database import read_text
 from meshnode.store.tables.definition import quote
+from meshnode.util import file_use
 from meshnode.util.sqlite_uri import sqlite_uri
 
 Progress: TypeAlias = Callable[[int, int], object]  # gets the bytes done and the total, and may raise to stop the work
 
 _COPY_PAGES: Final = 4096
-_PRAGMAS: Final = ("page_size", "auto_vacuum", "schema_version")
+_COUNTED_ROWS: Final = 10_000  # per table, so that counting does not scan a large file
 _DAMAGE: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 _MISSING_CODE: Final = re.compile(r"no such collation sequence: (.+)|(?:unknown|no such) function: (.+?)(?:\(\))?")
 _TICK_S: Final = 0.02  # two writes within one tick of the kernel's clock get the same time
@@ -81,14 +83,11 @@ def take(path: Path, copy: Path, progress: Progress, *, only_if_closed: bool = F
                 if only_if_closed:
                     raise
                 db = stack.enter_context(app_file.open_file(path))
-            cookie = _copy(db, copy, progress)
+            _copy(db, path, copy, progress)
     except StoreError as error:
         if _is_damage(error.__cause__):
             return Defect.DAMAGED
         raise
-    with copy.open("r+b") as file:  # the backup API has replaced the cookie, which applications can read
-        file.seek(pages.SCHEMA_COOKIE.start)
-        file.write(cookie.to_bytes(4, signed=True))
     return examine(copy)
 
 
@@ -97,18 +96,24 @@ def examine(copy: Path) -> Reading:
     try:
         with closing(sqlite3.connect(sqlite_uri(copy, "ro", immutable=True), uri=True)) as db:
             db.text_factory = read_text
-            has_rows = _check(db)
-            page_size, auto_vacuum, cookie = (db.execute(f"PRAGMA {each}").fetchone()[0] for each in _PRAGMAS)
+            if defect := _check(db):
+                return defect
+            rows = {f"{zlib.crc32(ascii(name).encode()):08x}": _count_rows(db, name) for name in stored_tables(db)}
+            page_size = db.execute("PRAGMA page_size").fetchone()[0]
     except sqlite3.Error as error:
         if _is_damage(error):
             return Defect.DAMAGED
         raise StoreError(f"cannot check the copy {copy}: {error}") from error
-    if isinstance(has_rows, Defect):
-        return has_rows
     size = copy.stat().st_size
     if size % page_size:
         return Defect.DAMAGED
-    return Content(pages.digest_of(chunks_of(copy)), size, page_size, has_rows, None if auto_vacuum else cookie)
+    return Content(pages.digest_of(chunks_of(copy)), size, page_size, dict(sorted(rows.items())[:MAX_TABLES]))
+
+
+def identity_of(copy: Path, birth: str) -> Identity:
+    """Return the identity of a file, given one of the node's own copies of it."""
+    header = next(chunks_of(copy))
+    return Identity(birth, int.from_bytes(header[pages.CHANGE_COUNTER]), header[pages.JOURNAL_MODE] == b"\2\2")
 
 
 def chunks_of(copy: Path) -> Iterator[bytes]:
@@ -134,19 +139,22 @@ def with_stand_ins(db: sqlite3.Connection, sql: str) -> sqlite3.Cursor:
                 db.create_function(missing[2], -1, lambda *_: 0, deterministic=True)
 
 
-def stored_tables(db: sqlite3.Connection) -> list[Any]:
-    """Return the names of the application's ordinary tables."""
-    sql = r"SELECT name FROM pragma_table_list WHERE type = 'table' AND name NOT LIKE 'sqlite\_%' ESCAPE '\'"
+def stored_tables(db: sqlite3.Connection) -> list[str]:
+    """Return the tables with the application's rows. Of a virtual table's shadow tables, those are not its indexes."""
+    sql = """SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage AND name NOT GLOB 'sqlite_*'
+        AND (name GLOB '*_content' OR name GLOB '*_docsize' OR name GLOB '*_rowid'
+            OR name NOT IN (SELECT name FROM pragma_table_list WHERE type = 'shadow'))"""
     return [name for (name,) in db.execute(sql) if type(name) is str]
 
 
-def _copy(db: sqlite3.Connection, copy: Path, progress: Progress) -> int:
-    """Copy the pages, and return the schema cookie. The copy is not flushed, because that would prolong the lock."""
+def _copy(db: sqlite3.Connection, path: Path, copy: Path, progress: Progress) -> None:
+    """Copy the pages. The copy is not flushed, because that would prolong the lock."""
     with app_file.transaction(db):
         cookie = app_file.schema_version(db)  # also pins the snapshot, or every commit would restart the copy
         page_size = db.execute("PRAGMA page_size").fetchone()[0]
-        if (size := Path(db.execute("PRAGMA database_list").fetchone()[2]).stat().st_size) > ATTACHMENT_BYTES:
+        if (size := path.stat().st_size) > ATTACHMENT_BYTES:
             raise UsageError(f"a file that syncs whole can have at most {ATTACHMENT_BYTES:,} bytes, not {size:,}")
+        counter = file_use.read_start(path, pages.CHANGE_COUNTER.stop)[pages.CHANGE_COUNTER]
         create_private(copy)
         with closing(sqlite3.connect(copy)) as target:
             target.executescript("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF")
@@ -155,11 +163,14 @@ def _copy(db: sqlite3.Connection, copy: Path, progress: Progress) -> int:
                 pages=_COPY_PAGES,
                 progress=lambda _, left, total: progress((total - left) * page_size, total * page_size),
             )
-    return cookie
+    with copy.open("r+b") as file:  # the backup API has replaced both fields
+        for field, value in ((pages.CHANGE_COUNTER, counter), (pages.SCHEMA_COOKIE, cookie.to_bytes(4, signed=True))):
+            file.seek(field.start)
+            file.write(value)
 
 
-def _check(db: sqlite3.Connection) -> Defect | bool:
-    """Return a database's defect, or else whether it has any rows. What only the application can check is no damage."""
+def _check(db: sqlite3.Connection) -> Defect | None:
+    """Return a database's defect, if any. What only the application can check is no damage."""
     is_parsed = True
     try:
         app_file.load_schema(db)
@@ -180,10 +191,15 @@ def _check(db: sqlite3.Connection) -> Defect | bool:
     except sqlite3.OperationalError as error:
         if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_ERROR:
             raise
-    with suppress(sqlite3.OperationalError):  # a table that cannot be read here may have rows
-        queries = (f"SELECT 1 FROM {quote(name)} LIMIT 1" for name in stored_tables(db))  # noqa: S608
-        return not is_parsed or any(with_stand_ins(db, each).fetchone() for each in queries)
-    return True
+    return None
+
+
+def _count_rows(db: sqlite3.Connection, table: str) -> int:
+    sql = f"SELECT count(*) FROM (SELECT 1 FROM {quote(table)} LIMIT {_COUNTED_ROWS})"  # noqa: S608
+    try:
+        return int(with_stand_ins(db, sql).fetchone()[0])
+    except sqlite3.OperationalError:  # a table that cannot be read here may have rows
+        return 1
 
 
 def _is_damage(error: BaseException | None) -> bool:

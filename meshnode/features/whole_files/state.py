@@ -22,6 +22,18 @@ class Stamp(msgspec.Struct, frozen=True, array_like=True):
     wal: tuple[int, ...] = ()  # empty if it is missing or has no content
 
 
+class Identity(msgspec.Struct, frozen=True):
+    """Tells a file that SQLite has changed from one that was put in its place."""
+
+    birth: str = ""  # see `birth_of`
+    counter: int = 0  # the change counter in its header
+    is_wal: bool = False  # then most commits leave the counter as it is
+
+    def continues(self, earlier: Identity) -> bool:
+        has_advanced = self.counter > earlier.counter or (self.is_wal and self.counter == earlier.counter)
+        return bool(self.birth) and self.birth == earlier.birth and has_advanced
+
+
 class Defect(StrEnum):
     """Why a file cannot be a version."""
 
@@ -34,11 +46,12 @@ Reading: TypeAlias = Content | Defect
 
 
 class Installation(msgspec.Struct, frozen=True):
-    """A replacement that may or may not have happened. `draft` and `inode` are those of the new file."""
+    """A replacement that may or may not have happened. `draft`, `inode` and `identity` describe the new file."""
 
     version: Version
     draft: str
     inode: int
+    identity: Identity
     copy: str  # where the old file is kept, if anywhere
 
 
@@ -48,6 +61,8 @@ class FileState(msgspec.Struct, frozen=True, kw_only=True):
     base: Version | None = None
     reading: Reading = Defect.MISSING  # what the file held when it was last read
     stamp: Stamp | None = None  # while the file has this stamp, `reading` holds; None if it must be read again
+    identity: Identity = Identity()  # at the last reading
+    base_identity: Identity = Identity()  # when the file last had the base's content
     gives_way: bool = False  # the file is to be replaced, whatever it holds
     is_suspect: bool = False  # it has had a defect, so other content at its path may be an unrelated database
     is_confirmed: bool = False  # the user wants to sync what the next reading finds, even if it is suspect
@@ -83,15 +98,16 @@ def save(tx: Tx, file: WholeFile, state: FileState) -> None:
     meta.write(tx, file.state_key, msgspec.msgpack.encode(state))
 
 
-def with_reading(state: FileState, reading: Reading, stamp: Stamp | None) -> FileState:
+def with_reading(state: FileState, reading: Reading, stamp: Stamp | None, identity: Identity) -> FileState:
     """Return the state of a file that has just been read."""
     confirmed = reading.digest if state.is_confirmed and isinstance(reading, Content) else state.confirmed
-    return replace(state, reading=reading, stamp=stamp, is_confirmed=False, confirmed=confirmed)
+    return replace(state, reading=reading, stamp=stamp, identity=identity, is_confirmed=False, confirmed=confirmed)
 
 
 def at_version(state: FileState, version: Version) -> FileState:
     """Return the state of a file that has a version's content."""
-    return replace(state, base=version, reading=version.record.content, gives_way=False, is_suspect=False, confirmed="")
+    state = replace(state, base=version, base_identity=state.identity, reading=version.record.content)
+    return replace(state, gives_way=False, is_suspect=False, confirmed="")
 
 
 def recognized(state: FileState, graph: Graph) -> FileState:
@@ -113,10 +129,17 @@ def recognized(state: FileState, graph: Graph) -> FileState:
         return at_version(state, unseen[0])
     if reading.digest == state.confirmed:
         return replace(state, is_suspect=False)
-    if reading.looks_emptied(base.record.content):
+    if _looks_lost(reading, base.record.content, is_same_file=state.identity.continues(state.base_identity)):
         return replace(state, is_suspect=True)
     # An earlier version in place of a lost file is a backup. In a healthy file, it is the application's own change.
     return at_version(state, equal[0]) if equal and state.is_suspect else state
+
+
+def _looks_lost(content: Content, earlier: Content, *, is_same_file: bool) -> bool:
+    """Return whether a file has lost all its rows or, if it may be another file, half of those of one table."""
+    if is_same_file:
+        return earlier.has_rows and not content.has_rows
+    return any(2 * content.rows.get(table, 0) <= count for table, count in earlier.rows.items() if count)
 
 
 def next_step(state: FileState, graph: Graph) -> Step:

@@ -141,7 +141,9 @@ def _paused(known: FileState) -> _Assessment:
     if isinstance(known.reading, Defect):
         problem = defect_text(known.reading)
     elif known.reading.has_rows:
-        problem = f"it may be another database now, since it was lost or damaged, or has shrunk: {_TAKE_EITHER}"
+        problem = (
+            f"it may be another database now, since it was lost, or replaced by one with fewer rows: {_TAKE_EITHER}"
+        )
     else:
         problem = f"it has no rows any more: {_TAKE_EITHER}"
     return _Assessment(states.PAUSED, problem, question=Question.EXISTING)

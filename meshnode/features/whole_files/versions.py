@@ -21,6 +21,7 @@ from meshnode.model.blobs import Blob
 KEPT_VERSIONS: Final = 20
 MAX_BRANCHES: Final = 500  # per vector; a device whose base is on an older branch gets a conflict
 MAX_CHAIN: Final = 100  # rows; reading a chain holds a chunk of each in memory
+MAX_TABLES: Final = 500  # those of a file whose rows are counted
 ID_BYTES: Final = 6
 
 _MAX_COMPARED_HEADS: Final = 32  # bounds the search for redundant heads, which is quadratic
@@ -36,16 +37,11 @@ class Content(Struct, frozen=True):
     digest: Annotated[str, Meta(pattern=r"\A[0-9a-f]{64}\Z")]
     size: Annotated[int, Meta(ge=512, le=ATTACHMENT_BYTES)]
     page_size: Literal[512, 1024, 2048, 4096, 8192, 16384, 32768, 65536]
-    has_rows: bool
-    cookie: int | None = None  # the schema cookie; None with auto-vacuum, which shrinks a file without raising it
+    rows: Annotated[dict[str, int], Meta(max_length=MAX_TABLES)]  # a capped count, by a hash of the table's name
 
-    def looks_emptied(self, earlier: Content) -> bool:
-        """Return whether the file has lost all its rows, or seems to have been created anew.
-
-        SQLite shrinks a file only in a VACUUM, which raises the cookie.
-        """
-        was_not_vacuumed = self.cookie is not None and earlier.cookie is not None and self.cookie <= earlier.cookie
-        return (earlier.has_rows and not self.has_rows) or (2 * self.size <= earlier.size and was_not_vacuumed)
+    @property
+    def has_rows(self) -> bool:
+        return any(self.rows.values())
 
 
 class Record(Struct, frozen=True, kw_only=True):

@@ -67,6 +67,40 @@ async def test_a_small_new_database_in_place_of_a_large_one_pauses(pair):
     await a.reaches("up to date")
 
 
+SEEDED = "CREATE TABLE note(body); CREATE TABLE setting(value); INSERT INTO setting VALUES " + ", ".join(["(0)"] * 50)
+TWELVE = "".join(f"INSERT INTO note VALUES ('{number}');" for number in range(12))
+
+
+@pytest.mark.parametrize("device", ["author", "receiver"])
+@pytest.mark.parametrize(("mode", "loss"), [("delete", "removed"), ("wal", "removed"), ("delete", "truncated")])
+async def test_a_lost_file_that_the_application_recreates_at_once_pauses(mesh, tmp_path, mode, loss, device):
+    start = f"PRAGMA journal_mode = {mode}; {SEEDED};"
+    devices = await sharing(mesh, tmp_path, start + TWELVE)
+    here, other = devices if device == "author" else devices[::-1]
+    size = here.path.stat().st_size
+    await here.node.close()
+    here.path.unlink() if loss == "removed" else here.path.write_bytes(b"")
+    here.do(f"{start} INSERT INTO note VALUES ('x')")
+    assert here.path.stat().st_size == size
+    here.node = await mesh.restart(here.node)
+    assert not (await here.node.wait(timeout_s=0.3)).complete
+    assert "another database" in (await here.reaches("paused")).problem
+    assert (len(other.notes), len(await here.versions())) == (12, 1)
+
+
+@pytest.mark.parametrize("mode", ["delete", "wal"])
+async def test_deleting_most_rows_and_saving_by_rename_need_no_answer(mesh, tmp_path, mode):
+    a, b = await sharing(mesh, tmp_path, f"PRAGMA journal_mode = {mode}; {SEEDED}; {TWELVE}")
+    b.do("DELETE FROM note WHERE rowid > 5")
+    await sync(b, a)
+    b.do(f"DELETE FROM note WHERE rowid = 5; VACUUM INTO '{b.path}.new'")
+    os.replace(f"{b.path}.new", b.path)
+    await sync(b, a)
+    b.do("DELETE FROM note WHERE rowid > 1; VACUUM")
+    await sync(b, a)
+    assert a.notes == ["0"]
+
+
 @pytest.mark.slow
 async def test_a_file_that_is_released_during_a_wait_stops_syncing(mesh, pair):
     a, b = pair

@@ -25,8 +25,8 @@ BLOB = Blob(bytes(32), 4096)
 IDS = (f"{number:012x}" for number in count())
 
 
-def content(text, has_rows=True):
-    return Content(text.encode().hex().ljust(64, "0"), 4096, 4096, has_rows)
+def content(text):
+    return Content(text.encode().hex().ljust(64, "0"), 4096, 4096, {"table": 1})
 
 
 def version(text, *parents, overruling=(), branch=None, builds_on=None):
@@ -188,11 +188,11 @@ def test_deltas_rebuild_files_that_grow_and_shrink(seed, monkeypatch):
         kept = (old[at * 512 :][:512] if chance.random() < 0.8 else b"" for at in range(chance.randint(1, 20)))
         new = b"".join(page or chance.randbytes(512) for page in kept)
         deltas.append(chunks(b"".join(pages.delta(chunks(old), chunks(new), 512))))
-        assert b"".join(pages.patched_untrusted(chunks(snapshot), deltas, Content("", len(new), 512, True))) == new
+        assert b"".join(pages.patched_untrusted(chunks(snapshot), deltas, Content("", len(new), 512, {}))) == new
         old = new
 
 
 @pytest.mark.parametrize("delta", [bytes(100), 2 * bytes(516)], ids=["cut off", "repeated page"])
 def test_a_malformed_delta_is_refused(delta):
     with pytest.raises(CodecError):
-        list(pages.patched_untrusted([bytes(1024)], [[delta]], Content("", 1024, 512, True)))
+        list(pages.patched_untrusted([bytes(1024)], [[delta]], Content("", 1024, 512, {})))
