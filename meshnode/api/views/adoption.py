@@ -28,6 +28,7 @@ class AdoptedView(Struct, frozen=True, kw_only=True):
     folders: list[str] = []  # the application's files, which need a file-sync tool
     ignore: list[str] = []  # the lines that keep such a tool off the database
     whole: bool = False  # the file syncs as a unit, so no tables are listed
+    mesh_file_name: str = ""  # the name of the whole file that the mesh already has under this schema
 
 
 class ReleasedView(Struct, frozen=True, kw_only=True):

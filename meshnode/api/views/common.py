@@ -184,13 +184,15 @@ class AvailableDatabaseView(View, frozen=True, kw_only=True):
     schema: str = "main"
     profile: str = ""  # the name of its application profile
     whole: bool = False  # it syncs as a unit, so its tables are unknown
+    file_name: str = ""  # of a whole file, on the device that wrote its newest version
 
     @property
     def description(self) -> str:
         """Which devices sync what, as a sentence without its full stop."""
         devices = f"{_first_names(self.devices)} {'syncs' if len(self.devices) == 1 else 'sync'}"
         if self.whole:
-            return f"{devices} a whole database under the name {self.schema}"
+            database = f"the whole database {self.file_name!r}" if self.file_name else "a whole database"
+            return f"{devices} {database} under the name {self.schema}"
         database = f"the {self.profile} database" if self.profile else "a database"
         return f"{devices} {database} with the table{'s' if len(self.tables) > 1 else ''} {_first_names(self.tables)}"
 

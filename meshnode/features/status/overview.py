@@ -78,7 +78,11 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
         publishing=may_publish(tx, incarnation) and move_marker is None,
         moved="" if move_marker is None else moved_text(move_marker),
         notices=row_queries.notice_views(tx),
-        warnings=[*filter(None, [clock]), *membership_warnings(home, mesh.membership, site)],
+        warnings=[
+            *filter(None, [clock]),
+            *membership_warnings(home, mesh.membership, site),
+            *whole_status.warnings(tx),
+        ],
         clock_warning=clock,
         available=[*available_databases(mesh), *whole_status.available_files(tx, mesh.membership)],
         catching_up=catch_up_views(mesh),

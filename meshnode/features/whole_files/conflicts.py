@@ -126,7 +126,7 @@ class FileConflict:
         )
         sides = [
             CardSide(
-                heading=f"Changed on {self.devices(side)}",
+                heading=f"Changed on {self._origin(side)}",
                 written_ms=side[0].record.time_ms,
                 shown=side is self.own_side,
                 note=f"Version {side[0].id}, {pluralize(side[0].record.content.size, 'byte')}",
@@ -153,11 +153,18 @@ class FileConflict:
         )
 
     def _summary(self) -> str:
-        changes = (f"on {self.devices(side)} at {time_text(side[0].record.time_ms)}" for side in self.sides[:_LISTED])
+        changes = (f"on {self._origin(side)} at {time_text(side[0].record.time_ms)}" for side in self.sides[:_LISTED])
         tables = differing_tables(self._tx, self.table.graph, [side[0] for side in self.sides])
         more = f" and {len(tables) - _LISTED:,} more" if len(tables) > _LISTED else ""
         differ = f" Tables that differ: {', '.join(tables[:_LISTED])}{more}." if tables else ""
+        if self.sides[0][0].record.content.is_unrelated_to(self.sides[1][0].record.content):
+            differ = " They have no table in common: if they are different databases, give each its own --schema."
         return f"The file was changed {' and '.join(changes)}. Each device keeps its own until you choose one.{differ}"
+
+    def _origin(self, side: Side) -> str:
+        """Name the authors of a side, and their file if the sides' files have different names."""
+        names_differ = len({each[0].record.file_name for each in self.sides}) > 1
+        return self.devices(side) + (f" (in {quoted(side[0].record.file_name)})" if names_differ else "")
 
     def _sides_by(self, site: bytes) -> list[Side]:
         return [side for side in self.sides if any(each.site == site for each in side)]

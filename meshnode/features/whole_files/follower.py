@@ -198,7 +198,8 @@ class Follower:
             parents, last = graph.parents_for(base), self._last_own
             extends = last is not None and any(each.name == last.name or each.descends_from(last) for each in parents)
             branch = last.record.branch if last is not None and extends else writing.new_id(context)
-            return successor(parents, content, branch, max(written_ms, 0))
+            name = self.path.name.encode(errors="replace").decode()  # a file's name need not be valid Unicode
+            return replace(successor(parents, content, branch, max(written_ms, 0)), file_name=name)
 
         def add(context: Context, tx: Tx) -> FileState:
             record = replace(describe(context), builds_on=builds_on)
@@ -259,16 +260,17 @@ class Follower:
             # On macOS, backdating the draft has changed its birth time.
             birth = await asyncio.to_thread(birth_of, self.path) if stamp else installation.identity.birth
             identity = replace(installation.identity, birth=birth)
-            finished = replace(finished, identity=identity, copy=installation.copy or finished.copy)
+            finished = replace(finished, identity=identity)
+            if installation.copy:
+                warning = status.unrelated_warning(f"the earlier {self.path}", finished.reading, installation.version)
+                finished = replace(finished, copy=installation.copy, warning=warning)
             finished = state.at_version(finished, installation.version)
 
         def record(context: Context, tx: Tx) -> None:
             state.save(tx, self.file, finished)
             if is_done and installation.copy:
-                text = (
-                    f"{self.path} was replaced with the mesh's version, and what it held is kept in {installation.copy}"
-                )
-                context.record_notice(tx, "replaced", None, text)
+                text = f"{self.path} was replaced with the mesh's version, and what it held is kept in {finished.copy}"
+                context.record_notice(tx, "replaced", None, "; ".join(filter(None, (finished.warning, text))))
 
         await self._runtime.storage.transact(record)
         self._state = finished

@@ -26,7 +26,8 @@ from meshnode.features.adoption.file.nearby_files import file_sync_tool, ignore_
 from meshnode.features.retention.maintenance import log_deferred
 from meshnode.features.whole_files import snapshots, state, status, storing, version_table, writing
 from meshnode.features.whole_files.follower import Follower
-from meshnode.features.whole_files.state import Defect, FileState
+from meshnode.features.whole_files.state import Defect, FileState, Reading
+from meshnode.features.whole_files.versions import Graph
 from meshnode.home.database_file import is_encrypted
 from meshnode.home.output_file import database_files, state_files
 from meshnode.home.temp_folders import scratch_folder
@@ -68,13 +69,16 @@ class WholeFileService:
         if known is not None and schema not in (None, known.schema):
             raise UsageError(f"{path} syncs as {quoted(known.schema)}: release it before giving it another name")
         spec = TableSpec(known.schema if known else schema or "main", TABLE, version_table.KEY, version_table.COLUMNS)
+        reading: Reading = Defect.MISSING
         if known is None:
             await runtime.storage.read(partial(self._check_name, spec=spec, path=path))
-            await asyncio.to_thread(self._check_file, path, gives_way=existing in _GIVING_WAY)
-        view = await asyncio.to_thread(_preview, path)
+            reading = await asyncio.to_thread(self._check_file, path)
+        if reading is Defect.DAMAGED and existing not in _GIVING_WAY:
+            raise StoreError(f"{path} cannot be adopted: it is damaged (see `PRAGMA integrity_check`)")
+        graph = (await runtime.storage.read(partial(version_table.read, schema=spec.schema))).graph
+        view = await asyncio.to_thread(_preview, path, reading, graph)
         if dry_run:
-            table = await runtime.storage.read(partial(version_table.read, schema=spec.schema))
-            is_undecided = table.graph.heads and not (known or existing) and snapshots.stamp_of(path).database
+            is_undecided = graph.heads and not (known or existing) and snapshots.stamp_of(path).database
             return replace(view, dry_run=True, question="existing" if is_undecided else "")
         if known is None:
             await asyncio.to_thread(path.parent.mkdir, parents=True, exist_ok=True)
@@ -206,8 +210,8 @@ class WholeFileService:
         if is_alone and not path.exists():
             raise NotFoundError(f"there is no database {path}, and no other device to get it from")
 
-    def _check_file(self, path: Path, *, gives_way: bool) -> None:
-        """Raise unless the path has an intact database, an empty file or nothing. This blocks."""
+    def _check_file(self, path: Path) -> Reading:
+        """Return what a path holds, or raise if it cannot sync whole. This blocks."""
         home = self._runtime.home
         if self._runtime.storage.file.key is not None:
             raise UsageError("a node whose own database is encrypted cannot adopt a file, since it keeps plain copies")
@@ -215,19 +219,18 @@ class WholeFileService:
         if path.resolve() in map(Path.resolve, own):
             raise UsageError(f"{path} is one of the node's own files, and cannot sync whole")
         if not path.exists():
-            return
+            return Defect.MISSING
         if is_encrypted(path):
             raise UsageError(f"{path} is encrypted or is not a database, and cannot be adopted")
         if not os.access(path.resolve().parent, os.W_OK):
             raise StoreError(f"{path} cannot be adopted: its folder is read-only")
-        # A locked file is checked once the application lets go of it.
         with scratch_folder(home.path) as folder, suppress(BusyError):
-            if not gives_way and snapshots.take(path, folder / "copy", lambda *_: None) is Defect.DAMAGED:
-                raise StoreError(f"{path} cannot be adopted: it is damaged (see `PRAGMA integrity_check`)")
+            return snapshots.take(path, folder / "copy", lambda *_: None)
+        return Defect.MISSING  # a locked file is checked once the application lets go of it
 
 
-def _preview(path: Path) -> AdoptedView:
-    warnings = []
+def _preview(path: Path, reading: Reading, graph: Graph) -> AdoptedView:
+    warnings = [text for head in graph.heads[:1] if (text := status.unrelated_warning(str(path), reading, head))]
     if found := file_sync_tool(path):
         warnings.append(
             f"{found[0]} seems to sync {found[1]}, and two tools that sync one database can corrupt it: have it ignore "
@@ -235,7 +238,13 @@ def _preview(path: Path) -> AdoptedView:
         )
     is_exposed = os.name == "posix" and path.exists() and bool(path.stat().st_mode & (stat.S_IRGRP | stat.S_IROTH))
     return AdoptedView(
-        database=str(path), tables=[], signed=0, whole=True, warnings=warnings, readable_by_others=is_exposed
+        database=str(path),
+        tables=[],
+        signed=0,
+        whole=True,
+        warnings=warnings,
+        readable_by_others=is_exposed,
+        mesh_file_name=graph.file_name,
     )
 
 

@@ -69,6 +69,7 @@ class FileState(msgspec.Struct, frozen=True, kw_only=True):
     confirmed: str = ""  # the digest of that reading
     installing: Installation | None = None
     copy: str = ""  # the latest copy in `before-adopt`
+    warning: str = ""  # that this copy seems to be another application's database
     error: str = ""  # why the last round failed
     wait: Wait = Wait.NONE  # what ends that error, if it ends without the user
 

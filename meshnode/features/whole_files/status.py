@@ -11,8 +11,9 @@ from meshnode.api import states
 from meshnode.api.views.common import AdoptedFileView, AvailableDatabaseView
 from meshnode.features.whole_files import state, version_table
 from meshnode.features.whole_files.snapshots import stamp_of
-from meshnode.features.whole_files.state import Defect, FileState, Step
+from meshnode.features.whole_files.state import Defect, FileState, Reading, Step
 from meshnode.features.whole_files.version_table import VersionTable, device_names
+from meshnode.features.whole_files.versions import Version
 from meshnode.model.formatting import quoted
 from meshnode.model.membership import Membership
 from meshnode.model.record import READER
@@ -86,7 +87,13 @@ def available_files(tx: Tx, membership: Membership) -> list[AvailableDatabaseVie
     tables = [each for each in version_table.read_all(tx) if each.schema not in own]
     names = device_names(tx, membership) if tables else {}
     return [
-        AvailableDatabaseView(tables=[], devices=sorted(names[site] for site in sites), schema=each.schema, whole=True)
+        AvailableDatabaseView(
+            tables=[],
+            devices=sorted(names[site] for site in sites),
+            schema=each.schema,
+            whole=True,
+            file_name=each.graph.file_name,
+        )
         for each in tables
         if (sites := each.active_devices(membership))
     ]
@@ -102,6 +109,22 @@ def mixed_modes(tx: Tx, membership: Membership, schema: str) -> str:
                 "release one of them, or choose another name with --schema"
             )
     return ""
+
+
+def unrelated_warning(file: str, reading: Reading, version: Version) -> str:
+    """Return a warning if a file and a version seem to belong to different applications, or else ""."""
+    if isinstance(reading, Defect) or not reading.is_unrelated_to(version.record.content):
+        return ""
+    return (
+        f"{file} has no table in common with {quoted(version.record.file_name)}, which syncs under the same schema. "
+        "If they are different databases, release it, put back any copy from before-adopt, and adopt it with --schema"
+    )
+
+
+def warnings(tx: Tx) -> list[str]:
+    """Return the warnings about replaced files, for as long as their copies exist."""
+    known = (state.load(tx, file) for file in whole_files.read_all(tx))
+    return [each.warning for each in known if each.warning and Path(each.copy).exists()]
 
 
 def defect_text(defect: Defect) -> str:

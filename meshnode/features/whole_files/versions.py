@@ -43,6 +43,10 @@ class Content(Struct, frozen=True):
     def has_rows(self) -> bool:
         return any(self.rows.values())
 
+    def is_unrelated_to(self, other: Content) -> bool:
+        """Return whether both have tables, and none in common."""
+        return bool(self.rows and other.rows) and self.rows.keys().isdisjoint(other.rows)
+
 
 class Record(Struct, frozen=True, kw_only=True):
     """A version as its author describes it. The vectors give the highest number on each branch."""
@@ -52,6 +56,7 @@ class Record(Struct, frozen=True, kw_only=True):
     number: Number  # above those of all the versions that it supersedes
     time_ms: Annotated[int, Meta(ge=0, le=2**53)]  # when the application last wrote the file
     content: Content
+    file_name: Annotated[str, Meta(max_length=255)] = ""  # on its author's device, for display only
     parent: Id | None = None
     ancestors: Vector = {}
     overruled: Vector = {}
@@ -134,6 +139,11 @@ class Graph:
     def current(self) -> Version | None:
         """The version that every file should have, or None if there is none yet, or a conflict."""
         return self.sides[0][0] if len(self.sides) == 1 else None
+
+    @property
+    def file_name(self) -> str:
+        """The name that the file had where the newest version was written."""
+        return self.versions[0].record.file_name if self.versions else ""
 
     def is_superseded(self, version: Version) -> bool:
         return _includes(self._superseded, version)

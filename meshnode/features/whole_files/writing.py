@@ -55,7 +55,8 @@ def repeat_version(
     """Add a version with the content that a chain gives. No page is stored or sent."""
     source = next(each for each in reversed(chain) if each.blob is not None)
     record = successor(parents, source.record.content, new_id(context), context.env.wall_ms(), overruling=overruling)
-    return add_version(context, tx, schema, replace(record, builds_on=source.id), None)
+    record = replace(record, builds_on=source.id, file_name=source.record.file_name)
+    return add_version(context, tx, schema, record, None)
 
 
 def set_device(context: Context, tx: Tx, schema: str, *, syncs: bool) -> None:

@@ -171,7 +171,7 @@ def test_a_whole_file_is_adopted_decided_and_brought_back(desk, lap, page, tmp_p
     theirs, ours = write(tmp_path / "desk.db", MUSIC + BLUE), write(tmp_path / "lap.db", MUSIC + RED)
     share(desk, theirs, whole=True)
     page.goto(lap.origin + "/databases")
-    expect(page.locator("#available")).to_contain_text("desk syncs a whole database")
+    expect(page.locator("#available")).to_contain_text("desk syncs the whole database")
     page.get_by_label("Sync the whole file").check()
     preview(page, ours)
     check_layout(page)

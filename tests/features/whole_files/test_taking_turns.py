@@ -129,7 +129,7 @@ async def test_existing_files(mesh, tmp_path):
 
     await b.node.release_file()
     b.add("while released")
-    assert (await b.node.status()).available[0].description == "a syncs a whole database under the name main"
+    assert (await b.node.status()).available[0].description == "a syncs the whole database 'app.db' under the name main"
     assert (await b.adopt(dry_run=True)).question == "existing"
     await b.adopt()
     await a.conflict()
@@ -185,6 +185,35 @@ async def test_old_versions_are_freed_everywhere_and_late_devices_catch_up(mesh,
     for device in (a, b, relay, late):
         await eventually(lambda device=device: has_freed(device))
         assert (await device.node.check()).count == 0
+
+
+@pytest.mark.parametrize("is_known", [True, False], ids=["version has arrived", "version arrives later"])
+async def test_replacing_the_file_of_another_application_warns(mesh, tmp_path, is_known):
+    a, b = map(Device, mesh, (tmp_path / "bookmarks.db", tmp_path / "repo.fossil"))
+    a.do(SCHEMA), b.do("CREATE TABLE blob(content); INSERT INTO blob VALUES (1)")
+    if is_known:
+        await a.adopt()
+        await mesh.wait_synced()
+    for dry_run in (True, False):
+        view = await b.adopt(existing="replace", dry_run=dry_run)
+        assert view.mesh_file_name == ("bookmarks.db" if is_known else "")
+        assert any("no table in common with 'bookmarks.db'" in each for each in view.warnings) == is_known
+    await a.adopt()
+    await sync(a, b)
+    assert "no table in common with 'bookmarks.db'" in (await b.node.notices(kind="replaced"))[0].sample
+    assert any("no table in common" in each and "--schema" in each for each in (await b.node.status()).warnings)
+
+
+async def test_a_conflict_names_files_whose_names_differ(mesh, tmp_path):
+    a, b = map(Device, mesh, (tmp_path / "bookmarks.db", tmp_path / "repo.fossil"))
+    a.do(SCHEMA), b.do("CREATE TABLE blob(content)")
+    await a.adopt(), await b.adopt()
+    card = await a.conflict()
+    assert {side.heading for side in card.sides} == {
+        "Changed on a (in 'bookmarks.db')",
+        "Changed on b (in 'repo.fossil')",
+    }
+    assert "no table in common" in card.summary
 
 
 @pytest.mark.slow

@@ -278,6 +278,8 @@ async def _adopt(node: Operations, options: argparse.Namespace, references: dict
 def _print_whole(view: AdoptedView) -> None:
     verb = "Would sync" if view.dry_run else "Adopted" if view.waiting else "Syncing"
     print(f"{verb} {printable(view.database)} as a whole file. Nothing is added to it.")
+    if view.mesh_file_name:
+        print(f"It syncs with the mesh's file {printable(quoted(view.mesh_file_name))}.")
     print("Use it on one device at a time: `meshnode status` says when you may open it here.")
     if view.dry_run and view.question:
         print("The mesh has a version already. Without `--existing replace`, a file that differs is a conflict.")
