@@ -16,6 +16,7 @@ from meshnode.features.replication import sync_status
 from meshnode.features.replication.mesh import FolderInbox, Mesh
 from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, peer_views, wait_result
 from meshnode.features.replication.row_check import RowCheck
+from meshnode.features.status.overview import with_causes
 from meshnode.home.config import DISABLED
 from meshnode.model.ancestry import Periods
 from meshnode.model.scope import Scope
@@ -230,7 +231,9 @@ class ReplicationService:
 
     async def _sync_files(self, seconds: float) -> dict[str, str]:
         """Sync the adopted files of both modes with the store. Return why a file is not current, by path."""
-        return await self._runtime.files.flush(seconds) | await self._runtime.sync_whole_files(seconds)
+        runtime = self._runtime
+        reasons = await runtime.files.flush(seconds) | await runtime.sync_whole_files(seconds)
+        return await runtime.storage.read(lambda tx: with_causes(tx, runtime, reasons)) if reasons else {}
 
     async def _check_delivery(
         self, *, live_only: bool, only: bytes | None, require_contact: bool

@@ -7,6 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from meshnode import __version__
+from meshnode.api import states
 from meshnode.api.views.common import AdoptedFileView, ConflictCounts, PeerView, Status, WaitResult
 from meshnode.engine.core.publish_guard import may_publish
 from meshnode.features.adoption.available import available_databases
@@ -117,11 +118,25 @@ def with_schema_report(mesh: MeshSnapshot, home: Home, result: WaitResult) -> Wa
 def unfinished_files(tx: Tx, runtime: Runtime) -> dict[str, str]:
     """Return why each adopted file of a stopped node is not current, by path."""
     home = runtime.home.path
-    return unfinished_work(tx, home) | whole_status.unfinished_work(tx, home, runtime.membership(tx))
+    reasons = unfinished_work(tx, home) | whole_status.unfinished_work(tx, home, runtime.membership(tx))
+    return with_causes(tx, runtime, reasons)
+
+
+def with_causes(tx: Tx, runtime: Runtime, reasons: dict[str, str]) -> dict[str, str]:
+    """Replace the reason why a file is not current, if the cause is that other devices sync it whole."""
+    causes = whole_status.forgotten_whole(tx, runtime.home.path, runtime.membership(tx))
+    return {path: causes.get(path, reason) for path, reason in reasons.items()}
 
 
 def _all_files(mesh: MeshSnapshot, home: Home) -> list[AdoptedFileView]:
-    return [*file_views(mesh.tx, home.path), *whole_status.file_views(mesh.tx, home.path, mesh.membership)]
+    causes = whole_status.forgotten_whole(mesh.tx, home.path, mesh.membership)
+    by_rows = (
+        replace(each, state=states.PAUSED, problem=causes[each.database], question="", waits_for="")
+        if each.problem and each.database in causes
+        else each
+        for each in file_views(mesh.tx, home.path)
+    )
+    return [*by_rows, *whole_status.file_views(mesh.tx, home.path, mesh.membership)]
 
 
 def _unresolved(tx: Tx) -> ConflictCounts:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -20,7 +21,7 @@ from meshnode.model.record import READER
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import whole_files
+from meshnode.store.tables import adopted_files, whole_files
 from meshnode.store.tables.adopted_files import Question, Wait
 from meshnode.store.tables.whole_files import WholeFile
 
@@ -97,6 +98,17 @@ def available_files(tx: Tx, membership: Membership) -> list[AvailableDatabaseVie
         for each in tables
         if (sites := each.active_devices(membership))
     ]
+
+
+def forgotten_whole(tx: Tx, home: Path, membership: Membership) -> dict[str, str]:
+    """Return what to do about each file that is adopted by rows under a name that others sync whole, by path."""
+    available = {each.schema: each for each in available_files(tx, membership)}
+    return {
+        str(home / file.path): f"{found.description}, but this file was adopted without --whole: release it, then run "
+        f"`meshnode adopt FILE --schema {shlex.quote(found.schema)} --whole --existing replace`"
+        for file in adopted_files.read_all(tx)
+        if (found := available.get(file.options.schema))
+    }
 
 
 def mixed_modes(tx: Tx, membership: Membership, schema: str) -> str:
