@@ -516,7 +516,8 @@ class Operations:
         """Yield conflicts that are recorded or updated after the change `since`, or from now on.
 
         Updates in quick succession are reported once, with the latest state. A conflict between origins is reported
-        only once it is resolved. Ends when the node closes.
+        only once it is resolved. Conflicts of whole files are not reported: `conflicts` lists them. Ends when the node
+        closes.
         """
 
     @operation("conflicts", raises=(NotFoundError, RegistrationError, MembershipError, IdentityError))

@@ -46,7 +46,7 @@ class RowHistory(Struct, frozen=True, kw_only=True):
 class ChangedRow(Struct, frozen=True, kw_only=True):
     """A row that a transaction wrote."""
 
-    table: str
+    table: str  # empty for a whole file
     key: Values
     label: str  # a readable value of the row, or else its key
     action: str  # "insert", "update" or "delete", or "version" for a whole file

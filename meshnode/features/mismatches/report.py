@@ -29,6 +29,7 @@ from meshnode.store.log import held, schema_records
 from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
 from meshnode.store.tables import pending_rows, queries
 from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.whole_files import TABLE as VERSION_TABLE
 from meshnode.wire.frames import FEATURE_SCHEMA
 
 MISMATCHES_SHOWN: Final = 100  # in a status or the result of `wait`
@@ -110,6 +111,8 @@ def _mismatches_with(
         ours, theirs = all_ours.get(name), all_theirs.get(respelled.get(name, name))
         sides = [each for each in (ours, theirs) if each is not None]
         report = MismatchBuilder(name, site_text(site), mesh.name_of(site), adopted=any(each.file for each in sides))
+        if theirs is None and sides[0].table == VERSION_TABLE and not mesh.peer_states.get(site, PeerState()).linked:
+            continue  # the member adds it by itself once it connects
         if name in respelled and theirs is not None and not theirs.removed:
             found = [_case_mismatch(report, respelled[name])]
         elif ours is None or theirs is None or ours.removed or theirs.removed:

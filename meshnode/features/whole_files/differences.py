@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
@@ -55,7 +56,11 @@ def _table_digests(source: _Source) -> dict[str, bytes] | None:
             db.execute("PRAGMA trusted_schema = OFF")
             db.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, _MAX_BYTES)
             db.set_progress_handler(lambda: True, _MAX_STEPS)
-            return {name: _table_digest(db, name) for name in snapshots.stored_tables(db)}
+            shadows = {name for (name,) in db.execute("SELECT name FROM pragma_table_list WHERE type = 'shadow'")}
+            digests = defaultdict[str, bytes](bytes)
+            for name in snapshots.stored_tables(db):  # a shadow table is named after its virtual table
+                digests[name.rpartition("_")[0] if name in shadows else name] += _table_digest(db, name)
+            return digests
     except (MeshError, sqlite3.Error):
         return None
 

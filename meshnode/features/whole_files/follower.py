@@ -26,7 +26,6 @@ from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.blobs import Blob
 from meshnode.model.hlc import Hlc
 from meshnode.model.membership import Membership
-from meshnode.model.site import site_text
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import CLOSED_MESSAGE, wall_ms
 from meshnode.store.blobs import content as blobs
@@ -154,8 +153,8 @@ class Follower:
         if mixed or not table.is_usable:
             raise StoreError(mixed or table.problem)
         graph, base, is_writer = table.graph, self._state.base, may_write(context)
-        if is_writer and site_text(context.site) not in table.devices:
-            await writing.write(runtime, partial(writing.set_device, schema=schema, syncs=True))
+        if is_writer and context.site not in table.devices.values():
+            await writing.write(runtime, partial(writing.add_device, schema=schema))
         is_revoked = base is not None and _is_revoked(base, context.membership) and bool(graph.heads)
         await self._save(FileState(gives_way=True) if is_revoked else state.recognized(self._state, graph))
         return graph, is_writer

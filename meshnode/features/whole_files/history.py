@@ -8,7 +8,6 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from meshnode.api.views.common import table_text
 from meshnode.api.views.history import CellChange, ChangedRow, RevertedRow, RevertReport, TransactionView
 from meshnode.codec import cbor
 from meshnode.features.whole_files import version_table
@@ -25,6 +24,8 @@ from meshnode.store.tables import whole_files
 from meshnode.store.tables.whole_files import TABLE
 
 CHANGED_SINCE: Final = "it has changed since the preview"
+
+_CAUSES: Final = {"edit": "edit of", "revert": "revert of", "decision": "decision on"}
 
 
 class FileRevert(NamedTuple):
@@ -45,7 +46,8 @@ def version_views(tx: Tx, membership: Membership) -> list[TransactionView]:
         name = _file_name(tx, table.schema)
         for version in _listed(table):
             size = pluralize(version.record.content.size, "byte")
-            row = ChangedRow(table=table.text, key={"id": version.id}, label=f"{name}, {size}", action="version")
+            label = f"{_CAUSES[version.record.cause]} {name}, {size}"
+            row = ChangedRow(table="", key={"id": version.id}, label=label, action="version")
             views.append(
                 TransactionView(
                     id=version.id,
@@ -131,9 +133,7 @@ def _plan(tx: Tx, table: VersionTable, target: Version | None, previewed: int | 
 
 
 def _reported(revert: FileRevert) -> RevertedRow | None:
-    row = RevertedRow(
-        key={"file": revert.name}, action="skip", reason=revert.reason, table=table_text(revert.schema, TABLE)
-    )
+    row = RevertedRow(key={"file": revert.name}, action="skip", reason=revert.reason)
     if revert.target is None or revert.current is None:
         return row if revert.reason else None
     return replace(

@@ -69,12 +69,14 @@ class WholeFileService:
         if known is not None and schema not in (None, known.schema):
             raise UsageError(f"{path} syncs as {quoted(known.schema)}: release it before giving it another name")
         spec = TableSpec(known.schema if known else schema or "main", TABLE, version_table.KEY, version_table.COLUMNS)
-        reading: Reading = Defect.MISSING
         if known is None:
             await runtime.storage.read(partial(self._check_name, spec=spec, path=path))
-            reading = await asyncio.to_thread(self._check_file, path)
+            await asyncio.to_thread(self._check_file, path)
+        reading = await asyncio.to_thread(_read, runtime.home.path, path) if existing or not known else None
         if reading is Defect.DAMAGED and existing not in _GIVING_WAY:
             raise StoreError(f"{path} cannot be adopted: it is damaged (see `PRAGMA integrity_check`)")
+        if known and existing == "edited" and isinstance(reading, Defect):
+            raise StoreError(f"{path} cannot be sent, because {status.defect_text(reading)}")
         graph = (await runtime.storage.read(partial(version_table.read, schema=spec.schema))).graph
         view = await asyncio.to_thread(_preview, path, reading, graph)
         if dry_run:
@@ -90,15 +92,17 @@ class WholeFileService:
         await (await self._follower(file)).sync()
         now = await self._view(file)
         waiting = now.problem if now.state != states.UP_TO_DATE else ""
-        return replace(view, waiting=waiting, question=now.question, backup=now.backup if existing else "")
+        return replace(
+            view, waiting=waiting, question=now.question, backup=now.backup if existing in _GIVING_WAY else ""
+        )
 
     async def release(self, file: WholeFile) -> ReleasedView:
         """Take a last version if possible, and stop. The file is left as it is, and the mesh keeps its versions."""
 
         def forget(context: Context, tx: Tx) -> None:
             whole_files.remove(tx, file)
-            if may_write(context) and version_table.read(tx, file.schema).devices:
-                writing.set_device(context, tx, file.schema, syncs=False)
+            if may_write(context):
+                writing.remove_device(context, tx, file.schema)
 
         follower = await self._follower(file)
         await follower.sync()
@@ -212,8 +216,8 @@ class WholeFileService:
         if is_alone and not path.exists():
             raise NotFoundError(f"there is no database {path}, and no other device to get it from")
 
-    def _check_file(self, path: Path) -> Reading:
-        """Return what a path holds, or raise if it cannot sync whole. This blocks."""
+    def _check_file(self, path: Path) -> None:
+        """Raise if a path cannot sync whole. This blocks."""
         home = self._runtime.home
         if self._runtime.storage.file.key is not None:
             raise UsageError("a node whose own database is encrypted cannot adopt a file, since it keeps plain copies")
@@ -221,17 +225,21 @@ class WholeFileService:
         if path.resolve() in map(Path.resolve, own):
             raise UsageError(f"{path} is one of the node's own files, and cannot sync whole")
         if not path.exists():
-            return Defect.MISSING
+            return
         if is_encrypted(path):
             raise UsageError(f"{path} is encrypted or is not a database, and cannot be adopted")
         if not os.access(path.resolve().parent, os.W_OK):
             raise StoreError(f"{path} cannot be adopted: its folder is read-only")
-        with scratch_folder(home.path) as folder, suppress(BusyError):
-            return snapshots.take(path, folder / "copy", lambda *_: None)
-        return Defect.MISSING  # a locked file is checked once the application lets go of it
 
 
-def _preview(path: Path, reading: Reading, graph: Graph) -> AdoptedView:
+def _read(home: Path, path: Path) -> Reading | None:
+    """Return what a file holds, or None if it is locked. Then it is checked once the application lets go of it."""
+    with scratch_folder(home) as folder, suppress(BusyError):
+        return snapshots.take(path, folder / "copy", lambda *_: None)
+    return None
+
+
+def _preview(path: Path, reading: Reading | None, graph: Graph) -> AdoptedView:
     warnings = [text for head in graph.heads[:1] if (text := status.unrelated_warning(str(path), reading, head))]
     if found := file_sync_tool(path):
         warnings.append(

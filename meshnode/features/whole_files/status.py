@@ -14,7 +14,7 @@ from meshnode.features.whole_files import state, version_table
 from meshnode.features.whole_files.snapshots import stamp_of
 from meshnode.features.whole_files.state import Defect, FileState, Reading, Step
 from meshnode.features.whole_files.version_table import VersionTable, device_names
-from meshnode.features.whole_files.versions import Version
+from meshnode.features.whole_files.versions import Content, Version
 from meshnode.model.formatting import quoted
 from meshnode.model.membership import Membership
 from meshnode.model.record import READER
@@ -123,9 +123,9 @@ def mixed_modes(tx: Tx, membership: Membership, schema: str) -> str:
     return ""
 
 
-def unrelated_warning(file: str, reading: Reading, version: Version) -> str:
+def unrelated_warning(file: str, reading: Reading | None, version: Version) -> str:
     """Return a warning if a file and a version seem to belong to different applications, or else ""."""
-    if isinstance(reading, Defect) or not reading.is_unrelated_to(version.record.content):
+    if not isinstance(reading, Content) or not reading.is_unrelated_to(version.record.content):
         return ""
     return (
         f"{file} has no table in common with {quoted(version.record.file_name)}, which syncs under the same schema. "

@@ -5,7 +5,7 @@ Any member can write any row, so all of it is untrusted.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import lru_cache
 from typing import Final, NamedTuple
 
@@ -21,7 +21,7 @@ from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.formatting import quoted
 from meshnode.model.hlc import hlc_of_rank
 from meshnode.model.membership import Membership
-from meshnode.model.site import short_text, site_text
+from meshnode.model.site import short_text
 from meshnode.runtime.site_lookup import named_sites
 from meshnode.store.blobs import content
 from meshnode.store.blobs.content import Problem
@@ -34,8 +34,8 @@ from meshnode.store.tables.whole_files import TABLE, version_tables
 KEY: Final = {"id": "TEXT"}
 COLUMNS: Final = {"record": "TEXT", "content": "TEXT"}
 MAX_ROWS: Final = 2000  # many times what pruning leaves
+DEVICE: Final = "device-"  # begins the id of a row with which a device says that it syncs the file
 
-_DEVICE: Final = "device-"
 _CELL_CHARACTERS: Final = 64 * 1024  # two full vectors fit
 
 
@@ -44,7 +44,7 @@ class VersionTable(NamedTuple):
 
     schema: str
     graph: Graph
-    devices: frozenset[str] = frozenset()  # the site ids of those that sync the file
+    devices: Mapping[str, bytes] = {}  # the sites that sync the file, by row id
     problem: str = ""  # why the graph may lack the newest version
     is_usable: bool = True
 
@@ -56,12 +56,7 @@ class VersionTable(NamedTuple):
     def active_devices(self, membership: Membership) -> list[bytes]:
         """Return the members that sync the file and are not retired."""
         active = (each.site for each in membership.members() if each.cutoff is None)
-        return [site for site in active if site_text(site) in self.devices]
-
-
-def device_key(site: bytes) -> dict[str, str]:
-    """Return the key of the row with which a device says that it syncs the file."""
-    return {"id": _DEVICE + site_text(site)}
+        return [site for site in active if site in self.devices.values()]
 
 
 def device_names(tx: Tx, membership: Membership) -> dict[bytes, str]:
@@ -86,13 +81,13 @@ def read(tx: Tx, schema: str) -> VersionTable:
         return VersionTable(
             schema, Graph([]), problem=f"the table {entry.text} has more than {MAX_ROWS:,} rows", is_usable=False
         )
-    versions, devices, invalid = [], set(), []
+    versions, devices, invalid = [], {}, []
     for row_id, record, attachment in rows:
         state = row_states.get(tx, table.no, cbor.encode({"id": row_id})) if type(row_id) is str else None
         if state is None or state.upsert is None:
             continue
-        if row_id.startswith(_DEVICE):
-            devices.add(row_id.removeprefix(_DEVICE))
+        if row_id.startswith(DEVICE):
+            devices[row_id] = state.upsert[SITE_OF_RANK]
             continue
         try:
             versions.append(_parse_untrusted(row_id, record, attachment, state.upsert))
@@ -101,7 +96,7 @@ def read(tx: Tx, schema: str) -> VersionTable:
             invalid.append((hlc_of_rank(state.upsert)[:], text))
     newest = max((each.hlc for each in versions), default=(0, 0))
     problem = next((text for hlc, text in invalid if hlc > newest), "")
-    return VersionTable(schema, _graph(tx, versions), frozenset(devices), problem)
+    return VersionTable(schema, _graph(tx, versions), devices, problem)
 
 
 def chunks_of(tx: Tx, chain: Chain) -> Iterator[bytes]:

@@ -57,6 +57,7 @@ class Record(Struct, frozen=True, kw_only=True):
     time_ms: Annotated[int, Meta(ge=0, le=2**53)]  # when the application last wrote the file
     content: Content
     file_name: Annotated[str, Meta(max_length=255)] = ""  # on its author's device, for display only
+    cause: Literal["edit", "revert", "decision"] = "edit"  # for display only
     parent: Id | None = None
     ancestors: Vector = {}
     overruled: Vector = {}

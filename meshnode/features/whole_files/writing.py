@@ -44,8 +44,7 @@ def add_version(context: Context, tx: Tx, schema: str, record: Record, blob: Blo
     version = next((each for each in table.graph.versions if each.id == row_id), None)
     if version is None:
         raise BusyError(table.problem)
-    if unneeded := table.graph.unneeded():
-        write_changes(context, tx, [LocalChange(schema, TABLE, {"id": each.id}, None) for each in unneeded])
+    _delete(context, tx, schema, [each.id for each in table.graph.unneeded()])
     return version
 
 
@@ -55,11 +54,24 @@ def repeat_version(
     """Add a version with the content that a chain gives. No page is stored or sent."""
     source = next(each for each in reversed(chain) if each.blob is not None)
     record = successor(parents, source.record.content, new_id(context), context.env.wall_ms(), overruling=overruling)
-    record = replace(record, builds_on=source.id, file_name=source.record.file_name)
+    record = replace(
+        record, builds_on=source.id, file_name=source.record.file_name, cause="decision" if overruling else "revert"
+    )
     return add_version(context, tx, schema, record, None)
 
 
-def set_device(context: Context, tx: Tx, schema: str, *, syncs: bool) -> None:
-    """Tell the members whether this device syncs a file."""
-    key = version_table.device_key(context.site)
-    write_changes(context, tx, [LocalChange(schema, TABLE, key, {"record": None} if syncs else None, missing_ok=True)])
+def add_device(context: Context, tx: Tx, schema: str) -> None:
+    """Tell the members that this device syncs a file. A new key each time avoids recreating a deleted row."""
+    write_changes(
+        context, tx, [LocalChange(schema, TABLE, {"id": version_table.DEVICE + new_id(context)}, {"record": None})]
+    )
+
+
+def remove_device(context: Context, tx: Tx, schema: str) -> None:
+    devices = version_table.read(tx, schema).devices
+    _delete(context, tx, schema, [row_id for row_id, site in devices.items() if site == context.site])
+
+
+def _delete(context: Context, tx: Tx, schema: str, row_ids: Sequence[str]) -> None:
+    if row_ids:
+        write_changes(context, tx, [LocalChange(schema, TABLE, {"id": each}, None) for each in row_ids])

@@ -10,6 +10,7 @@ import pytest
 from support.command import meshnode
 from support.whole_files import BALLAST, SCHEMA, eventually, execute, notes, sharing, sync
 
+from meshnode.errors import StoreError
 from meshnode.features.whole_files import pages, replacement
 from meshnode.runtime.storage import wall_ms
 
@@ -65,6 +66,16 @@ async def test_a_small_new_database_in_place_of_a_large_one_pauses(pair):
     assert "another database" in (await b.reaches("paused")).problem
     a.do("DELETE FROM photo; VACUUM")
     await a.reaches("up to date")
+
+
+async def test_a_damaged_file_cannot_be_sent_and_no_earlier_copy_is_reported(pair):
+    _, b = pair
+    ACCIDENTS["damaged"](b.path)
+    assert (await b.adopt(existing="replace")).backup == str(b.copies[0])
+    assert (await b.adopt(existing="edited")).backup == ""
+    ACCIDENTS["damaged"](b.path)
+    with pytest.raises(StoreError, match="damaged"):
+        await b.adopt(existing="edited")
 
 
 SEEDED = "CREATE TABLE note(body); CREATE TABLE setting(value); INSERT INTO setting VALUES " + ", ".join(["(0)"] * 50)

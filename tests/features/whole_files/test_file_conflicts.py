@@ -39,6 +39,12 @@ async def test_no_file_is_touched_until_a_side_is_chosen(mesh, pair):
     assert (a.notes, b.notes, a.copies, await a.node.conflicts()) == (["a"], ["a"], [], [])
 
 
+async def test_a_search_table_is_listed_among_those_that_differ(mesh, tmp_path):
+    a, _ = pair = await sharing(mesh, tmp_path, "CREATE VIRTUAL TABLE note USING fts5(body)")
+    await diverge(mesh, *pair)
+    assert (await a.conflict()).summary.endswith("Tables that differ: note.")
+
+
 async def test_the_same_change_is_no_conflict(mesh, pair):
     a, b = pair
     await mesh.partition()

@@ -159,6 +159,11 @@ async def test_history_and_revert(pair):
     assert (await a.node.revert(to_ms=between)).changed_text == "1 file"
     await sync(a, b)
     assert a.notes == b.notes == ["one"]
+    assert [each.rows[0].label.split(",")[0] for each in (await a.node.activity()).transactions[:3]] == [
+        "revert of app.db",
+        "revert of app.db",
+        "edit of app.db",
+    ]
     assert (await a.node.revert(to_ms=1, file=a.path)).rows[0].reason == "no version from that time is kept"
 
 
@@ -250,6 +255,54 @@ async def test_several_files_and_the_rules_for_names(mesh, pair, tmp_path):
     await a.node.release_file(a.path)
     assert (await a.node.adopt_file(rows, whole=True, schema="rows")).whole
     assert (await a.node.adopt_file(rows)).whole  # it keeps its mode
+
+
+async def test_a_device_that_forgot_whole_is_told_so(mesh, tmp_path):
+    a, b = map(Device, mesh, (tmp_path / "a.db", tmp_path / "b.db"))
+    for device in (a, b):
+        device.do("CREATE TABLE note(id INTEGER PRIMARY KEY, body); INSERT INTO note VALUES (1, 'x')")
+    await mesh.partition()
+    await a.adopt()
+    await b.node.adopt_file(b.path, existing="replace")
+    await mesh.heal()
+    await eventually(b.versions)
+    waited, status = await b.node.wait(timeout_s=0.3), await b.node.status()
+    for text in (waited.reason, status.files[0].problem):
+        assert "a syncs the whole database 'a.db'" in text
+        assert "--whole --existing replace" in text
+        assert "--local" not in text
+    await b.node.release_file()
+    await b.adopt(existing="replace")
+    await sync(a, b)
+
+
+async def test_a_moved_file_must_be_released_first(pair):
+    a, _ = pair
+    old, a.path = a.path, a.path.rename(a.path.with_name("moved.db"))
+    with pytest.raises(RegistrationError, match="is missing: if it has moved, release it first"):
+        await a.adopt()
+    await a.node.release_file(old)
+    await a.adopt()
+    await sync(*pair)
+    assert len(await a.versions()) == 1
+
+
+async def test_adopting_again_raises_no_notice(mesh, pair):
+    a, b = pair
+    await b.node.release_file()
+    await mesh.wait_synced()
+    await b.adopt()
+    await mesh.wait_synced()
+    assert await a.node.notices(kind="resurrected") == []
+
+
+async def test_a_device_that_is_switched_off_is_no_mismatch(mesh, tmp_path):
+    a, b = mesh
+    await b.add_table("other", {"id": "TEXT"}, {"x": "TEXT"})
+    await mesh.wait_synced()
+    await b.close()
+    await a.adopt_file(execute(tmp_path / "app.db", SCHEMA), whole=True)
+    assert [each for each in (await a.wait(timeout_s=0)).mismatches if "meshnode-versions" in each.table] == []
 
 
 async def test_a_mistyped_path_is_refused_on_the_only_device(mesh, tmp_path):

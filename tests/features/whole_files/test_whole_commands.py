@@ -62,7 +62,10 @@ async def test_stopped_nodes(homes):
     b.add("unread")
     *_, first = listed = (await b.run("history", "--output", "json")).json
     assert len(listed) == 5
-    assert "Reverted 1 file" in (await b.run("revert", first["id"], "--yes")).out
+    history, reverted = (await b.run("history")).out, (await b.run("revert", first["id"], "--yes")).out
+    assert "Reverted 1 file" in reverted
+    assert "decision on b.db" in history
+    assert "meshnode-versions" not in history + reverted
     await b.send(a)
     assert notes(a.path) == notes(b.path) == []
     await b.run("check")

@@ -119,7 +119,7 @@ def _row_text(row: RevertedRow, *, names_table: bool) -> str:
         else:
             values = f"{_short(change.old)} -> {_short(change.new)}"
         cells.append(f"{printable(change.column)}: {values}")
-    name = f"{row.table} {key_text(row.key)}" if names_table else key_text(row.key)
+    name = f"{row.table} {key_text(row.key)}" if names_table and row.table else key_text(row.key)
     lists_whole_row = row.action not in ("update", "skip")
     if not lists_whole_row and row.label.strip("“”") not in name:  # a label such as “Bread” helps to recognize it
         name += f" {row.label}"

@@ -19,7 +19,10 @@ async def _transactions(web: Web, query: Query) -> Context:
             (
                 transaction,
                 labels.of(transaction.site),
-                [(row, address("/tables/row", table=row.table, key=key_token(row.key))) for row in transaction.rows],
+                [
+                    (row, row.table and address("/tables/row", table=row.table, key=key_token(row.key)))
+                    for row in transaction.rows
+                ],
             )
             for transaction in page.transactions
         ],

@@ -52,7 +52,7 @@ async def _preview(web: Web, query: Query) -> Context:
         "summary": "" if report is None else _summary(report),
         "lines": [
             (each, [display_value(value) for value in each.key.values()], display_changes(each.changes),
-             address("/tables/row", table=each.table, key=key_token(each.key)))
+             each.table and address("/tables/row", table=each.table, key=key_token(each.key)))
             for each in (report.rows if report else ())
         ],
     }  # fmt: skip
