@@ -90,7 +90,7 @@ class WholeFileService:
                 lambda _context, tx: _record(tx, known or whole_files.add(tx, spec.schema, str(path)), existing)
             )
         await (await self._follower(file)).sync()
-        now = await self._view(file)
+        now = next(each for each in await self.views() if each.schema == file.schema)
         waiting = now.problem if now.state != states.UP_TO_DATE else ""
         return replace(
             view, waiting=waiting, question=now.question, backup=now.backup if existing in _GIVING_WAY else ""
@@ -187,12 +187,6 @@ class WholeFileService:
     async def _follower(self, file: WholeFile) -> Follower:
         await self._refresh()
         return self._followers[file]
-
-    async def _view(self, file: WholeFile) -> AdoptedFileView:
-        runtime = self._runtime
-        return await runtime.storage.read(
-            lambda tx: status.file_view(tx, runtime.home.path, runtime.membership(tx), file)
-        )
 
     def _check_name(self, tx: Tx, *, spec: TableSpec, path: Path) -> None:
         """Raise unless a file can start to sync whole under a schema name."""

@@ -6,8 +6,6 @@ import shlex
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from msgspec.structs import replace
-
 from meshnode.api import states
 from meshnode.api.views.common import AdoptedFileView, AvailableDatabaseView
 from meshnode.features.whole_files import state, version_table
@@ -33,6 +31,7 @@ _DEFECTS: Final = {
 _TAKE_MESH: Final = "adopt it again with `--existing replace` to get the mesh's version"
 _TAKE_EITHER: Final = f"{_TAKE_MESH}, or with `--existing edited` to send it to the other devices"
 _NOT_SENT: Final = "it has changes that are not in a version yet"
+_NOT_CHECKED: Final = "it has yet to be checked"
 _CONFLICT: Final = "it was changed on several devices: choose a side with `meshnode conflicts`"
 
 
@@ -46,10 +45,10 @@ class _Assessment(NamedTuple):
 
 def file_views(tx: Tx, home: Path, membership: Membership) -> list[AdoptedFileView]:
     """Describe each whole file, as far as the store and the file's stamp tell."""
-    return [file_view(tx, home, membership, file) for file in whole_files.read_all(tx)]
+    return [_file_view(tx, home, membership, file) for file in whole_files.read_all(tx)]
 
 
-def file_view(tx: Tx, home: Path, membership: Membership, file: WholeFile) -> AdoptedFileView:
+def _file_view(tx: Tx, home: Path, membership: Membership, file: WholeFile) -> AdoptedFileView:
     path, table = home / file.path, version_table.read(tx, file.schema)
     known = state.recognized(state.load(tx, file), table.graph)
     found = _assess(tx, membership, path, known, table)
@@ -150,9 +149,9 @@ def _assess(tx: Tx, membership: Membership, path: Path, known: FileState, table:
     if len(graph.sides) > 1 and step is not Step.PAUSE:
         return _Assessment(states.CONFLICT, _CONFLICT)
     if known.base is not None and not stamp.database:
-        return _paused(replace(known, reading=Defect.MISSING))
+        return _paused(Defect.MISSING)
     if step is Step.PAUSE:
-        return _paused(known) if stamp == known.stamp else _Assessment(states.SYNCING, "it has yet to be checked")
+        return _paused(known.reading) if stamp == known.stamp else _Assessment(states.SYNCING, _NOT_CHECKED)
     is_newest = graph.current is None or (known.base is not None and known.base.digest == graph.current.digest)
     if stamp != known.stamp and not known.gives_way:
         return _Assessment(states.SYNCING, _NOT_SENT, may_open=is_newest and known.base is not None)
@@ -172,13 +171,11 @@ def _assess(tx: Tx, membership: Membership, path: Path, known: FileState, table:
     return _Assessment(states.SYNCING, f"{newer} is not in the file yet")
 
 
-def _paused(known: FileState) -> _Assessment:
-    if isinstance(known.reading, Defect):
-        problem = defect_text(known.reading)
-    elif known.reading.has_rows:
-        problem = (
-            f"it may be another database now, since it was lost, or replaced by one with fewer rows: {_TAKE_EITHER}"
-        )
+def _paused(reading: Reading) -> _Assessment:
+    if isinstance(reading, Defect):
+        problem = defect_text(reading)
+    elif reading.has_rows:
+        problem = f"it may be another database now, since it was lost, damaged or replaced: {_TAKE_EITHER}"
     else:
         problem = f"it has no rows any more: {_TAKE_EITHER}"
     return _Assessment(states.PAUSED, problem, question=Question.EXISTING)
