@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from meshnode.errors import CodecError
 from meshnode.features.whole_files import pages, state
-from meshnode.features.whole_files.state import Defect, FileState, Step
+from meshnode.features.whole_files.state import Defect, FileState, Identity, Step
 from meshnode.features.whole_files.versions import (
     KEPT_VERSIONS,
     MAX_BRANCHES,
@@ -126,6 +126,21 @@ def test_a_defect_pauses_and_makes_other_content_suspect(defect):
 
     assert state.next_step(broken, known) is Step.PAUSE
     assert [then("fresh"), then("edit 0"), then("start")] == [Step.PAUSE, Step.NOTHING, Step.INSTALL]
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "expected"),
+    [("7 1.0", "7 1.0", Step.PUBLISH), ("7 1.0", "7 2.0", Step.PAUSE), ("", "", Step.PAUSE)],
+    ids=["same file", "reused inode", "no birth times"],
+)
+def test_losing_most_rows_pauses_unless_the_file_is_known_to_be_the_same(before, after, expected):
+    base = Version(
+        next(IDS), successor([], replace(content("full"), rows={"table": 12}), next(IDS), 0), b"", (0, 0), BLOB
+    )
+    known = FileState(
+        base=base, reading=content("less"), base_identity=Identity(before, 2, True), identity=Identity(after, 2, True)
+    )
+    assert state.next_step(state.recognized(known, graph(base)), graph(base)) is expected
 
 
 @pytest.mark.parametrize("seed", range(20))
