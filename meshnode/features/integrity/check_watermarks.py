@@ -17,7 +17,7 @@ from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.formatting import clock_text
 from meshnode.model.hlc import ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.model.site import short_text
-from meshnode.store.log import event_log, watermarks
+from meshnode.store.log import event_log, removed_ranges, watermarks
 from meshnode.store.log.watermarks import UNTRACKED, Group
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
@@ -76,7 +76,11 @@ class WatermarkChecker:
             faults.append(f"{claims}, but this node's own clock is at {clock_text(self._clock)}")
         watermark_position = self._watermark_position(group)
         # A held event that arrived after the watermark was set is its author's fault, and not the watermark's.
-        skipped = [hlc for hlc, position in held if watermark_position is None or position < watermark_position]
+        # If the watermark's own event may have been removed, nothing says which came first.
+        if watermark_position is not None:
+            skipped = [hlc for hlc, position in held if position < watermark_position]
+        else:
+            skipped = [] if held and removed_ranges.any_recorded(self._tx) else [hlc for hlc, _ in held]
         if skipped:
             faults.append(f"{claims}, but the event at {clock_text(min(skipped))} is held")
         faults += [

@@ -162,3 +162,13 @@ def test_an_event_sent_out_of_order_is_not_a_difference(bench: Bench) -> None:
     assert bench.deliver([bench.event(2, 2, {"id": 2}, {"a": 2})]) == ["held"]
     found = checked(bench)
     assert ([each.where for each in found.differences], found.assumed) == (["table"], 1)
+
+
+def test_an_event_sent_out_of_order_is_no_difference_once_the_watermarks_event_is_removed(bench: Bench) -> None:
+    bench.time.now_ms += 1000
+    sweep = eviction.evict(bench.engine.context, "main", "t", Hlc(START_MS + 500, 0), everything=True)
+    while sweep.step():
+        pass
+    sweep.finish()
+    claim(bench, "late", 5)  # as if an event at that time had been passed, and then removed
+    assert checked(bench).differences == []
