@@ -33,6 +33,7 @@ from meshnode.model.ancestry import NOTHING, Claim, Claims, Ranges, reading_of
 from meshnode.model.conflict import SITE_OF_RANK, same_value
 from meshnode.model.event import Cell
 from meshnode.model.hlc import CLOCK_BYTES, Rank, hlc_of_rank
+from meshnode.model.tokens import parent_name
 
 KEY_ONLY: Final = ""
 """The column of an upsert that has no other, so that it can conflict with a delete."""
@@ -55,6 +56,7 @@ class Write(msgspec.Struct, eq=False):
     claims: Claims | None  # None if it has no ancestry
     is_logged: bool = True  # otherwise it was evicted, and its values are unknown
     carrier: Write | None = None  # the annotation from which a delete has its claims
+    payload: Mapping[str, Cell] = {}  # all of the event's cells, including those that name a foreign key's parent
 
     @property
     def site(self) -> bytes:
@@ -95,7 +97,9 @@ class Write(msgspec.Struct, eq=False):
     def agrees_with(self, other: Write, column: str) -> bool:
         """Return whether both are known to give a column the same value."""
         has_values = self.is_logged and other.is_logged and column in self.cells and column in other.cells
-        return has_values and same_value(self.cells[column], other.cells[column])
+        # Equal ids can mean two rows, which got that id on different devices.
+        parents = {each.payload.get(parent_name([column])) for each in (self, other)} - {None}
+        return has_values and same_value(self.cells[column], other.cells[column]) and len(parents) < 2
 
 
 class Clash(NamedTuple):

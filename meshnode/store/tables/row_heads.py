@@ -124,15 +124,16 @@ class HeadReader:
         if event.columns is None:
             return Write(rank, Kind.DELETE, {}, claims)
         if event.is_annotation:  # it writes no cell, and only carries ancestry or values that lost a conflict
-            lost = without_internal(with_lost_values(event.columns))
-            return Write(rank, Kind.ANNOTATION, with_current_names(lost, table.aliases), claims)
+            payload = with_lost_values(event.columns)
+            lost = with_current_names(without_internal(payload), table.aliases)
+            return Write(rank, Kind.ANNOTATION, lost, claims, payload=payload)
         cells = with_current_names(written_cells(event.columns), table.aliases)
         # A column that this device lacks cannot refuse a value, so its cell stays.
         if table.strict:
             cells = {
                 name: each for name, each in cells.items() if name not in table.columns or table.accepts(name, each)
             }
-        return Write(rank, Kind.UPSERT, cells, claims)
+        return Write(rank, Kind.UPSERT, cells, claims, payload=event.columns)
 
     def claims(self, rank: Rank, cell: bytes | None) -> Claims | None:
         """Return the claims of an event with this ancestry cell, or None if it has no ancestry.

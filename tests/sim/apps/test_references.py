@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from sim.apps.actions import heal
 from sim.apps.commands import choose
 from sim.apps.profiles import Profile, Rule
 from sim.apps.scenarios import SCHEMA, act, play
@@ -178,3 +179,25 @@ def test_a_cycle_whose_history_was_compacted_ends_by_moving_a_row():
     outcome = play(script, "compaction")
     assert outcome.findings == []
     assert outcome.happened[EXCUSE + "the user must choose the parent"] == 1
+
+
+@pytest.mark.parametrize("is_signed_late", [False, True])
+def test_moves_to_two_parents_with_one_id_are_a_conflict(is_signed_late):
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t1 (id, tag) VALUES (1, 'v1')")
+        await act(mesh, a, "sync", "cut")
+        if is_signed_late:  # a's writes will wait in b's store, so that b signs its own over them
+            await act(mesh, a, "migrate")
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (7, 'v2')", "UPDATE t1 SET r1 = 7")
+        await mesh.execute(b, "INSERT INTO t0 (id, tag) VALUES (7, 'v3')")
+        if is_signed_late:
+            await act(mesh, a, "sync")
+        await mesh.execute(b, "UPDATE t1 SET r1 = 7")
+        await asyncio.sleep(5)  # or the write could be part of the migration
+        await heal(mesh)
+        await act(mesh, a, "sync")
+        for device in (a, b):
+            assert [each.column for each in await device.node.conflicts("t1") if each.kind == "write"] == ["r1"]
+
+    assert play(script, "migrations").findings == []

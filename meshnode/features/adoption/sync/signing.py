@@ -339,6 +339,7 @@ class _RowSigner:
             elif self._may_change_parent(unsigned, stored, reference, parent, row):
                 known = base.values if unsigned.action is Action.UPDATE else stored.values
                 payload.update(self._parent_cells(reference, parent, row, known))
+                payload.update(self._contest_parent(unsigned, stored, reference, payload.get(reference.cell)))
         payload.update(exemptions.to_sign(workspace, self._row, base, whole=False))
         values.update(payload)
         if payload:
@@ -608,6 +609,17 @@ class _RowSigner:
             return False  # a later insert of the key wins, and so does the parent that it meant
         # If the row has waited to be signed, a checkout rather than the application may have removed its parent.
         return parent is not None or not (unsigned.postponed or unsigned.was_postponed)
+
+    def _contest_parent(self, unsigned: Unsigned, stored: StoreRow, reference: Reference, cell: Any) -> Values:
+        """Return the foreign key to sign, as a conflict, if an unseen edit chose another parent with the same id."""
+        theirs = stored.values.get(reference.cell)
+        if unsigned.action is not Action.UPDATE or None in (cell, theirs) or cell == theirs:
+            return {}
+        captured = [name for name in reference.columns if name in unsigned.written or name in unsigned.unproven]
+        edited = differing(stored.values, self._base.values, captured)
+        for name in edited:
+            self._contest(stored).record(name, stored.values[name], stored.newest([name]))
+        return {name: stored.values[name] for name in edited}
 
     def _parent_cells(self, reference: Reference, parent: BaseRow | None, row: Values, known: Values | None) -> Values:
         """Return the cells to sign so that a foreign key of `row` means `parent` on every device.
