@@ -21,7 +21,7 @@ PROTOCOL = "meshnode/PROTOCOL.md"
 PAGES = sorted(path.relative_to(ROOT).as_posix() for path in ROOT.glob("docs/**/*.md"))
 GENERATED = [f"docs/reference/{name}" for name in generate.PAGES]
 WRITTEN = ["README.md", *(page for page in PAGES if page not in GENERATED)]
-GUIDE = [page for page in WRITTEN if page.count("/") < 2 and page != "docs/contributing.md"]
+GUIDE = [page for page in WRITTEN if page.count("/") < 2]
 TEXT = "\n".join(map(read, WRITTEN))
 INDEXES = ["README.md", "docs/reference/README.md", "docs/internals/README.md"]
 
