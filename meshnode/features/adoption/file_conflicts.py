@@ -3,8 +3,7 @@
 They are listed and resolved together with the engine's conflicts. An open one is never dropped, because it may have the
 only copy of a value. The same table keeps the user's choices between devices' versions of one row (profile §5.11).
 
-A conflict is *active* while its row is hidden or invalid. A row is *incomplete* if an edit has outlived its delete, so
-that only the edited cells are left. This module does not load the engine.
+A conflict is *active* while its row is hidden or invalid. This module does not load the engine.
 """
 
 from __future__ import annotations
@@ -68,8 +67,6 @@ class Detail(msgspec.Struct, frozen=True):
 
 
 class FileConflict(NamedTuple):
-    """A stored conflict."""
-
     id: bytes
     row: RowId
     status: Status
@@ -127,10 +124,7 @@ def set_problem(
 
 
 def _update_problem(tx: Tx, before: FileConflict, detail: Detail, now_ms: int, status: Status, active: int) -> None:
-    """Update the conflict of a row that stays hidden for the same reason. Only `_save` notifies subscribers.
-
-    `detail.first` is the hidden row, and `detail.clashing` names the unique columns that it shares with another.
-    """
+    """Update the conflict of a row that stays hidden for the same reason. Only `_save` notifies subscribers."""
     conflict_id, row = before.id, before.row
     was_resolved = before.status is Status.RESOLVED
     if status is Status.RESOLVED and not was_resolved:  # for example, a user has decided it on another device
@@ -165,7 +159,6 @@ def save(tx: Tx, conflict: FileConflict) -> None:
 
 
 def get(tx: Tx, conflict_id: bytes) -> FileConflict | None:
-    """Return the conflict with this ID, or None."""
     return next(iter(_select(tx, "id = ?", conflict_id)), None)
 
 
@@ -256,7 +249,6 @@ def changed_after(tx: Tx, change: int, limit: int) -> list[FileConflict]:
 
 
 def count_open(tx: Tx) -> int:
-    """Count the open conflicts."""
     return int(tx.execute("SELECT count(*) FROM meshnode_file_conflicts WHERE status = 'open'").fetchone()[0])
 
 

@@ -1,7 +1,5 @@
 """Run the rounds of one adopted file from the event loop, whenever the file or the store changes.
 
-A *round* signs the application's new writes, and writes other devices' changes to the file.
-
 Each round opens the file, and SQLite then parses its whole schema, which costs about as much as signing a write. So the
 follower wakes only for changes that concern its file, and polls only while a commit may still be invisible.
 """
@@ -227,10 +225,7 @@ class Follower:
                 thorough = poll_s >= _POLLS_S[-1]
 
     def _next_poll_s(self, watch: DatabaseWatch, step: Step, polls: int) -> float:
-        """Return the time until the next round, after `polls` rounds without a change.
-
-        `step.retry` says that the last round left work that time alone may unblock.
-        """
+        """Return the time until the next round, after `polls` rounds without a change."""
         if self.copy.session.access.is_alone:  # the application had closed the file, so no commit is on its way
             return CAPTURE_RETRY_S if step.retry else _IDLE_S
         uncertain = watch.has_wal() or step.retry  # in a WAL, a commit can become visible without a file event

@@ -15,9 +15,6 @@ adoption therefore continues by itself.
 
 The user's `--existing` overrides the last column. The *mark* is a random `PRAGMA schema_version`, by which a released
 file is recognized.
-
-A *local* table does not sync. A table's existing rows are *matched* once they have been paired with the mesh's. A
-*binding* links a table of the file to its table in the store.
 """
 
 from __future__ import annotations
@@ -142,7 +139,6 @@ def check_adoptable(path: Path) -> None:
 
 
 def has_table(path: Path, name: str) -> bool:
-    """Return whether a file has a table."""
     with app_file.open_file(path, _BUSY_S) as db:
         return app_file.has_table(db, name)
 
@@ -188,7 +184,6 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
         if request.profile is not None:
             _check_tokens(tables, entries)
 
-        # A `pristine` file has never been adopted.
         state = active.state if active else FileState(pristine=not setup.has_traces(file.catalog))
         if added or not tables:  # an empty file gets its tables later
             _expect_matching(context, tx, state, path, [entries[name] for name in added])
@@ -197,8 +192,8 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
         _record_answers(state, request, has_unmatched=not tables or not matched.issuperset(names))
         state.local = local
 
-        # A marked replicated name means that the key has a token, which tells apart rows with the same automatic id.
-        # Such a table takes ids from this device's blocks, unless the profile renumbers them.
+        # A marked name means that the key has a token. Such a table takes ids from this device's blocks, unless the
+        # profile renumbers them.
         keyed = (table for table in tables if entries[table.name].name != plain_name(entries[table.name].name))
         numbered = [table for table in keyed if table.rowid_key and not table.has_moving_key]
         return Proposal(
@@ -427,7 +422,6 @@ def _matched_tables(tx: Tx, file: AdoptedFile | None) -> set[str]:
     if file is None:
         return set()
     bound = bindings.read_bindings(tx, file.no).values()
-    # A binding's scan is MATCH while its matching is still pending.
     return {each.name for each in bound if each.scan is not Scan.MATCH}.intersection(file.options.tables)
 
 
@@ -448,8 +442,7 @@ def _check_change(tx: Tx, file: AdoptedFile, after: FileOptions, local: Mapping[
 def _check_tokens(tables: Sequence[AppTable], entries: Mapping[str, TableEntry]) -> None:
     """Raise UsageError if a profile renumbers the key of a table that already syncs without birth tokens.
 
-    A *birth token* tells apart two devices' rows with the same number. Without it, they would become one row before
-    either could be renumbered. A table that has tokens replicates under a marked name instead of its plain one.
+    Without a token, two devices' rows with the same number would become one row before either could be renumbered.
     """
     for table in tables:
         if table.has_moving_key and entries[table.name].name == plain_name(entries[table.name].name):

@@ -8,14 +8,6 @@ starts from what the file then has. A crash or a concurrent migration therefore 
 3. If the file is not where the store left it, discard the base, so that its rows are matched again.
 4. Bind its tables to replicated ones.
 5. Install the triggers, id sequences and position that it lacks.
-
-A *round* syncs the file once. Its *base* is the store's record of its rows, and its *position* identifies the last
-checkout, in which the store's changes were written to it. New ids come from per-device ranges, or *blocks*, unless the
-profile makes them *dense*: consecutive across all devices.
-
-A `stamp` is the file's own copy of its position, or None if it has none, and a `catalog` is its schema. A table with
-`Scan.MATCH` has no base yet. `state.existing` says how its rows relate to the mesh's: they are a COPY, unrelated rows
-to MERGE, or those of a NEW database, which are replaced. CURRENT is the file that the store was just moved out of.
 """
 
 from __future__ import annotations
@@ -89,7 +81,6 @@ class Preparation:
             session.schema_version = app_file.schema_version(db)
             session.present = present = {fold_case(name) for _, name in catalog if isinstance(name, str)}
             to_create = session.update(lambda workspace, state: self._follow_store(workspace, state, present))
-            # `is_alone` says that this round waited for the application to close the file.
             if session.options.profile.access is Access.WHEN_CLOSED and not session.access.is_alone:
                 raise FileChangedError  # a profile has just arrived that forbids using the file while it is open
             if session.state.planned is not None:  # a checkout was interrupted
@@ -127,7 +118,7 @@ class Preparation:
         with app_file.transaction(db, write=True):
             pass  # one of its transactions may still be open
         was_capturing = not session.state.problem or session.state.wait is Wait.CHANGESET  # that delays only checkouts
-        # A file that is opened only while the application is closed (`is_alone`) is never watched.
+        # A file that is opened only while the application is closed is never watched.
         session.saw_migration = was_capturing and not session.access.is_alone
 
     def _sign_previous_file(self, tables: list[AppTable], local: dict[str, str], sign: Callable[[], None]) -> None:
@@ -253,7 +244,7 @@ class Preparation:
         """
         session = self._session
         waiting = {(table.no, key) for key in session.run(lambda workspace: waiting_rows.keys(workspace.tx, table.no))}
-        for row in waiting - self._in_file:  # `_in_file` has those that earlier calls found in the file
+        for row in waiting - self._in_file:
             key: Any = cbor.load_untrusted(row[1])  # validated when it was stored
             if values := app_file.read_row(db, table.app, [key.get(name) for name in table.app.key_names]):
                 session.run(partial(_supply_content, values))
@@ -315,8 +306,7 @@ class Preparation:
     def _handle_key_mismatch(self, workspace: Workspace, table: BoundTable) -> None:
         """Handle a table whose key has a birth token on some devices and not on others, so that it does not sync.
 
-        A token is an extra key column that tells apart rows which got one id on different devices. This switches to the
-        members' form of the key if it can, and otherwise reports what the user must do.
+        This switches to the members' form of the key if it can, and otherwise reports what the user must do.
         """
         # `rowid` is set only if the profile states the key. A moving key is one that a rule renumbers.
         has_key_from_profile = table.app.rowid and not table.app.has_moving_key
@@ -486,8 +476,7 @@ class Preparation:
     def _install(self, db: sqlite3.Connection, catalog: Catalog, numbered: list[AppTable], stamp: Stamp | None) -> None:
         """Add the triggers and set the id sequences. With `stamp`, also give the file a position.
 
-        `numbered` has the tables whose ids come from blocks. This also drops the tables of a store that has moved out
-        of the file, and sets `warnings`.
+        This also drops the tables of a store that has moved out of the file, and sets `warnings`.
         """
         session = self._session
         tables = [table.app for table in session.tables]

@@ -8,8 +8,7 @@ nothing is signed before it. After a crash or a question the snapshot is read ag
 that were already captured. Small pages and that last step are postponed, so that an ordinary write is captured and
 signed in one transaction.
 
-A row's *base* is what the file had when it was last synced. A *rebuild* is a migration that copies a table into a new
-one, which drops the triggers that write the notes.
+A *rebuild* is a migration that copies a table into a new one, which drops the triggers that write the notes.
 """
 
 from __future__ import annotations
@@ -92,7 +91,7 @@ class FileReader:
             state.note, state.recount = newest, recount
             if Scan.MATCH in scans.values():  # matching is done, so reset the answers and facts that guided it
                 if state.existing in (Existing.MERGE, Existing.NEW):
-                    # A gap is a time in which deletes went uncaptured. This file had none of the mesh's rows to delete.
+                    # This file had none of the mesh's rows to delete.
                     state.gap = None
                 state.existing, state.awaits_peer, state.pristine = Existing.COPY, False, False
                 state.note_before_match = state.released_position = None
@@ -279,8 +278,7 @@ class FileReader:
         if table.has_blocks and app_file.has_rows(db, table.app):
             in_store = session.run(lambda workspace: table.largest_id(workspace.tx))
             largest = max(id_blocks.largest_id(db, table.app), in_store)
-        # A block is a range of ids reserved for this device. Rows that need another id get it from the next block,
-        # because the application still uses the current one.
+        # Rows that need another id get it from the next block, because the application still uses the current one.
         new_ids = filter(session.blocks.owns, count(session.blocks.next_block(largest + 1)))
         last = session.state.note_before_match  # the number and time of the last note captured under the old base
         captured = last[0] if last and app_file.last_note(db, last[0]) == last else 0  # a copy may reuse the number

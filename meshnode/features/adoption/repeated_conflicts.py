@@ -10,8 +10,7 @@
 
 The engine's conflicts (`Conflict`) and the files' (`FileConflict`) are in separate *ledgers*. One of the engine's is
 `derived` if the events themselves show it, and `watched` until it is closed. It has no `column` if one side is a
-delete. A file's is `active` while its row is hidden or invalid, and its `rival` is the row shown instead. A *plain key*
-lacks the *token*, the key column that tells apart rows which got one id on different devices.
+delete.
 
 This module does not load the engine.
 """

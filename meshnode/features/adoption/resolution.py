@@ -1,7 +1,6 @@
 """Carry out the user's decision on a conflict in an adopted file.
 
-A file hides a row that would break a constraint. That row is its conflict's *first* side, and the shown row with the
-same unique value is its *rival*. A row's *base* is the store's record of how the file has it.
+A hidden row is its conflict's *first* side.
 """
 
 from __future__ import annotations
@@ -86,7 +85,7 @@ def _show_hidden_row(
         # The user wanted the values that the valid version replaces. Marking them as unseen keeps them as conflicts.
         changes = _make_valid(workspace, table, row, base, prefer_first=True)
         return [replace(each, view=View(stale=each.columns or {})) for each in changes]
-    if kind == Hidden.INCOMPLETE:  # edited on one device and deleted on another
+    if kind == Hidden.INCOMPLETE:
         return repairs.restore_row(workspace, table, row[1], base)
     return restore_parents(workspace, row, base)
 
@@ -125,7 +124,7 @@ def keep_former_values(workspace: Workspace, row: RowId, chosen: Rank, cells: Va
 def _was_carried_over(tx: Tx, row: RowId, name: str, former: str, value: Cell) -> bool:
     """Return whether `value` was written under a column's new name, after the last write under its former one."""
     for event in reversed(whole_rows.history(tx, *row)):
-        written = event.columns or {}  # a delete has none
+        written = event.columns or {}
         if former in written:
             break
         if name in written and same_value(written[name], value):
@@ -167,7 +166,6 @@ def fails_checks(workspace: Workspace, row: RowId) -> bool:
     """Return whether a constraint refuses the store's version of an invalid row. Otherwise a trigger has."""
     table, base = workspace.tables[row[0]], base_rows.get(workspace.tx, row)
     stored = store_rows.load(workspace.tx, table, row[1])
-    # `kept` has the values that only the file has, such as defaults.
     return stored is not None and bool(table.checks.problem({**stored.values, **(base.kept if base else {})}))
 
 
@@ -200,7 +198,7 @@ def write_version(
     # The chosen version may predate a migration: follow renamed columns, and leave out dropped ones.
     carried = {name: cells[former] for name, former in renamed.items() if former in cells.keys() - table.app.columns}
     cells = {name: value for name, value in {**carried, **cells}.items() if name in table.cells}
-    if not stored.whole:  # deleted, though a concurrent edit may have left some cells
+    if not stored.whole:
         if deleted_row is not None and (base is None or base.values.keys() <= stored.values.keys()):
             base = BaseRow(deleted_row)  # the file has not shown the row since
         return repairs.restore_row(workspace, table, row[1], base, cells)
@@ -210,7 +208,6 @@ def write_version(
     writes = [(stored.values, changed)]
     for _, duplicate in base_rows.rows_with(workspace.tx, *row, Role.DUPLICATE):  # so that they stay one row
         writes.append((duplicate.values, merged_rows.shared_cells(table.app, duplicate, changed)))
-    # `payloads` splits a write that is too large for one event.
     return [table.change(key, part) for key, each in writes for part in limits.payloads(each, len(row[1])) if part]
 
 
@@ -222,7 +219,6 @@ def _swap(workspace: Workspace, table: BoundTable, conflict: FileConflict) -> li
     rival = store_rows.load(workspace.tx, table, conflict.detail.rival or b"")
     if rival is None:
         return []
-    # `claimed` has the columns that a unique index reads.
     cells = {name: rival.values.get(name) for name in table.app.columns if name in table.app.claimed}
     if cells:
         return [table.change(rival.values, cells)]
@@ -249,8 +245,7 @@ def _make_valid(
 def restore_parents(workspace: Workspace, row: RowId, base: BaseRow) -> list[LocalChange]:
     """Return the changes that give an orphan its ancestors back, or lead it to their new keys.
 
-    An orphan is a row that is hidden for lack of a parent. Raises UsageError if an ancestor is unknown, or is hidden
-    for another reason.
+    Raises UsageError if an ancestor is unknown, or is hidden for another reason.
     """
     changes: list[LocalChange] = []
     seen = set[RowId]()
@@ -277,7 +272,7 @@ def restore_parents(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
                 continue
             seen.add((parents.no, key))
             parent = base_rows.get(workspace.tx, (parents.no, key))
-            if not stored.whole:  # deleted, though a concurrent edit may have left some cells
+            if not stored.whole:
                 restored = repairs.restore_row(workspace, parents, key, parent)
                 changes += restored
                 parent = BaseRow(dict(stored.values))

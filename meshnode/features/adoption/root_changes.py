@@ -1,7 +1,4 @@
-"""Put a file's paths under the roots that the user and the profile now give them.
-
-A *root* is a named folder that differs between devices, as in `--root music=DIR`. Paths under it sync in relative form.
-"""
+"""Put a file's paths under the roots that the user and the profile now give them."""
 
 from __future__ import annotations
 
@@ -32,7 +29,6 @@ class RootChanges:
         If the rewritten paths would clash, set `problem` instead.
         """
         session, options = self._session, self._session.options
-        # A scan reads a whole table again, instead of only the rows that the file's triggers have noted.
         is_scan_due = bool(session.scans)
         if self._followed == (options, session.schema_version) and not is_scan_due:  # checked already
             return
@@ -45,7 +41,6 @@ class RootChanges:
         session.update(lambda _workspace, _state: None)  # finishes a postponed capture
         try:
             with session.verified(db, write=True):
-                # The file's triggers add a note for each write. `state.note` is the last one that was captured.
                 if app_file.last_note(db) != session.state.note and not is_scan_due:
                     return  # capture the new writes under the old roots first; a scan would read them anyway
                 # Writing with a wrong collation would corrupt an index.

@@ -4,8 +4,7 @@ An application gives each new database some rows of its own, such as a root fold
 Their keys are often random, so they would not clash with the mesh's, and every device would get both sets.
 
 A table's *top rows* are all of its rows, or in a tree those without a parent. Two rows are *twins* if they differ only
-in generated values, which are ids and times. In a *merge*, the file is known to be an unrelated database whose rows are
-to be added to the mesh's.
+in generated values, which are ids and times.
 """
 
 from __future__ import annotations
@@ -154,7 +153,6 @@ def _content(table: AppTable, row: Values) -> tuple[Any, ...]:
 def _share_unique_value(table: AppTable, ours: Sequence[Values], theirs: Sequence[Values]) -> bool:
     """Return whether one of the file's rows, `ours`, has the same UNIQUE value as one of the store's, `theirs`."""
     uniques = [each for each in table.indexes if each.columns]  # a partial or expression index has none
-    # A claim is a row's value in one index. It is None if it contains a null, which never clashes.
     claims = [
         {each.claim([row[name] for name in each.columns or ()]) for row in rows for each in uniques}
         for rows in (ours, theirs)

@@ -1,8 +1,4 @@
-"""The operations on adopted files, and the background work that keeps those files current.
-
-A *round* syncs one file with the store once, and each file's `Follower` runs its rounds. To *release* a file is to stop
-syncing it.
-"""
+"""The operations on adopted files, and the background work that keeps those files current."""
 
 from __future__ import annotations
 
@@ -188,10 +184,7 @@ class AdoptionService:
         return None if file is None else adopted_database(self._runtime.home, file)
 
     async def adopt_if_in_file(self, table: str, *, own_numbers: bool, table_class: str | None) -> bool:
-        """Adopt a table that the application created in the primary file, and return whether it is there.
-
-        The primary file is the adopted file that stands for the node's database, as in `query`.
-        """
+        """Adopt a table that the application created in the primary file, and return whether it is there."""
         file = await self.primary_file()
         if file is None or not await asyncio.to_thread(lifecycle.has_table, file.path, table):
             return False
@@ -228,7 +221,6 @@ class AdoptionService:
             return
         deadline = time.monotonic() + FLUSH_S
         for follower in list(self._followers.values()):
-            # Without `thorough`, a round skips the store's side if the store seems unchanged.
             await follower.settle(deadline, thorough=False)
 
     async def follow(self) -> None:

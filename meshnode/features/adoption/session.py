@@ -4,9 +4,9 @@ Only the store's writer may use the store, so the file's thread sends it jobs an
 the file's record alone. `update` also saves the state that the job has changed, and refreshes the copies here. A
 `postponed` job shares the next transaction, and is dropped if the round fails first.
 
-The file and the store cannot commit together, so each holds the same *position*, which every checkout renews. The store
-also remembers the last captured *note*, a trigger's record of a write. A file that lacks either one has been restored
-or replaced, and the store's record of its rows no longer describes it.
+The file and the store cannot commit together, so each holds the same position, which every checkout renews. The store
+also remembers the last captured note. A file that lacks either one has been restored or replaced, and its base no
+longer describes it.
 """
 
 from __future__ import annotations
@@ -174,7 +174,7 @@ class Session:
 
     def wait_until_quiet(self, db: sqlite3.Connection, quiet_s: float = app_file.QUIET_S) -> None:
         """Wait for a migration to end, unless the application has closed the file."""
-        if not self.access.is_alone:  # `is_alone`: this round runs only while the file is closed
+        if not self.access.is_alone:
             app_file.wait_until_quiet(db, self.host.pause, quiet_s)
 
     # --- Positions

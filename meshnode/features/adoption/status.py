@@ -1,8 +1,4 @@
-"""Describe adopted files for `status`, `wait`, `check` and `doctor`. Importing this does not load the engine.
-
-The file and the store each hold a *position*, which identifies the node's last write to the file. Triggers leave a
-*note* of each of the application's writes, which the node then *captures* into the store and signs.
-"""
+"""Describe adopted files for `status`, `wait`, `check` and `doctor`. Importing this does not load the engine."""
 
 from __future__ import annotations
 
@@ -67,7 +63,6 @@ def unfinished_work(tx: Tx, home: Path) -> dict[str, str]:
     for file in adopted_files.read_all(tx):
         view = _view(tx, home, file)
         unsigned = UNSIGNED if view.unsigned else ""
-        # `planned` is the position of a write to the file that is not confirmed yet.
         pending = "some changes are not in the file yet: run the node" if view.pending or file.state.planned else ""
         # A recorded wait for the application to close the file may be out of date, so `_uncaptured` checks again.
         problem = "" if file.state.wait is Wait.CLOSE else view.problem
@@ -106,7 +101,6 @@ def is_captured(path: Path, file: AdoptedFile) -> bool:
 def position_problem(db: sqlite3.Connection, file: AdoptedFile) -> str:
     """Return why the file's position or notes are not where the store left them, or an empty string."""
     stamp = app_file.read_stamp(db)
-    # `planned` is a write to the file that the store has recorded and not yet confirmed.
     if stamp is None or stamp.position != file.state.position or file.state.planned:
         return "the file is new, restored or replaced, and is not compared with the mesh yet: run the node"
     return "" if app_file.last_note(db) == file.state.note else UNSIGNED
@@ -122,7 +116,6 @@ def schema_problem(tx: Tx, db: sqlite3.Connection, file: AdoptedFile) -> str:
         binding = bindings.get(table.name)
         if not setup.is_watched(catalog, table):
             return f"table {table.name!r} has lost its capture triggers: run the node"
-        # A binding is the store's record of a table. Its `scan` is set while all rows have yet to be read.
         if binding is None or binding.scan or (binding.key, binding.columns) != ([*table.key_names], [*table.columns]):
             return f"table {table.name!r} is new or has changed, and is not scanned yet: run the node"
     known = {*file.options.tables, *file.state.local}

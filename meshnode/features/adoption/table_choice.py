@@ -45,7 +45,7 @@ def choose(
     """Decide which tables of a file sync. Raises RegistrationError if the result cannot sync.
 
     `named` comes from `--table` and `left_out` from `--local`. `options.tables` sync already. Naming tables keeps the
-    others local, unless the file was adopted as a `whole`. A ledger is a migration tool's table of applied migrations.
+    others local, unless the file was adopted as a `whole`.
     """
     found = schema.application_tables(db)
     # A name that is not valid UTF-8 is not returned as `str`.
@@ -112,7 +112,6 @@ def _check_parents(
 
 def stated_reason(options: FileOptions, name: str) -> str:
     """Return why a table that could sync stays local."""
-    # `flags` has what was stated on this device, such as `--local`.
     return schema.NOT_CHOSEN if options.flags.is_local(name) else BY_PROFILE
 
 
@@ -152,7 +151,6 @@ def _missing_parents_text(lacking: Sequence[MissingParent], children: Sequence[s
         f"Add {flags('--local', children)} to keep those rows on this device too. If the application works without "
         f"their parents, and does not delete such rows, add {flags('--local', parents)} instead"
     )
-    # Only a guessed reference has `evidence`.
     if guessed := [f"{each.table}.{each.column}=" for each in lacking if each.evidence]:
         text += f". If a column is no reference, say so as in {flags('--reference', guessed[:1])}"
     return f"{text}. {_PROFILE_ADVICE}"

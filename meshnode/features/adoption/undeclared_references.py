@@ -35,7 +35,6 @@ def check_references(session: Session, suspects: Suspects, keys: ValueSets) -> N
         return
     # Ask about the other suspects too, so that the file pauses only once.
     synced = {table.app.name for table in session.tables if len(table.app.key) == 1}
-    # `parents` has the tables that a suspect may refer to, likeliest first.
     others = (each for each in suspects.plausible if each.parents[0] in synced)
     table = next(parent for parent in affected[0].parents if parent in keys)
     # `likely` is the suggested answer, so clear it unless it is a synced table with a one-column key.

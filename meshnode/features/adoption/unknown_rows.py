@@ -1,8 +1,7 @@
 """Hold back a file that is ahead of its store until the members have returned its rows.
 
-The mesh identifies a row by its integer id and a birth *token*, which only the store has. After the store was lost or
-set back, a row that it lacks would be signed under a new token, and become a second row when a member that has the
-first one connects.
+Only the store has a row's token. After the store was lost or set back, a row that it lacks would be signed under a new
+token, and become a second row when a member that has the first one connects.
 """
 
 from __future__ import annotations

@@ -19,11 +19,6 @@ the file's state is not stored, but worked out by each round, which handles thos
 
 A file starts as unknown when it is adopted, and again when it is restored or replaced. A question or an error pauses it
 in any state, with the reason in `FileState.problem`. It has no rounds after `lifecycle.release`.
-
-A *note* is a trigger's record of a write. A *checkout* writes the store's changes to the file, and gives both a new
-*position*. The *base* is the store's record of the file's rows. A *forgotten* row is one that must be erased from
-this device. A *changeset* is the events of one transaction. A *run-time table* is one that the application creates
-during use.
 """
 
 from __future__ import annotations
@@ -186,7 +181,6 @@ class WorkingCopy:
         if not only_writes:
             self._preparation.run(db, self._sign_all)
             self._roots.follow(db)
-        # NEW means that the mesh's rows replace the file's. The file then needs a new position, to record that.
         is_new = session.state.existing is Existing.NEW
         version, was_behind = session.state.version, session.is_behind
         with self._snapshot(db):
@@ -328,7 +322,6 @@ class WorkingCopy:
 
     def _sign(self) -> bool:
         """Sign some captured rows, and return whether more remain."""
-        # Deferred rows could not be signed earlier, and are tried again.
         if self._may_have_unsigned or self.session.has_deferred:
             self._count_signed(self.session.run(self._sign_page))
         return self._may_have_unsigned
@@ -362,7 +355,7 @@ class WorkingCopy:
         """
         session = self.session
         plan, largest = self._plan(db, force=force, only_writes=only_writes)
-        # There is nothing to write. `_rejected`, the rows that the file refused, applies to one checkout only.
+        # There is nothing to write. `_rejected` applies to one checkout only.
         if session.state.planned is None:
             self._rejected.clear()
             return plan
@@ -389,8 +382,7 @@ class WorkingCopy:
         A plan that hides rows is rolled back, and made again once the file has been searched for undeclared references
         to them. The search cannot run inside the job, because the store's writer must not wait for the file.
 
-        With `force`, a checkout is planned even without edits. `only_writes` means that only the application's writes
-        are new since the last round.
+        With `force`, a checkout is planned even without edits.
         """
         session, checked = self.session, dict[str, set[Any]]()
 

@@ -1,8 +1,6 @@
 """A short-lived connection to an application's file, and the reads that capture needs.
 
-The node's triggers append a numbered *note* for each write, with the table, key and time. An argument `after` is the
-number of the last note already read. The file's *position* identifies the node's last write to it, and shows whether it
-has been restored from a backup.
+Notes are numbered, and an argument `after` is the number of the last one already read.
 
 File paths in keys and rows are passed and returned in the mesh's form.
 """
@@ -190,7 +188,6 @@ def read_stamp(db: sqlite3.Connection) -> Stamp | None:
 
 
 def write_stamp(db: sqlite3.Connection, stamp: Stamp) -> None:
-    """Replace the file's position."""
     position = stamp.position
     db.execute("DELETE FROM meshnode_position")
     db.execute(
@@ -286,7 +283,6 @@ def all_rows(db: sqlite3.Connection, table: AppTable) -> Iterator[FileRow]:
 
 
 def has_rows(db: sqlite3.Connection, table: AppTable) -> bool:
-    """Return whether a table has any rows."""
     return bool(db.execute(f"SELECT 1 FROM {table.quoted} LIMIT 1").fetchall())  # noqa: S608
 
 

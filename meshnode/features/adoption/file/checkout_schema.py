@@ -1,7 +1,5 @@
 """Give the connection that writes a checkout its own version of the file's schema.
 
-A *checkout* writes other devices' changes to the file. *Local* tables and columns are those that do not sync.
-
 A checkout repeats what an application has already done on another device. There, the triggers' writes to synced tables
 were captured, their checks passed, and the tables' ON CONFLICT clauses had their effect. None of that may happen again.
 The triggers' writes to local columns and to other tables, such as a full-text index, must happen on every device.

@@ -28,7 +28,6 @@ class IdBlocks(msgspec.Struct, frozen=True):
     size: int
 
     def owns(self, row_id: int) -> bool:
-        """Return whether an id lies in one of the blocks."""
         return row_id // self.size % SLOTS == self.slot
 
     def next_block(self, row_id: int) -> int:

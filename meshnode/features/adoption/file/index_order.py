@@ -1,7 +1,7 @@
 """Check that the stand-ins for an application's collations order its indexes as the application does.
 
-The node lacks the application's collation code, so a profile names a *stand-in*, such as `casefold`, to use instead. In
-any other order a lookup misses rows, which capture would take for deleted, and a write damages the index.
+The node lacks the application's collation code. In any other order a lookup misses rows, which capture would take for
+deleted, and a write damages the index.
 """
 
 from __future__ import annotations

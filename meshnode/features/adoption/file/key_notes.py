@@ -1,4 +1,4 @@
-"""Find the rows whose key has changed, from the *notes* in which the file's triggers record each write.
+"""Find the rows whose key has changed, from the file's notes.
 
 Updating a key leaves two notes in a row, with one time: the old key was deleted, and the new one was written. That is
 proof if the new key was free. If it was not, the notes are those of an UPDATE OR REPLACE, but also of a DELETE that is

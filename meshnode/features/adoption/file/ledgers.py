@@ -1,7 +1,6 @@
 """Read a file's version from `user_version` and from the ledgers of migration tools.
 
-A *ledger* is a table, such as `django_migrations`, that lists the migrations which have run. A *step* is the hash of
-one migration's name.
+A ledger is a table such as `django_migrations`. A *step* is the hash of one migration's name.
 
 Misjudging one is costly. A ledger that syncs tells other devices that a migration has run there. Application data that
 passes for a ledger makes every new row a new version, for which the other devices wait. So a name only makes a table a

@@ -1,7 +1,5 @@
 """Keep the references of local tables and columns right when a checkout deletes their parents or changes their keys.
 
-A *checkout* writes other devices' changes to the file. *Local* tables and columns are those that do not sync.
-
 SQLite's own actions are off during a checkout, because their effects on synced tables arrive as events. Rows that will
 follow a parent are first parked under a value that no parent has. Then two parents can swap their keys, and a trigger
 that cleans up after the old key finds nothing.
@@ -125,12 +123,11 @@ def _loses_value(edit: Edit) -> bool:
     A row that is only hidden, and that no other replaces, keeps its children.
     """
     table = edit.table
-    old = edit.before or edit.predecessor  # for a hidden row, the values that its children kept
-    new = edit.after or edit.successor  # for a row that leaves the file, the one that replaces it
+    old = edit.before or edit.predecessor
+    new = edit.after or edit.successor
     if old and new:
-        # `claimed` are the columns of the table's unique indexes.
         return bool(differing(old, new, [*table.key_names, *table.claimed]))
-    return edit.deleted or edit.may_have_moved  # the latter: it is gone, and may have got another key
+    return edit.deleted or edit.may_have_moved
 
 
 def _links(db: sqlite3.Connection, synced: Sequence[AppTable], profile: Profile) -> list[_Link]:

@@ -26,7 +26,6 @@ class MissingParent(NamedTuple):
 
     @property
     def text(self) -> str:
-        """The reference in words. Only a guessed one has `evidence`; the others are declared."""
         refers = f"seems to refer to table {self.parent!r} ({self.evidence})"
         return f"{self.table}.{self.column} {refers if self.evidence else f'refers to table {self.parent!r}'}"
 

@@ -1,8 +1,5 @@
 """Read the statements that made a run-time table, and run another member's. Nowhere else does a peer's SQL run.
 
-A *run-time table* is one that the application creates during use, such as a table for each user-defined field.
-Names are *folded* to one case before they are compared, as in SQLite.
-
 An authorizer holds each statement to the one object that it names. SQLite does not authorize the body of a trigger or
 a view until it runs, and it runs in the application, so bodies are checked by their words.
 """

@@ -1,7 +1,4 @@
-"""Rows that share a key which the profile states and no index enforces. The first syncs, and the others stay here.
-
-Such a key is *loose*. A *note* is a trigger's record that the row with some key was written.
-"""
+"""Rows that share a key which the profile states and no index enforces. The first syncs, and the others stay here."""
 
 from __future__ import annotations
 
@@ -36,7 +33,6 @@ def find(db: sqlite3.Connection, table: AppTable, after: int | None = None) -> t
 
 
 def text(table: AppTable, key: Sequence[Any]) -> str:
-    """Describe a repeated key."""
     return (
         f"several rows of table {table.name!r} have the key {str(table.named(key))[:100]}; only the first of them "
         "syncs, and the others stay on this device"

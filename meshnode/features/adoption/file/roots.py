@@ -1,7 +1,5 @@
 """Record in a file which roots its paths are under, and move them when a root is set or changed.
 
-A *root* is a named folder that differs between devices, as in `--root music=DIR`.
-
 The record commits with the moved paths and is part of every copy. So neither a crash, nor a backup from before the
 change, nor another device's file is read against the wrong folder. It is a view, because a change to the schema makes
 a round describe the tables again.

@@ -53,7 +53,7 @@ class RowChecks:
         for name in self._required:
             if row.get(name) is None:
                 return f"NOT NULL constraint failed: {self._table.name}.{name}"
-        if self._table.needs_evaluation:  # it is STRICT, or has checks or generated columns
+        if self._table.needs_evaluation:
             try:
                 self._load(row, checked=True)
             except sqlite3.IntegrityError as error:
@@ -91,7 +91,6 @@ class RowChecks:
         """Make a row the only one in the copy, and return True. Without `checked`, ignore CHECK constraints."""
         db = self._scratch
         db.execute(f"DELETE FROM {self._table.quoted}")  # noqa: S608
-        # `blanks` fill the unsynced columns that are NOT NULL.
         values = [*map(self._table.paths.in_file({**row}).get, self._table.names), *self._table.blanks.values()]
         try:
             db.execute(self._insert, values)

@@ -1,8 +1,4 @@
-"""Describe a file's tables, and say why some of them cannot sync.
-
-A *local* column does not sync. *Stated* means given in the application's profile rather than in its SQL. A *stand-in*
-is the node's replacement for a collation that only the application has.
-"""
+"""Describe a file's tables, and say why some of them cannot sync."""
 
 from __future__ import annotations
 

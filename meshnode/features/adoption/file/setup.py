@@ -1,6 +1,6 @@
 """What adoption adds to a file, and `meshnode release` removes: two tables, triggers, key indexes and AUTOINCREMENT.
 
-A trigger's *note* has only the table, the key and the time, and commits with the write. It names no other column, or
+A trigger's note has only the table, the key and the time, and commits with the write. It names no other column, or
 DROP COLUMN would fail, and uses only syntax from SQLite 3.8, because every program that opens the file parses it.
 
 SQLite runs a table's newest trigger first, and RAISE(IGNORE) or a failure with FAIL skips the remaining ones although
@@ -9,8 +9,7 @@ the row stays written. So the capture triggers are created again whenever the ap
 One more trigger on each table does nothing, and only records renames. It lists the columns twice: in UPDATE OF, which
 RENAME COLUMN rewrites and DROP COLUMN ignores, and in a string, which neither touches.
 
-That is the *trace* trigger. A *catalog* maps the (type, name) of each schema object to its SQL; text that is not UTF-8
-is no `str` there. The constant AUTOINCREMENT has a marker that tells it from the application's own.
+That is the *trace* trigger.
 """
 
 from __future__ import annotations
@@ -164,7 +163,6 @@ def create_own_tables(db: sqlite3.Connection, key_columns: int) -> None:
 
 
 def drop_triggers(db: sqlite3.Connection) -> None:
-    """Drop the capture triggers."""
     for (name,) in db.execute("SELECT name FROM main.sqlite_master WHERE type = 'trigger'").fetchall():
         if is_capture_trigger(name):
             db.execute(f"DROP TRIGGER main.{name}")
@@ -283,7 +281,6 @@ def _key_indexes(catalog: Catalog) -> dict[str, str]:
 
 def _wanted_indexes(tables: Sequence[AppTable]) -> dict[str, str]:
     """Return an index for each key that has none. It is not UNIQUE, so that it fails no write of the application."""
-    # `key_index` is the indexed terms and the condition of a partial index.
     loose = {f"meshnode_key_{table.number}": table for table in tables if table.has_loose_key}
     return {
         name: f"CREATE INDEX {name} ON {quote(table.name)} ({table.key_index[0]}) WHERE {table.key_index[1]}"

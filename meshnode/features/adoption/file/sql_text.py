@@ -1,8 +1,6 @@
 """The few parts of CREATE statements that SQLite's pragmas do not report.
 
 SQLite has already accepted every statement seen here, so a tokenizer that tracks parentheses is enough.
-
-A token's `word` is in upper case and keeps its quotes. Its `name` is unquoted and *folded* to lower case.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """The definition of an application's table: its columns, its key and the constraints that sync must respect.
 
-Clashes and references are both found through *claims*. A claim encodes a row's values in one unique index, such that
-values which SQLite takes for equal give the same bytes. Two rows clash if they have a claim in common, and a foreign
-key leads to the row that has the claim of its values.
+Clashes and references are both found through claims. Values that SQLite takes for equal give the same claim. Two rows
+clash if they have a claim in common, and a foreign key leads to the row that has the claim of its values.
 """
 
 from __future__ import annotations
@@ -289,7 +288,6 @@ class AppTable:
         return any(each.claim_in(claims) in others for each in self.merges)
 
     def key_of(self, row: Mapping[str, Any]) -> tuple[Any, ...]:
-        """Return a row's key values."""
         return tuple([row.get(name) for name in self.key_names])
 
 

@@ -161,7 +161,6 @@ class Suspects:
                 if fold_case(column) in table.declared or column in stated or _NEVER_A_KEY.search(declared_type):
                     continue  # already a known reference, or a type such as DATE or REAL
                 seen = {*table.sample.get(column, ()), *islice(self._incoming.get(name, ()), _SAMPLE_ROWS)}
-                # `_NO_ROW` has the values that applications write instead of null, such as 0 and -1.
                 values = sorted((each for each in seen - _NO_ROW if type(each) in (int, str, bytes)), key=repr)
                 yield _Column(table, column, ColumnName(column), set(values[:_SAMPLE_VALUES]))
 
@@ -177,7 +176,6 @@ class Suspects:
         # The tables with whose key a trigger or view compares this column.
         compared = self._comparisons.get((table.name, fold_case(column.name)), {})
         for name, parent in self._tables.items():
-            # `album_id` is a WHOLE match for the table `albums`, and a weaker MODEL match for `shop_album`.
             match = naming.match(parent.naming, is_own=parent is table)
             if is_primary and match is not Match.WHOLE:  # a key refers to another only in a one-to-one relation
                 continue

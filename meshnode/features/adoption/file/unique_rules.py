@@ -1,7 +1,7 @@
 """Add a profile's `unique` rules and dense ids to the descriptions of a file's tables.
 
-A rule says what happens when two devices give different rows one value: hide, merge or renumber one of them. *Dense*
-ids are consecutive across devices, which amounts to the rule `renumber` on the key.
+A rule says what happens when two devices give different rows one value: hide, merge or renumber one of them. Dense ids
+amount to the rule `renumber` on the key.
 """
 
 from __future__ import annotations
@@ -42,7 +42,6 @@ def _with_stated(table: AppTable, stated: TableProfile, targets: Iterable[Unique
     rules = [each for each in stated.unique if {*each.columns, *each.where} <= {*table.names}]
     if stated.ids is Ids.DENSE and table.rowid_key:
         rules.append(UniqueRule(table.key_names, OnClash.RENUMBER))
-    # `claimed` has the columns that any unique index reads.
     uniques, claimed = list(table.uniques), set(table.claimed)
     # These columns cannot be renumbered, so a clash just hides a row: foreign keys, and non-key columns that others
     # refer to, because such a reference would not say which of the two rows to follow.
@@ -65,7 +64,6 @@ def _with_stated(table: AppTable, stated: TableProfile, targets: Iterable[Unique
             unique = Unique(terms, ("BINARY",) * len(terms), rule.columns, repr(where) if where else None)
             uniques.append(_as_rule(unique, **action, where=where, is_declared=False))
             claimed.update(rule.columns, rule.where)
-    # The first entry is the table's key. `counter` is the column that a clash renumbers.
     has_moving_key = isinstance(uniques[0], Rule) and bool(uniques[0].counter)
     return replace(table, uniques=tuple(uniques), claimed=frozenset(claimed), has_moving_key=has_moving_key)
 

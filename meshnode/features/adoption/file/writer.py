@@ -5,8 +5,6 @@ updates, then inserts. A row that takes another's unique value is deleted and in
 values. Its local columns are read beforehand and put back afterwards.
 
 The file may still reject a row, for example in a trigger. The caller then rolls back, and plans again without it.
-
-Such an edit *moves* the row. *Local* columns are those that do not sync. A *loose* key is one that no index enforces.
 """
 
 from __future__ import annotations

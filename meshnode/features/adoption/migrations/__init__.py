@@ -9,7 +9,7 @@ So each device publishes its file's versions and what its migrations did to each
 
 | Term      | Meaning                                                                                        |
 |-----------|------------------------------------------------------------------------------------------------|
-| ledger    | The table in which a migration tool lists what it has run                                      |
+| exact     | Of a migration: it was captured with no sign of other writes                                   |
 | period    | The span of a device's clock from one of its published version changes to the next             |
 | filler    | The value that a migration gave to the existing rows in a new column                           |
 | rewrite   | A migration's change to the values of an existing column                                       |

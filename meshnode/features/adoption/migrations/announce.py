@@ -61,7 +61,7 @@ def announce_tables(workspace: Workspace, options: FileOptions, creations: Mappi
     """
     carrier = _profile_carrier(workspace, options)  # only one definition includes the profile
     for no, binding in read_bindings(workspace.tx, workspace.file_no).items():
-        # A binding is the store's record of one of the file's tables, and remains after the table is gone.
+        # A binding remains after its table is gone.
         if no not in workspace.tables:
             announce_removal(workspace.context, workspace.tx, no)
         elif binding.name not in options.created:
@@ -106,12 +106,9 @@ def _definition(
 ) -> TableDefinition:
     """Describe a table for the members: its columns and constraints, and what migrations have done to it.
 
-    `answers` has what the user has said about the tables that columns refer to without a foreign key. `binding` has the
-    effects of migrations: renamed columns, the values that new ones were filled with, and the versions that changed
-    their values.
+    `answers` has what the user has said about the tables that columns refer to without a foreign key.
     """
     app = table.app
-    # The token is an extra key column that tells apart two devices' rows with the same automatic id.
     key = [*map(_name_and_type, app.key), *([ColumnDefinition(table.token, "INTEGER")] if table.token else [])]
     others = [
         replace(

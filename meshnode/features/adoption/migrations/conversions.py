@@ -3,7 +3,7 @@
 It is not enough that a migration wrote it. It may be the converted form of an edit that the other writer never saw.
 
 For example, a migration turns a price of 5 into 500 cents. A concurrent write, the *rival*, may replace the 500
-silently only if its author had seen the 5. A *filler*, the value that all rows get in a new column, holds no edit.
+silently only if its author had seen the 5. A filler holds no edit.
 """
 
 from __future__ import annotations
@@ -37,7 +37,6 @@ class Conversions:
 
         It may if a migration produced `value`, from no edit that is missing in `shown`, the row as the file had it.
         """
-        # A filler holds no edit, but any other result of a migration may be a converted one.
         if self._provenance.is_filler(column, rank, value):
             return True
         return self._provenance.is_generated(column, rank, value) and self.started_from(column, rank, shown)
@@ -115,8 +114,7 @@ class Conversions:
         """Return whether the log may lack a write between these two, because some device has left it out."""
         if history_gaps.is_arriving(self._workspace.tx):
             return True  # a catch-up sends superseded writes last
-        # A *cut* is a member's statement that it may leave out events up to `until_ms`. It matters if it was issued
-        # after both writes, and covers the earlier one.
+        # A cut matters if it was issued after both writes, and covers the earlier one.
         cuts = self._workspace.cuts_with_missing_events(self._table)
         return any(cut.issued >= hlc_of_rank(before) and cut.until_ms >= written_ms(after) for cut in cuts)
 
@@ -138,7 +136,6 @@ class Conversions:
 
 def _includes(write: Write, other: Write, column: str) -> bool:
     """Return whether a write's author had seen another write to a column. Without ancestry, the clocks decide."""
-    # `claims` is a write's ancestry: the record of the earlier writes that its author had seen.
     if write.claims is None or other.claims is None:
         return other.rank <= write.rank
     return other.rank in write.included(column)

@@ -6,8 +6,6 @@ row on every device.
 
 The author's version changes say which tables were created together with which events, and those changesets wait. That
 does not cover tables from before adoption or from an earlier release, so a row that names a missing table waits too.
-
-A *changeset* is the events of one application transaction. A row's *base* is the version that the file last had.
 """
 
 from __future__ import annotations

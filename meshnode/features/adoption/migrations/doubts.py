@@ -1,9 +1,6 @@
 """Decide, from the log, about values that were found after a migration and differ from the mesh's.
 
 Such a value is harmless if another device's migration produced it too. Otherwise a user may have typed it.
-
-A *doubt* is such a value (`ours`) together with the mesh's (`theirs`). It has no column if the mesh has deleted the
-row. A *sweep* is a migration's update of a whole column, which is *confirmed* once two devices have made it.
 """
 
 from __future__ import annotations
@@ -62,7 +59,7 @@ def _settle_row(workspace: Workspace, row: RowId, doubts: list[Doubt], events: S
             wins, is_conflict = False, True
         if wins and doubt.column is not None:
             changes.append(table.change(events[-1].key or {}, {doubt.column: doubt.ours.value}))
-        if doubt.replaces is not None:  # the ID of an earlier conflict that this doubt takes over
+        if doubt.replaces is not None:
             conflict_store.resolve(workspace.tx, doubt.replaces, "a migration converted the winning value")
         # A conflict stays local if no event can carry it, or if a confirmed sweep may yet end it.
         if is_conflict and (stored is None or doubt.replaces or (doubt.sweep and not wins)):
@@ -94,7 +91,6 @@ class _History:
         harmless = all(
             self.is_harmless(name, value, is_deleted=column is None) for name, value in doubt.changed.items()
         )
-        # `contests` says that ours is in the file, so that it can still replace theirs.
         if column is None or not doubt.contests:  # the winner is settled; only the conflict is in question
             return _Decision(wins=False, is_conflict=not harmless)
         if self.replaces_copy(doubt):  # theirs is an outdated copy from before a rename

@@ -1,7 +1,7 @@
 """Record how a snapshot with a migration changed each column, so that members can compare their migrations.
 
-A migration's values must not overwrite users' edits, so two patterns are recorded. A *filler* is the value that all
-rows got in a new column. A *sweep* is a change to a whole column, such as `SET price = price * 100`.
+A migration's values must not overwrite users' edits, so two patterns are recorded: fillers, and sweeps such as
+`SET price = price * 100`.
 """
 
 from __future__ import annotations
@@ -67,8 +67,6 @@ def record_rewrites(
     changes = defaultdict[str, _ColumnChange](_ColumnChange)
     has_edits = False
     inserted = 0
-    # These rows have captured changes that are not signed yet. `written` columns are known to be the application's
-    # edits, while `unproven` ones may be a migration's.
     for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
         if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
             has_edits |= bool(base.unsigned.written)
@@ -145,7 +143,6 @@ def record_fillers(workspace: Workspace, table: BoundTable, until_ms: int) -> No
 
 
 def _shown_rows(workspace: Workspace, table: BoundTable) -> Iterator[BaseRow]:
-    """Yield the store's record of each row that is in the file, and not hidden by a conflict."""
     after = b""
     while page := base_rows.page(workspace.tx, table.no, after, _PAGE_ROWS):
         yield from (base for _, base in page if not base.hidden)

@@ -1,9 +1,7 @@
 """The work that other members' migrations cause: rows that may stop waiting, and edits that a migration overwrote.
 
-A value is *generated* if a migration wrote it, and not a user. It is a *filler*, which all rows got in a new column, or
-comes from a *sweep*, an update of a whole column. A side's *rival* is the other side of its conflict.
-
-A conflict is `derived` if its events say which writes they had seen. Otherwise this device has inferred it.
+A side's *rival* is the other side of its conflict. A conflict is `derived` if its events say which writes they had
+seen. Otherwise this device has inferred it.
 """
 
 from __future__ import annotations
@@ -42,7 +40,7 @@ def retry_waiting(workspace: Workspace, state: FileState) -> bool:
     if digest == state.schema_digest:  # only decisions about conflicts are new, so queue just their rows
         pending_rows.add(tx, list(unique_choices.rows_with_new_choice(workspace)))
         return False
-    state.seen_conflict = 0  # examine all conflicts again: one may now prove to be harmless
+    state.seen_conflict = 0
     # The store's rows that waited to be written to the file.
     for table_no in state.waiting:
         pending_rows.add_table(tx, table_no)
@@ -149,7 +147,6 @@ def _migrated_side(workspace: Workspace, conflict: Conflict, stored: StoreRow, c
 
     def seems_generated(side: Side) -> bool:
         cells, rival = _cells(conflict.column, side), _rival(conflict, side)
-        # A value was "reproduced" if the rival's author got the same one from its own migration.
         return bool(cells) and all(
             provenance.seems_generated(*cell) or conversions.was_reproduced(*cell, rival.rank) for cell in cells
         )
@@ -192,7 +189,7 @@ def _may_hold_unseen_edit(
     provenance = workspace.provenance(table)
     if column not in provenance.rewritten:
         # A new column. Both migrations may have computed it from a dropped one, which this side's author had edited.
-        first_write = stored.newest([])  # without columns, this gives the rank of the row's oldest cell
+        first_write = stored.newest([])
         has_edited_source = store_rows.has_edited_dropped(table, stored, side.site, first_write)
         return has_edited_source and provenance.came_with_migration(rival.rank)
     # Nothing is unseen if the rival's author computed the same result, or had seen every edit that went into it.
@@ -218,7 +215,7 @@ def _last_editor(workspace: Workspace, conflict: Conflict) -> bytes | None:
     column = conflict.column or ""
     events = whole_rows.history(workspace.tx, conflict.table_no, conflict.key_bytes)
     for event in reversed(events):
-        cells = event.columns or {}  # a delete has none
+        cells = event.columns or {}
         if column in cells and not provenance.seems_generated(column, event.rank, cells[column]):
             return event.site
     return None

@@ -119,7 +119,7 @@ def _updated_in_turn(workspace: Workspace, table: BoundTable, key: bytes, column
 def _keep(workspace: Workspace, table: BoundTable, key: bytes, column: str, rank: Rank) -> list[LocalChange]:
     """Return the changes that keep a cell's overwritten value, from the event at `rank`, as a conflict."""
     stored = store_rows.load(workspace.tx, table, key)
-    if stored is None or not stored.whole:  # the row has been deleted
+    if stored is None or not stored.whole:
         return []
     first = next(each.columns or {} for each in whole_rows.history(workspace.tx, table.no, key) if each.rank == rank)
     if isinstance(first[column], LargeValue):  # only its hash is in the event, and the content is gone

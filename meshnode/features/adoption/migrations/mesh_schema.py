@@ -50,7 +50,7 @@ class MeshTable:
         """Index one member's definition of the table."""
         self.by_site[site] = definition
         if definition.file is not None and not definition.removed:
-            self.answers.update(definition.file.answers)  # the user's answers about undeclared references
+            self.answers.update(definition.file.answers)
         for choice in definition.file.choices if definition.file else ():  # the UNIQUE clashes that its user decided
             if len(choice) == CHOICE.size:
                 pair, number, version = CHOICE.unpack(choice)
@@ -58,9 +58,9 @@ class MeshTable:
         for conflict in definition.file.harmless if definition.file else ():
             self.harmless.setdefault(conflict, []).append(site)
         for column in definition.columns:
-            if column.filler is not None:  # the value that a migration gave all rows when it added the column
+            if column.filler is not None:
                 self.fillers.setdefault(column.name, {})[site] = column
-            for version_id in column.swept_by:  # the migrations that updated the whole column at once
+            for version_id in column.swept_by:
                 self.sweeps.setdefault(column.name, {}).setdefault(version_id, set()).add(site)
             for version in filter(None, map(self._versions.by_id.get, column.rewritten_by)):
                 self.rewritten_by.setdefault(column.name, set()).add(version)
@@ -88,7 +88,7 @@ class MeshTable:
     def created_with(self, rank: Rank) -> set[str]:
         """Return the tables that were created in the capture that produced an event, if its author still has them.
 
-        A *capture* is one reading of a file's changes. The version change that starts a period lists its new tables.
+        The version change that starts a period lists its new tables.
         """
         period = self.period(rank)
         if period is None or hlc_of_rank(rank).physical > period.change.until_ms:

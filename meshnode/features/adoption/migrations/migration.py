@@ -3,9 +3,8 @@
 Every device runs the same migration on its own file, and the triggers' notes do not say whether a migration or a user
 wrote a row. So the writes are signed like any others, and the members get the evidence to tell them apart:
 
-1. Before the rows are read, each new column gets its former name, or the *filler* that the migration put in it.
-2. While they are read, the changed cells of a snapshot with a new version are captured as *unproven*: either a user
-   or the migration may have written them.
+1. Before the rows are read, each new column gets its former name, or its filler.
+2. While they are read, the changed cells of a snapshot with a new version are captured as unproven.
 3. Afterwards, `finish` records the rewritten columns, and publishes the version with the period of its writes.
 """
 
@@ -147,7 +146,7 @@ class Migration:
         # Base rows still have the values from before the migration.
         page = session.run(lambda workspace: base_rows.page(workspace.tx, table.no, b"", renames.SAMPLE_ROWS))
         sample = [base.file_row for _, base in page if not base.hidden]
-        stated = bindings.stated_columns(session.options, table.app.name)  # the renames that the user has stated
+        stated = bindings.stated_columns(session.options, table.app.name)
         renamed = renames.find_columns(self._db, table, binding, sample, stated)
         known = session.run(lambda each: {name: each.provenance(table).fillers(name) for name in binding.added})
         fillers = {
@@ -175,7 +174,6 @@ def _date_early(workspace: Workspace, table: BoundTable) -> None:
     migrated = {*binding.added, *binding.rewritten_by}  # the columns that migrations have added or rewritten
     for key, base in base_rows.unsigned_rows(workspace.tx, table.no) if migrated else ():
         change = base.unsigned
-        # `written` has the columns that are known to be edits.
         if change and change.action is Action.UPDATE and not change.written and migrated.issuperset(change.unproven):
             sql = "UPDATE meshnode_unsigned SET at_ms = min(at_ms, ?) WHERE table_no = ? AND key = ?"
             workspace.tx.execute(sql, (workspace.context.clock.physical, table.no, key))

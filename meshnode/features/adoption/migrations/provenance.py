@@ -1,8 +1,5 @@
 """Judge a table's events from the viewpoint of one file: by the version at which they were written, and by their cause.
 
-A *filler* is the value that a migration put in every row of a new column. A *sweep* is a migration's rewrite of a
-column, in which one statement updated every row or one factor explains every change.
-
 docs/internals/working-copies.md has the rules that use these answers. A `seems_` answer is a guess. It may choose the
 value that is shown, but never justifies leaving out a conflict.
 """
@@ -75,7 +72,6 @@ class Provenance:
 
     def sweep_of(self, column: str, rank: Rank) -> bytes | None:
         """Return the id of the version whose sweep wrote an event, or None if another statement may have."""
-        # A migration is exact if it was captured with no sign of other writes.
         is_exact = column in self._table.sweeps and self.came_with_exact_migration(rank)
         return self._sweep(column, rank[SITE_OF_RANK], self._version(rank)) if is_exact else None
 

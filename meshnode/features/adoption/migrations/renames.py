@@ -89,10 +89,7 @@ def _count_equal(rows: _Rows, former: str, name: str) -> int:
 
 
 def _source(rows: _Rows, name: str, old_names: Iterable[str]) -> str | None:
-    """Return the old column that agrees best with a new one, or None if the values could be from either of two.
-
-    `rows` pairs each sampled row before the migration with the same row after it.
-    """
+    """Return the old column that agrees best with a new one, or None if the values could be from either of two."""
     best = Counter({former: _count_equal(rows, former, name) for former in old_names}).most_common(2)
     return best[0][0] if best and (len(best) == 1 or best[0][1] > best[1][1]) else None
 
@@ -108,10 +105,7 @@ def _is_converted(rows: _Rows, former: str, name: str) -> bool:
 
 
 def _evidence_bits(rows: _Rows, former: str, name: str, default: Any) -> float:
-    """Return the evidence, in bits, that the new column `name` is a copy of the old column `former`.
-
-    `rows` pairs each sampled row before and after the migration. `default` is the new column's default.
-    """
+    """Return the evidence, in bits, that the new column `name` is a copy of the old column `former`."""
     counts: Mapping[Any, int] = Counter(new[name] for _, new in rows)
     commonest = max(counts, key=counts.__getitem__)
     # A migration may have filled the new column with one constant, so matches of that value prove nothing.

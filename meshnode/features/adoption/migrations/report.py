@@ -42,7 +42,6 @@ def version_differences(tx: Tx, file: AdoptedFile) -> dict[str, Order]:
         files = {member: each.file for member, _, each in table.in_files()}
         if files.get(site) == file.no:
             others.update({member: version for member in files if (version := table.version_at(member))})
-    # `_TEXTS` has a sentence for each order that makes changes wait.
     orders = {other: order for other, each in others.items() if (order := mesh.versions.compare(each, own)) in _TEXTS}
     membership = load_membership(tx, meta.read_bytes(tx, meta.FOUNDER)) if orders else None
     active = {each.site: each.name for each in membership.members() if each.cutoff is None} if membership else {}

@@ -191,7 +191,6 @@ class RuntimeTables:
     def _was_created_here(self, state: FileState, name: str, others: _MemberTables) -> bool:
         """Return whether a table without an origin is this device's own, rather than one that other files have too."""
         if state.table_names is None:  # just adopted: only a database that is no copy of the mesh's has its own tables
-            # NEW is a fresh database whose rows give way to the mesh's, and MERGE one that was used separately.
             differs_from_mesh = state.existing is Existing.NEW and not self._has_definition(name, others.sources)
             return differs_from_mesh or state.existing is Existing.MERGE
         was_dropped_before = name in state.runtime_tables
@@ -352,7 +351,6 @@ class RuntimeTables:
                 bindings.set_scan(workspace.tx, session.file_no, Scan.MATCH, only=table.no)
 
         with session.verified(db, write=True):
-            # Triggers leave a note for each write, and `state.note` is the last one that was captured.
             if app_file.last_note(db) == session.state.note:
                 session.update(job)
                 for table in tables:

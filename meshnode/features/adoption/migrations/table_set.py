@@ -1,10 +1,8 @@
 """Keep the list of a file's synced tables up to date as the application adds, renames and drops tables.
 
-A *ledger* is the table in which a migration tool lists what it has run. It describes one file, so it never syncs.
-
 A table keeps its first name in the mesh, its *replicated* name. `options.renamed` maps present names to those, and
 `options.stated_renames` maps old names to the new ones that the user has stated. In a file that is adopted `whole`, new
-tables sync too. A table with `Scan.MATCH` has yet to have its rows matched with the store's.
+tables sync too.
 """
 
 from __future__ import annotations
@@ -43,7 +41,6 @@ def follow_tables(session: Session, db: sqlite3.Connection, catalog: Catalog) ->
     options = session.options
     names = {name for name in schema.application_tables(db) if isinstance(name, str)}
     local = {name: _why_local(options, name) for name in sorted(names.difference(options.tables))}
-    # A scratch table is the temporary copy that a migration makes while it rebuilds a table.
     unknown = [name for name, reason in local.items() if reason is NOT_ADOPTED and not ledgers.is_scratch(name)]
     new, unfit = schema.describe(db, unknown, options.profile)
     renames = _find_renames(session, db, catalog, new, names)
@@ -101,7 +98,7 @@ def follow_late_renames(workspace: Workspace, state: FileState, file: AdoptedFil
 
 
 def include_added_tables(workspace: Workspace, options: FileOptions, present: Collection[str]) -> FileOptions:
-    """Add the tables of `meshnode table add` to the options of the *primary* file, the one that shows such tables.
+    """Add the tables of `meshnode table add` to the options of the primary file.
 
     `present` has the names that the file already uses, in lower case.
     """

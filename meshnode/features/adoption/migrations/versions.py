@@ -1,7 +1,7 @@
 """The order of file versions, and the version at which each event was written.
 
 A file's version says which of the application's migrations it has had. Events carry none, so each device publishes its
-version changes. They divide its events into *periods*, by their clocks.
+version changes. They divide its events into periods, by their clocks.
 """
 
 from __future__ import annotations
@@ -54,7 +54,6 @@ class AppVersion:
 
 
 def version_of(version: FileVersion | None) -> AppVersion | None:
-    """Convert a version that may be unknown."""
     return None if version is None else AppVersion.of(version)
 
 
@@ -159,10 +158,7 @@ class Versions:
         return any(self.compare(each, version).is_ahead for each in self.by_id.values())
 
     def _leads_to(self, start: AppVersion, end: AppVersion) -> bool:
-        """Return whether a chain of the members' upgrades leads from one version to another.
-
-        `a.is_within(b)` means that `b` has had all the migrations of `a`.
-        """
+        """Return whether a chain of the members' upgrades leads from one version to another."""
         seen, todo = {start}, [start]
         while todo:
             if (version := todo.pop()).is_within(end):

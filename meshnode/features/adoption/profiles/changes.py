@@ -24,7 +24,6 @@ def with_profile(options: FileOptions, chosen: ChosenProfile) -> FileOptions:
 
 def refusal(before: FileOptions, after: FileOptions, bindings: Iterable[Binding]) -> str:
     """Return why the tables that sync already cannot follow a change of options, or an empty string."""
-    # A stand-in is the node's replacement for one of the application's own collations.
     stand_ins = {name.upper(): each for name, each in after.profile.collations.items()}
     with_new_flags = replace(before, flags=after.flags).profile
     # A table with `Scan.MATCH` has not synced yet, so it can take any options.

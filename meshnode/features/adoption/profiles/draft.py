@@ -56,7 +56,7 @@ def draft_profile(path: Path) -> str:
         names = [name for name in found if isinstance(name, str) and not ledgers.has_tool_name(name)]
         tables, unfit = schema.describe(db, names, Profile())
         described = {table.name: table for table in tables}
-        suspects = Suspects(db, Profile()).plausible  # columns that may be undeclared references
+        suspects = Suspects(db, Profile()).plausible
         logs = _delete_logs(db)
         drafts = [_TableDraft(db, name, described.get(name), suspects, logs) for name in names]
         lines = [*_file_lines(db, path, drafts), *_folder_lines(db, path, tables), *_collation_lines(db, names)]
@@ -154,7 +154,6 @@ class _TableDraft:
             yield _commented_out(f"local_columns = {_list(state)}", "the name suggests the state of one device")
         if not self._key:
             yield self._key_line()
-        # A suspect's `parents` are the tables that it may refer to, and `likely` is the probable one, if any.
         for each in self._suspects:
             setting = f"references.{_key(each.column)} = {_text(literal(each.likely or each.parents[0]))}"
             doubt = f'{each.evidence}; write "" if it is no reference'

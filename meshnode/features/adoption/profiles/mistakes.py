@@ -122,7 +122,6 @@ def _table_contradictions(table: TableProfile, path: KeyPath) -> Iterator[Profil
     for at, rule in enumerate(table.unique):
         if rule.on_clash is OnClash.RENUMBER and not rule.columns:
             yield ProfileError((*path, "unique", at), "name the column to renumber, last in `columns`")
-    # Each group in `together` is a set of columns that win or lose as one value.
     grouped = Counter(name for group in table.together for name in group)
     for name, count in grouped.items():
         if count > 1:

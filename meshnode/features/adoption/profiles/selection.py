@@ -74,7 +74,7 @@ def root_names(profile: Profile) -> list[str]:
 def check_roots(options: FileOptions, given: Collection[str]) -> list[str]:
     """Raise UsageError for a root that the profile lacks, or return a warning if it has no paths yet.
 
-    `given` has the names from `--root NAME=DIR`. A root is a folder that the profile's paths are relative to.
+    `given` has the names from `--root NAME=DIR`.
     """
     named = root_names(options.profile)
     for root in (each for each in given if each not in named):

@@ -62,7 +62,6 @@ def members_choice(context: Context, tx: Tx, options: FileOptions, tables: Colle
     """Return the profile of the members' files that have one of these tables."""
     mesh = mesh_schema(context, tx)
     plain = [options.renamed.get(name, name) for name in tables if not options.flags.is_local(name)]
-    # A table replicates under its first name, or under a variant of it if its key has a birth token.
     names = {(options.schema, form) for name in plain for form in (name, token_name(name))} & mesh.tables.keys()
     # Each file is identified by its member, and that member's number for it.
     files = {(site, each.file.file) for name in names for site, each in mesh.tables[name].by_site.items() if each.file}
@@ -88,7 +87,7 @@ def follow_members(workspace: Workspace, file: AdoptedFile) -> None:
     if members.best == own:
         return
     bound = bindings.read_bindings(workspace.tx, file.no)
-    # The tables that have synced rows. With MATCH, a table's rows have yet to be matched with the store's.
+    # The tables that have synced rows.
     in_use = [each for no, each in bound.items() if each.scan is not Scan.MATCH and _has_base(workspace, no)]
     if members.best and members.best.by_user and (own is None or _precedence(members.best) > _precedence(own)):
         chosen = _decode(members.best)

@@ -1,20 +1,25 @@
 """The store's side of capture and checkout. Everything here runs in a transaction on the writer thread.
 
-A row exists three times: in the application's file, in the store, and as its *base*, which is what the file had when
-the node last read or wrote it. A file's change goes through `capture` and `signing` to the store. The store's changes
-go through `incoming`, `visibility` and `edits` to the file, and `checkout` runs those three.
+A row exists three times: in the application's file, in the store, and as its base. A file's change goes through
+`capture` and `signing` to the store. The store's changes go through `incoming`, `visibility` and `edits` to the file,
+and `checkout` runs those three. A table without a base goes through `matching` instead of `capture`.
 
-| Term          | Meaning                                                                                    |
-|---------------|--------------------------------------------------------------------------------------------|
-| `RowId`       | A table number and an encoded key, so `row[0]` is the table and `row[1]` the key           |
-| note          | A trigger's record that the application wrote a key                                        |
-| shown, hidden | Whether the file has a row of the store. One that would break a constraint is hidden       |
-| whole         | The row exists, and is not just the cells that a concurrent edit left of a deleted one     |
-| token         | An extra key column that tells apart rows which got one id on different devices            |
-| claim         | A row's encoded value in one unique index. The shown row that has it is its *holder*       |
-| rival         | Another row with the same claim                                                            |
-| stand-in      | The shown row that takes the place of a hidden duplicate                                   |
-| mapped        | The file has another key or reference than the mesh, for example that of a stand-in        |
-| found         | The row was in the file before it had a base, so its values may be old or new              |
-| unproven      | A changed value that may be outdated or a migration's, rather than a user's edit           |
+A base has three layers. `values` is the store's row as the file last saw it, `kept` has the values that only the file
+has, and `mapped` has the keys and references that the file has in another form.
+
+| Term            | Meaning                                                                             |
+|-----------------|-------------------------------------------------------------------------------------|
+| `RowId`         | A table number and an encoded key, so `row[0]` is the table and `row[1]` the key    |
+| verdict         | Whether the file shows a row, and if not, why                                       |
+| group           | The tables that refer to each other in a circle, or else one table                  |
+| stand-in        | The shown row that takes the place of a hidden duplicate                            |
+| mapped          | The file has another key or reference than the mesh, for example that of a stand-in |
+| alias           | A claim that a row had before its references were mapped                            |
+| found           | The row was in the file before it had a base, so its values may be old or new       |
+| written         | A changed value that is known to be a user's edit                                   |
+| unproven        | A changed value that may be outdated or a migration's, rather than a user's edit    |
+| reference cell  | The internal cell beside a foreign key, which has the token of its parent           |
+| undeclared rule | A profile's statement that some columns are unique, although no index enforces it   |
+| `together`      | A profile's group of columns that win or lose as one value                          |
+| `sum`, `latest` | Merge rules. One adds up the devices' increments, and the other never conflicts     |
 """

@@ -1,8 +1,5 @@
 """Decide again which rows an adopted file shows after a change, loading only the rows that it can affect.
 
-A row's *verdict*, stored in its base row, says whether a constraint hides it. Its *claims* are its encoded unique
-values, and its *rivals* are the rows that share one. A hidden duplicate's *stand-in* is the row shown in its place.
-
 The result is what `visibility.decide` gives for all rows, but it is given only a *region* of each group of tables. A
 verdict depends on a row's parents and rivals, so the region is complete once it has, for each of its rows:
 
@@ -14,11 +11,7 @@ All other parents are shown whatever happens in the region, and are passed as se
 which children it needs, so it grows until it is complete. Each time it takes their descendants too, up to twice its
 size, which keeps a long chain from being decided once for each of its rows.
 
-A *group* is a set of tables that refer to each other in a circle, or else one table. A row's `aliases` are the claims
-that it had before its references were redirected. `row[0]` is a row's table number, and `row[1]` its encoded key.
-
-A row is *disturbed* if a clash hid it or *mapped* its key, giving it another in the file than in the mesh, at some
-point while it was last decided.
+A row is *disturbed* if a clash hid it, or its key was mapped, at some point while it was last decided.
 """
 
 from __future__ import annotations
@@ -212,7 +205,6 @@ class _Region:
         return new.hidden is Hidden.DUPLICATE and self._concerns_all_children((row[0], new.rival or b""))
 
     def _new_base(self, row: RowId) -> BaseRow | None:
-        """Return a row's base with its new verdict, or None if the row is gone."""
         return self.verdicts[row].base if row in self.verdicts else None
 
     def _key_claims(self, row: RowId) -> set[bytes]:
@@ -266,16 +258,12 @@ class _Region:
         return [row for row in dict.fromkeys(rows) if row[0] in self._group and row not in self.rows]
 
     def _linked(self, claims: Iterable[tuple[int, bytes]], first: Role, last: Role) -> list[RowId]:
-        """Return the file's rows that have a role from `first` to `last` for one of these unique values.
-
-        The roles are ordered: a row had the value (ALIAS), has it (HOLDER), wants it (RIVAL), or refers to it (CHILD).
-        """
+        """Return the file's rows that have a role from `first` to `last` for one of these unique values."""
         pages = by_table(sorted(claims)).items()
         found = (row for no, page in pages for row in base_rows.linked_to_any(self._tx, no, page, first, last))
         return [row for row in dict.fromkeys(found) if row[0] in self._workspace.tables]
 
     def _load(self, rows: Iterable[RowId]) -> Iterator[tuple[RowId, BaseRow]]:
-        """Yield each of these rows that has a stored base, with that base."""
         for no, keys in by_table(rows).items():
             yield from (((no, key), base) for key, base in base_rows.stream(self._tx, no, keys))
 

@@ -2,8 +2,7 @@
 
 A local change is the difference between the file and its base, never between the file and the store.
 
-Base rows are indexed by *claims*. A claim is a row's encoded value in one unique index, such as its id or its email
-address. The index finds the shown row that has the value, the hidden rows that want it, and the rows that refer to it.
+Base rows are indexed by claim, which finds its holder, the hidden rows that want it, and the rows that refer to it.
 """
 
 from __future__ import annotations
@@ -60,7 +59,7 @@ class Unsigned(msgspec.Struct, array_like=True):
 
 
 class Role(IntEnum):
-    """How a row relates to a claim, which is a unique value in encoded form."""
+    """How a row relates to a claim."""
 
     ALIAS = -1  # had the claim until one of its foreign keys was redirected or set to null
     HOLDER = file_rows.HOLDER  # shown, and has the claim
@@ -102,8 +101,6 @@ class BaseRow(msgspec.Struct, array_like=True, omit_defaults=True):
 
 
 class Link(NamedTuple):
-    """A row that relates to a claim."""
-
     role: Role
     row: RowId
 
@@ -129,13 +126,11 @@ def unpack(data: bytes) -> BaseRow:
 
 
 def get(tx: Tx, row: RowId) -> BaseRow | None:
-    """Return a base row, or None."""
     found = tx.execute("SELECT row FROM meshnode_base WHERE table_no = ? AND key = ?", row).fetchone()
     return None if found is None else unpack(found[0])
 
 
 def load(tx: Tx, table_no: int, keys: Sequence[bytes]) -> dict[bytes, BaseRow]:
-    """Return the base of each of these rows that has one."""
     return dict(stream(tx, table_no, keys))
 
 

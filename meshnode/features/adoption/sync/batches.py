@@ -6,8 +6,6 @@ So changesets that share rows form a group, which is checked out whole, or waits
 The missing events may never come: they may have been compacted, or be for tables that this device does not get. The
 wait ends once a peer that must have had them has nothing more to send, their author is retired, or `GIVE_UP_MS` has
 passed.
-
-A *changeset* is the events that a device signed together, so it holds whole transactions of the application.
 """
 
 from __future__ import annotations
@@ -35,8 +33,6 @@ FIRST: Final = b"first"  # the changeset of the rows that must leave the file be
 
 
 class Batch(NamedTuple):
-    """The rows to check out now."""
-
     rows: list[RowId]
     more: bool  # further rows are ready
     delayed: bool  # other rows wait for the rest of a changeset
@@ -51,8 +47,6 @@ def next_batch(workspace: Workspace, tables: TableWaits) -> Batch:
     visited_changesets: set[bytes] = set()
     # A changeset waits for its missing events, and for large values that are arriving.
     delayed = _connected(workspace, waiting_rows.in_transit(tx), _incomplete(workspace), visited_changesets)
-    # FIRST is a pseudo-changeset of the rows that `--existing replace` removes. No row may enter the file before they
-    # have left it.
     if FIRST in visited_changesets:
         return Batch([], more=False, delayed=True)
     has_blobs = references.exist(tx)

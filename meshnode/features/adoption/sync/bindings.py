@@ -7,8 +7,7 @@ A `Binding` is the stored record of a table as it was last seen. `bind` compares
 lists the differences, and schedules the `Scan` that they need. Capture reads those lists to tell a migration's values
 from a user's, and `finish_scans` clears them. A `BoundTable` is the present definition, and is not stored.
 
-A table's *base rows* are what the file held when it was last synced. A *token* is an extra key column that tells apart
-rows which got one id on different devices. The key with it and the key without it are the table's two *key forms*.
+The key with a token and the key without it are the table's two *key forms*.
 """
 
 from __future__ import annotations
@@ -156,7 +155,6 @@ class BoundTable:
         return [{**key, self.token: token} for token, _ in token_keys.rows_with_key(tx, self.no, key)]
 
     def encode_key(self, values: Mapping[str, Any]) -> bytes:
-        """Return the encoded replicated key of a row."""
         return cbor.encode({name: values[name] for name in self.key_names})
 
     def change(self, values: Mapping[str, Any], columns: Mapping[str, Any] | None) -> LocalChange:
@@ -171,7 +169,6 @@ def read_bindings(tx: Tx, file_no: int) -> dict[int, Binding]:
 
 
 def read_binding(tx: Tx, table_no: int) -> Binding:
-    """Return a bound table's binding."""
     (binding,) = tx.execute("SELECT binding FROM meshnode_file_tables WHERE table_no = ?", (table_no,)).fetchone()
     return _decode(binding)
 
@@ -217,8 +214,7 @@ def with_new_table(options: FileOptions, name: str, renamed: Mapping[str, str]) 
 def choose_entry(context: Context, tx: Tx, options: FileOptions, table: AppTable) -> TableEntry:
     """Return the replicated table for a table of the file.
 
-    A table has two *key forms*: its plain key, or that key with a birth token, which tells apart rows that got one id
-    on different devices. Each form is a replicated table of its own. The one that the mesh uses is kept.
+    Each key form is a replicated table of its own. The one that the mesh uses is kept.
     """
     schema, name = mesh_name(options, table.name)
     plain = context.tables.entry(tx, schema, name)
@@ -438,7 +434,6 @@ def _with_stated(binding: Binding, stated: Mapping[str, str]) -> Binding:
 
 
 def save(tx: Tx, table_no: int, file_no: int, binding: Binding) -> None:
-    """Store a binding."""
     tx.execute(
         "INSERT OR REPLACE INTO meshnode_file_tables VALUES (?, ?, ?)",
         (table_no, file_no, msgspec.msgpack.encode(binding)),

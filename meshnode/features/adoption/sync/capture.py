@@ -2,8 +2,7 @@
 
 Reading a row twice changes nothing, so capture can be repeated after a crash.
 
-A row's *base* is what the file had when it was last synced, and its *claims* are its encoded unique values. Triggers
-leave a *note* of each write. It names only a key, so the change is inferred from what the file and the base have there:
+A note names only a key, so the change is inferred from what the file and the base have there:
 
 | In the file | In the base | Captured as                                                                        |
 |-------------|-------------|------------------------------------------------------------------------------------|
@@ -14,9 +13,6 @@ leave a *note* of each write. It names only a key, so the change is inferred fro
 
 The new values go into `BaseRow.kept`. `BaseRow.values` stays as the file last showed it, so that signing can tell which
 of the store's values the application has never seen.
-
-A changed cell is *written* if a user changed it, and *unproven* if a migration may have. In a *numbered* table SQLite
-picks the ids, and a *token* in the replicated key tells apart rows that got one id on different devices.
 """
 
 from __future__ import annotations
@@ -92,11 +88,7 @@ class Capture:
             self._tx.execute("DELETE FROM meshnode_unsigned WHERE table_no = ? AND key = ?", (self._table.no, key))
 
     def _reused_keys(self, rows: Sequence[FileRow], moved: Collection[Key]) -> set[Key]:
-        """Return the keys that were deleted and now belong to a different row, rather than to the same one again.
-
-        `moved` has the keys that a row has left or taken in an UPDATE. A row has no `values` if the file now has
-        nothing under its key.
-        """
+        """Return the keys that were deleted and now belong to a different row, rather than to the same one again."""
         table = self._table
         deleted = [row for row in rows if row.note and row.note.deleted_ms is not None]
         if self._migration is not None or not any(row.values for row in deleted):  # a migration only copies rows
@@ -118,12 +110,9 @@ class Capture:
         return reused
 
     def _capture_key(self, key: Sequence[Any], values: Values | None, note: Note, *, is_replaced: bool) -> None:
-        """Capture one key as an update, or as a delete, an insert or both. `values` is None if the row is gone.
-
-        `is_replaced` says that the key was deleted, and now belongs to a different row.
-        """
+        """Capture one key as an update, or as a delete, an insert or both. `values` is None if the row is gone."""
         table = self._table
-        # Find the base of the row that the file showed under this key. `uniques[0]` is the primary key.
+        # `uniques[0]` is the primary key.
         found = base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(key))
         if found is not None:
             stored_key, base = found
@@ -170,22 +159,16 @@ class Capture:
         row = (table.no, table.encode_key(key))
         self._record_write_span(row, note)
         before = base_rows.get(self._tx, row)
-        # DELETED means that the application has deleted this key, and that delete is not signed yet.
         action = Action.RECREATE if before is not None and before.hidden is Hidden.DELETED else Action.INSERT
         names = list(table.app.columns)
         unsigned = Unsigned(action, names) if self._migration is None else Unsigned(action, unproven=names)
         self._save(row, before, new_base(workspace, table, key, values, unsigned), note.written_ms)
 
     def _update(self, key: bytes, before: BaseRow, values: Values, note: Note, *, is_replaced: bool) -> None:
-        """Record in a row's base that the file now has `values`, and queue the row if there is something to sign.
-
-        `is_replaced` says that the key was deleted, and now belongs to a different row.
-        """
+        """Record in a row's base that the file now has `values`, and queue the row if there is something to sign."""
         table, binding = self._table, self._binding
         changed = differing(values, before.file_row, table.app.columns)
-        # `mapped` has the ids that differ between the file and the mesh. Editing a column drops its entry.
-        # `undeclared` are the profile's unique rules that no index enforces. A row can be exempt from one until a
-        # column of that rule is edited.
+        # Editing a column drops its entry in `mapped`, and ends the row's exemption from the rules that read it.
         after = replace(
             before,
             kept={**before.kept, **{name: values[name] for name in changed}},
@@ -284,7 +267,6 @@ class Capture:
                     self._queue_child(other, at_ms)
                 elif other != row:
                     pending_rows.add(self._tx, [other])  # it wants or had that value, so decide again if it is shown
-        # Aliases are the unique values that the row had before a checkout redirected its foreign keys.
         if before is not None and before.aliases:
             rivals = base_rows.linked_to_any(self._tx, row[0], before.aliases, Role.ALIAS, Role.RIVAL)
             pending_rows.add(self._tx, rivals)

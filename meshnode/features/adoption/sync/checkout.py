@@ -1,8 +1,5 @@
 """Plan a checkout in the store, and confirm or undo it once the file has committed or failed to.
 
-A *checkout* writes the store's changes to the application's file, and *base rows* record what the file then holds. A
-row that would break a constraint is *hidden*: it stays in the store, and gets a conflict.
-
 The two databases cannot commit together. So the store commits first, keeping the earlier base rows, and the position
 that the file holds afterwards shows which of the two versions it has.
 """
@@ -132,10 +129,7 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits
 
 
 def _queue_rows_hidden_by_older_rules(tx: Tx) -> None:
-    """Decide hidden rows again after an upgrade, so that all devices come to hide the same ones.
-
-    `visibility.RULES` numbers the rules, and the store remembers the number that it last applied.
-    """
+    """Decide hidden rows again after an upgrade, so that all devices come to hide the same ones."""
     if meta.read(tx, meta.VISIBILITY_RULES) != visibility.RULES:
         pending_rows.add(tx, file_conflicts.active_rows(tx))
         meta.write(tx, meta.VISIBILITY_RULES, visibility.RULES)
@@ -176,7 +170,6 @@ def _is_decided(workspace: Workspace, row: RowId, base: BaseRow) -> bool:
     if base.hidden is Hidden.UNIQUE and base.rival is not None:
         return unique_choices.is_left_hidden(workspace, row, base.rival)  # a user has chosen, perhaps elsewhere
     table = workspace.tables[row[0]]
-    # An incomplete row was edited on one device and deleted on another.
     if base.hidden is Hidden.INCOMPLETE and (latest := workspace.latest_columns(table)):
         stored = store_rows.load(workspace.tx, table, row[1])
         edited = without_internal(stored.state.columns) if stored else {}
@@ -256,10 +249,7 @@ def _is_other_large_value(logged: object, value: object) -> bool:
 
 
 def _cause_side(workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow, missing: list[Reference]) -> Version:
-    """Return the second side of a hidden row's conflict: the row shown instead, its parent's delete, or its own.
-
-    `missing` has the row's foreign keys that lack a parent. The side's value is None if it is a delete.
-    """
+    """Return the second side of a hidden row's conflict: the row shown instead, its parent's delete, or its own."""
     table = workspace.tables[row[0]]
     cause, values = stored, None
     if base.rival is not None and (rival := store_rows.load(workspace.tx, table, base.rival)):

@@ -63,12 +63,11 @@ class ContentWaits:
         stored = store_rows.load(tx, table, row[1])
         if stored is None:
             return []  # a forgotten row is removed at once
-        if stored.whole:  # it is live, and not just what an edit has left of a deleted row
+        if stored.whole:
             keys = ((each, parent_key(workspace, each, stored.values)) for each in table.app.references)
             parents = ((workspace.parent_table(reference).no, key) for reference, key in keys if key is not None)
             return [each for each in parents if not self._is_shown(each)]
         base = base_rows.get(tx, row)
-        # `claims` are the encoded unique values by which children in the file can refer to the row.
         claims = base.claims if base is not None and not base.hidden else []
         children = (child for claim in claims for _, child in base_rows.linked(tx, row[0], claim, Role.CHILD))
         return [each for each in children if each[0] in workspace.tables and self._is_shown(each)]

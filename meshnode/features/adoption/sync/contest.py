@@ -3,12 +3,8 @@
 The store may have received events for a row since the file last saw it. The captured change is signed after those, so
 the engine cannot tell that they are concurrent. One of them wins here instead, and the other becomes a conflict.
 
-Between two edits the later one wins. A value that was captured together with a migration is *unproven*: the migration
-may have computed it, or a user may have typed it. A user's edit beats a migration's result, and where the evidence does
-not tell them apart, both values are kept.
-
-A *filler* is the value that a migration gave to the existing rows in a new column. A *sweep* is its update of a whole
-column, *confirmed* once two devices have made it. A *doubt* is a possible conflict that the row's log decides later.
+Between two edits the later one wins. An unproven value may be a migration's result, which a user's edit beats. Where
+the evidence does not tell them apart, both values are kept. `migrations` defines filler, sweep and doubt.
 """
 
 from __future__ import annotations
@@ -71,13 +67,8 @@ class Contest:
     `base.values` is the store's row as the file last saw it, so a cell in which `stored` differs from it is unseen, and
     a column that it lacks is new. In arguments, `value` is the file's, and `rank` identifies the write of the store's.
 
-    `stored.whole` says that the store's row exists, and is more than what an edit has left of a deleted row.
-
-    `unsigned` is the captured change. Its `written` columns are known edits, and it is `exact` if the `unproven` ones
-    changed with no sign of a user's writes.
-
-    `_latest` has the columns with the merge rule `latest`, which never conflict. Each of `losers.conflicts` is a column
-    (None for the whole row), the file's value (None for a delete) and the store's.
+    Each of `losers.conflicts` is a column (None for the whole row), the file's value (None for a delete) and the
+    store's.
     """
 
     def __init__(
@@ -251,7 +242,6 @@ class Contest:
 
     def _has_new_key(self) -> bool:
         """Return whether the store's delete was a key change, so that bringing the row back would duplicate it."""
-        # `trace` returns the new key, as bytes, only in that case.
         return isinstance(key_changes.trace(self._workspace, self._table, self._row[1]), bytes)
 
     def _has_deleted_children(self) -> bool:
@@ -259,7 +249,6 @@ class Contest:
 
         An edit must then not bring the row back alone. Resolving its conflict restores the children too.
         """
-        # `claims` are the row's unique values, to which children refer. The two roles are the ends of a range.
         children = list(base_rows.linked_to_any(self._tx, self._row[0], self._base.claims, Role.CHILD, Role.CHILD))
         states = (row_states.get(self._tx, *child) for child in children if child != self._row)
         return any(state is not None and not state.exists for state in states)
@@ -309,8 +298,8 @@ class Contest:
     def _sweep(self, unsigned: Unsigned, name: str) -> bytes | None:
         """Return the id of the version whose sweep alone has changed the file's value, or None.
 
-        A sweep changes a whole column at once. A value does not count if it was only copied by a rename, if its row is
-        new, or if the snapshot had signs of a user's writes.
+        A value does not count if it was only copied by a rename, if its row is new, or if the snapshot had signs of a
+        user's writes.
         """
         is_copy = name not in self._base.values and name in self._binding.renamed
         if unsigned.action is not Action.UPDATE or not unsigned.exact or is_copy or name in unsigned.written:
@@ -324,8 +313,7 @@ class Contest:
     def _wins_by_filler(self, name: str, value: Any, rank: Rank) -> bool | None:
         """Decide about a new column in which one value may be a filler. Return None if neither seems to be.
 
-        A filler is the value that a migration gave to all existing rows, so any other value beats it. If it only seems
-        to be one, the losing value is kept.
+        Any other value beats a filler. If it only seems to be one, the losing value is kept.
         """
         provenance, theirs = self._provenance, self._stored.values.get(name)
         ours_is_filler = provenance.fills(name, value)
@@ -421,10 +409,7 @@ def is_unreadable(workspace: Workspace, row: RowId) -> bool:
 
 
 def contested_columns(workspace: Workspace, row: RowId, base: BaseRow, unsigned: Unsigned) -> list[str]:
-    """Return the columns that a migration may have written, and whose outcome depends on the row's waiting events.
-
-    An event waits until its large values have arrived.
-    """
+    """Return the columns that a migration may have written, and whose outcome depends on the row's waiting events."""
     events = waiting_events(workspace.tx, workspace.context.sites, *row) if unsigned.unproven else []
     if not events:
         return []

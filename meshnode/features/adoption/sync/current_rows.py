@@ -2,8 +2,6 @@
 
 Applying an event queues its row, even if the event came from the file. A checkout then loads the store's version and
 decides the row again, which costs more than signing it. The checks here err on the side of a checkout.
-
-A *checkout* writes the store's rows to the application's file, and a row's *base* records how the file has it.
 """
 
 from __future__ import annotations
@@ -61,20 +59,17 @@ def is_plain_edit(workspace: Workspace, table: BoundTable, base: BaseRow, stored
 
 
 def any_contested(tx: Tx, table_no: int, claims: Sequence[bytes]) -> bool:
-    """Return whether another row competes for one of `claims`, which are a row's encoded unique values.
+    """Return whether another row competes for one of a row's claims.
 
-    A RIVAL is hidden, and needs the value to be shown. An ALIAS had it until a checkout changed one of its foreign
-    keys. An unsigned row always keeps its values. Once signed, it may lose them to either, so it needs a checkout.
+    An unsigned row always keeps its values. Once signed, it may lose them to a RIVAL or an ALIAS, so it needs a
+    checkout.
     """
     # The query takes a range of roles. One range for both would include HOLDER, and so find the row itself.
     return any(list(base_rows.linked_to_any(tx, table_no, claims, role, role)) for role in (Role.RIVAL, Role.ALIAS))
 
 
 def skip_checkout(workspace: Workspace, rows: Sequence[RowId]) -> None:
-    """Take signed rows off the checkout queue, and set their `order`, which is all that a checkout would change.
-
-    `order` is when a row got its unique values. It decides which of two rows with the same value is shown.
-    """
+    """Take signed rows off the checkout queue, and set their `order`, which is all that a checkout would change."""
     tx = workspace.tx
     pending_rows.remove_alone(tx, rows)  # a row stays queued as a part of a changeset
     for table_no, keys in pending_rows.by_table(rows).items():

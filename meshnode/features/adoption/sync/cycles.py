@@ -4,7 +4,7 @@ The schema allows a cycle, and some applications make them on purpose. So the ro
 closes a cycle in its own file is signed as *deliberate*. A cycle of several devices' moves is a conflict if none is.
 Where the last move has no ancestry to say so, it is one only in the files in which a checkout closes it.
 
-A *checkout* writes the store's changes to the file. `before` and `after` have its rows as the file shows them, or None.
+`before` and `after` have a checkout's rows as the file shows them, or None.
 """
 
 from __future__ import annotations
@@ -56,8 +56,7 @@ class FileCycles:
         for table in self._workspace.tables.values():
             for reference in _self_references(table):
                 changes = dict(page.changes_to_known_rows(table.no))
-                # A FOUND row was already in the file when the file was matched with the store, so its moves are
-                # unknown. `queue_found` has a checkout examine its cycles.
+                # A found row's moves are unknown, so `queue_found` has a checkout examine its cycles.
                 found = {key for key, each in changes.items() if each.action is Action.FOUND}
                 moved = (key for key, each in changes.items() if not set(reference.columns).isdisjoint(each.written))
                 for cycle in _cycles(_Parents(self._workspace, table, reference, {}).of, sorted({*found, *moved})):
@@ -138,10 +137,7 @@ def _equal_moves(workspace: Workspace, row: RowId, reference: Reference, move: V
 
 
 def _is_deliberate(workspace: Workspace, reference: Reference, moves: Collection[Rank]) -> bool | None:
-    """Return whether a move was signed as deliberate, or None if the last one is evicted or has no ancestry.
-
-    *Ancestry* is an internal cell of an event, which says what its author had seen and carries that flag.
-    """
+    """Return whether a move was signed as deliberate, or None if the last one is evicted or has no ancestry."""
     cells = event_log.ancestry_cells(workspace.tx, moves)
     for claims in map(decode_untrusted, filter(None, cells.values())):
         # A claim is the event's ancestry in one column. The one under None applies to the columns without their own.
@@ -184,10 +180,7 @@ def undo_move(workspace: Workspace, conflict: FileConflict, *, first: bool) -> l
 
 
 class _Parents:
-    """Finds each shown row's parent along one foreign key.
-
-    `given` has versions of rows that override the stored ones. A *claim* is an encoded unique value.
-    """
+    """Finds each shown row's parent along one foreign key. `given` has versions that override the stored rows."""
 
     def __init__(self, workspace: Workspace, table: BoundTable, reference: Reference, given: Bases) -> None:
         self._tx, self._table_no, self._reference = workspace.tx, table.no, reference
@@ -245,11 +238,10 @@ def _former_parent(workspace: Workspace, table: BoundTable, reference: Reference
     """Return the cells that give a row its last parent outside its cycle, or `{}` if the log does not prove one."""
     tx, parents = workspace.tx, _Parents(workspace, table, reference, {})
     entry = workspace.context.tables.numbered(tx, table.no)
-    # A gap is a period in which the log may lack events. OLD_PEER is only a suspected one, so it does not count.
+    # OLD_PEER is only a suspected gap, so it does not count.
     gaps = [gap for gap in history_gaps.of_table(tx, entry) if gap.reason != history_gaps.OLD_PEER]
     is_closed = cache(partial(history_gaps.is_closed, tx, entry))
     for cells, written_ms, replaced_ms in reversed(_earlier_parents(workspace, table, reference, key, move)):
-        # A gap covers events up to `until_ms`, but does not affect the row's values from `exact_from_ms` on.
         if any(written_ms <= gap.until_ms and replaced_ms <= gap.exact_from_ms and not is_closed(gap) for gap in gaps):
             break  # a missing event may have given it another parent in between
         parent = parents.holder(reference.target.claim(reference.parent_values(cells)))
@@ -268,12 +260,11 @@ def _earlier_parents(
     -1 if a column never was. `replaced_ms` is the time of the next event.
     """
     events = [each for each in whole_rows.history(workspace.tx, table.no, key) if each.rank < move]
-    # Start after the last delete, which has no `columns`.
     start = max((at + 1 for at, each in enumerate(events) if each.columns is None), default=0)
     times = pairwise([*(each.hlc.physical for each in events[start:]), hlc_of_rank(move).physical])
     # Old events use a column's former name. Translate it, unless another column has that name now.
     renamed = {former: name for name, former in workspace.former_names(table).items() if former not in table.cells}
-    # Replay from the defaults. `reference.cell` is an extra replicated cell that identifies the parent row.
+    # Replay from the defaults.
     cells = {name: workspace.implied_defaults(table).get(name) for name in (*reference.columns, reference.cell)}
     written_ms, versions = dict.fromkeys(reference.columns, -1), []
     for event, (at_ms, next_ms) in zip(events[start:], times, strict=True):

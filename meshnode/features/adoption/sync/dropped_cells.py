@@ -49,7 +49,7 @@ def seen_clocks(
 ) -> dict[str, bytes]:
     """Return the clock of the write that the file has seen in each dropped or renamed column, for the row's next base.
 
-    A *base* records how the file has a row. `old` is the previous one, and the next has `values`.
+    `old` is the previous base, and the next has `values`.
     """
     columns = _columns(workspace, table, stored)
     if not columns:

@@ -1,8 +1,7 @@
 """Turn the base rows that a checkout has changed into edits of the file.
 
-A base row records how the file shows a row of the store, or that a constraint hides it. A hidden row is *displaced* if
-another row has its id. Its *local children*, in tables that do not sync, must not attach to that row, so they are
-*parked* under an unused negative id until it returns.
+A hidden row is *displaced* if another row has its id. Its *local children*, in tables that do not sync, must not attach
+to that row, so they are *parked* under an unused negative id until it returns.
 """
 
 from __future__ import annotations
@@ -58,7 +57,7 @@ class FileEdits:
         pairs = {row: self._shown[row] for row in self._edited}
         rekeyed_by_app = self._join_key_changes(pairs)
         # A row that takes a unique value from another which stays in the file must be written after it. So, like a
-        # remapped row, it is deleted and inserted again (`Edit.moves`). A row's `claims` are its encoded unique values.
+        # remapped row, it is deleted and inserted again (`Edit.moves`).
         all_pairs = {**self._shown, **pairs}
         in_use = {(row[0], claim) for row, (old, new) in all_pairs.items() if old and new for claim in old.claims}
         edits = []
@@ -83,7 +82,7 @@ class FileEdits:
         """
         rekeyed_by_app = set()
         for row, new_key in self._fates.items():
-            if not isinstance(new_key, bytes):  # the row was deleted
+            if not isinstance(new_key, bytes):
                 continue
             moved = (row[0], new_key)
             is_inserted = moved in pairs and pairs[moved][0] is None
@@ -154,15 +153,12 @@ class FileEdits:
     def _is_displaced(self, row: RowId, base: BaseRow) -> bool:
         """Return whether another row has a hidden row's id, or may get it because the table's ids are consecutive."""
         table = self._workspace.tables[row[0]]
-        if table.is_numbered and not table.has_blocks:  # consecutive ids, rather than a range for each device
+        if table.is_numbered and not table.has_blocks:
             return base.hidden not in (Hidden.NO, Hidden.DUPLICATE, Hidden.DELETED)
         return base.hidden is Hidden.SAME_ID
 
     def _identity(self, row: RowId, base: BaseRow | None) -> tuple[int, object]:
-        """Return a row's table and birth token, which survive renumbering. Without a token, return `row`.
-
-        The token is the last key column in the mesh. It tells apart rows that got one id on different devices.
-        """
+        """Return a row's table and birth token, which survive renumbering. Without a token, return `row`."""
         table = self._workspace.tables[row[0]]
         return (row[0], base.values[table.key_names[-1]]) if base is not None and table.has_own_token else row
 

@@ -1,7 +1,6 @@
 """Exempt a row from an undeclared rule that the application itself has broken.
 
-An *undeclared rule* is a profile's statement that some columns are unique, although no index enforces it. If the
-application gives two rows in one file the same value, the profile is wrong about them, and no device may merge,
+If the application gives two rows in one file the same value, the profile is wrong about them, and no device may merge,
 renumber or hide either. Only that file can tell, so one of the rows is signed with a cell that exempts it.
 """
 

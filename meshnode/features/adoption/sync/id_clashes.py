@@ -1,7 +1,6 @@
 """Find new ids for this device's rows that have lost theirs to another device's.
 
-Two devices may each insert a row 7. The store tells them apart by a *token*, a key column with the time of the insert.
-A file can show only the older one under that id, and hides the other.
+Two devices may each insert a row 7. A file can show only the older one under that id, and hides the other.
 
 An id may only change if nothing depends on it that would not follow. Wherever something may, the row stays hidden, and
 its conflict leaves the choice to the user. `undeclared_references` looks for columns that may hold the id.
@@ -68,7 +67,6 @@ def hidden_neighbors(workspace: Workspace, rows: Iterable[RowId]) -> list[RowId]
         if table.has_blocks and file_conflicts.any_active(tx):
             ids = (key_of(key).get(table.key_names[0]) for key in keys)
             nearby = sorted({each for row_id in ids if isinstance(row_id, int) for each in _neighbors(row_id)})
-            # A claim encodes a unique value, here an id. Its rivals are the hidden rows that need that value.
             claims = [claim for each in nearby if (claim := table.app.uniques[0].claim([each]))]
             rivals = list(base_rows.linked_to_any(tx, table_no, claims, Role.RIVAL, Role.RIVAL))
             hidden += [row for row in rivals if _has_undecided_clash(workspace, row)]

@@ -1,7 +1,6 @@
-"""Turn the store's version of a row into its next *base*, the version that the application's file should hold.
+"""Turn the store's version of a row into its next base.
 
-This is the first step of a checkout, and looks at each row alone. `visibility` then checks its parents and its
-*rivals*, the rows with one of the same unique values.
+This is the first step of a checkout, and looks at each row alone. `visibility` then checks its parents and rivals.
 """
 
 from __future__ import annotations
@@ -50,7 +49,6 @@ class Incoming:
                     self.unmigrated.add(table_no)
                     if base is None:
                         continue
-                    # An UNFIT row is deleted, partly deleted or invalid.
                     if too_new is None or base.hidden in UNFIT or not stored.whole:  # no part of it can be updated
                         changes[table_no, key] = Change(base, base)  # but its rivals or parents may have changed
                         continue
@@ -75,7 +73,6 @@ class Incoming:
             return BaseRow(remains, hidden=Hidden.INCOMPLETE, kept=_still_kept(old, remains))
         is_shown = base is not None and not base.hidden
         new = self._adapt_to_file(table, old, stored, is_shown=is_shown)
-        # Remember which writes the file has seen in the columns that a migration has dropped.
         new.seen_dropped = dropped_cells.seen_clocks(self._workspace, table, stored, base, new.values)
         # A version that the file already has is valid, whatever the checks here say.
         is_in_file = is_shown and not differing(new.mesh_row, old.mesh_row, table.app.columns)
@@ -112,7 +109,6 @@ class Incoming:
     def _is_valid(self, row: RowId, base: BaseRow) -> bool:
         """Return whether a hidden row is valid by itself, regardless of its rivals and parents."""
         checks = self._workspace.tables[row[0]].checks
-        # UNFIT means deleted, incomplete or invalid.
         return not (base.hidden in UNFIT or row in self._rejected or checks.problem(base.mesh_row))
 
     def _outdated(self, table: BoundTable, base: BaseRow, stored: StoreRow) -> list[str]:
@@ -144,6 +140,6 @@ class Incoming:
 
 
 def _still_kept(base: BaseRow, values: Values) -> Values:
-    """Return the values that only the file has (`base.kept`), except where the store's new `values` have changed."""
+    """Return `base.kept`, except where the store's new `values` have changed."""
     written = {*differing(base.values, values, base.kept), *(values.keys() - base.values.keys())}
     return {name: each for name, each in base.kept.items() if name not in written}

@@ -55,7 +55,7 @@ def overrule(workspace: Workspace, row: RowId) -> list[LocalChange]:
     # A column with the merge rule `latest` has no conflicts, so it is examined whenever it has its default.
     latest = [name for name in defaults if name in workspace.latest_columns(table)]
     stored = store_rows.load(tx, table, row[1]) if conflicts or latest else None
-    if stored is None or not stored.whole:  # not `whole`: deleted, or only the remains of a deleted row
+    if stored is None or not stored.whole:
         return []
     latest = [name for name in latest if is_initial(table, stored.values, name)]
     if not (conflicts or latest):
@@ -66,7 +66,7 @@ def overrule(workspace: Workspace, row: RowId) -> list[LocalChange]:
     cells, settled = _settle_conflicts(table, heads, conflicts, context.site)
     for name in latest:
         winner = heads.winner(name)
-        for write in heads.heads(name):  # the cell's concurrent writes
+        for write in heads.heads(name):
             is_our_edit = write.site == context.site and not is_initial(table, dict(write.cells), name)
             if is_our_edit and winner is not None and _is_inserted_default(table, heads, name, winner, write):
                 cells.update(_group_cells(table, write, name))
@@ -80,7 +80,7 @@ def _settle_conflicts(
 ) -> tuple[Values, set[bytes]]:
     """Return the cells to write again, and the ids of the conflicts over a default in which `site` has lost.
 
-    `site` is this device. `heads` has the writes to each cell that no later write has knowingly replaced.
+    `site` is this device.
     """
     cells: Values = {}
     settled = set()

@@ -50,7 +50,6 @@ def record(workspace: Workspace, table: BoundTable, changes: Iterable[KeyChange]
     """
     tx = workspace.tx
     for change in changes:
-        # A row's base records what the file has, and its `unsigned` change. `uniques[0]` is the primary key.
         key, new = base_rows.holder(tx, table.no, table.app.uniques[0].claim(change.key)) or (b"", None)
         deleted = (each for former in change.former for each in _deleted(workspace, table, former))
         old_key, old = next(deleted, (b"", None))
@@ -70,7 +69,6 @@ def record(workspace: Workspace, table: BoundTable, changes: Iterable[KeyChange]
 
 def _deleted(workspace: Workspace, table: BoundTable, values: Sequence[Any]) -> Iterator[tuple[bytes, BaseRow]]:
     """Yield the encoded key and base of each row that had the key `values` in the file, and has an unsigned delete."""
-    # Several stored rows can have had one id, each with another token (a hidden key column).
     keys = table.keys_like(workspace.tx, dict(zip(table.app.key_names, values, strict=True)))
     for key in map(table.encode_key, keys):
         base = base_rows.get(workspace.tx, (table.no, key))
@@ -134,7 +132,7 @@ def trace(workspace: Workspace, table: BoundTable, key: bytes, delete: Rank | No
 def renumbered(workspace: Workspace, table: BoundTable, key: bytes, delete: Rank) -> bytes | None:
     """Return a row's present key if `delete` was part of its renumbering by a profile's rule, or else None.
 
-    Renumbering keeps the token, the hidden part of the key. An application's own key change does not.
+    Renumbering keeps the token. An application's own key change does not.
     """
     if table.token is None or not table.app.has_moving_key:
         return None
@@ -149,7 +147,6 @@ def renumbered(workspace: Workspace, table: BoundTable, key: bytes, delete: Rank
 
 def load_renumbered(workspace: Workspace, table: BoundTable, stored: StoreRow | None) -> StoreRow | None:
     """Return the row under its new key if `stored` was deleted only in order to renumber it, or else None."""
-    # A row is `whole` unless it is deleted, or is only what an edit has left of a deleted row.
     if stored is None or stored.whole or stored.state.tombstone is None:
         return None
     key = renumbered(workspace, table, table.encode_key(stored.values), stored.state.tombstone)
@@ -162,7 +159,6 @@ def _new_key(workspace: Workspace, table: BoundTable, key: bytes, tombstone: Ran
     before = _two_before(workspace, tombstone)
     if before and all((each.schema, each.table) == (table.schema, table.name) for each in before):
         write, delete = before
-        # An event without `columns` is a delete.
         if write.columns is not None and delete.columns is None and cbor.encode(delete.key) == key:
             new_key = cbor.encode(write.key)
             return Fate.DELETED if new_key == key else new_key

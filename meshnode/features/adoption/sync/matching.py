@@ -7,13 +7,8 @@ a conflict, unless a note proves a write that is not signed yet. Missing rows ar
 A file with no sign of being the one that synced passes for a backup only if the mesh has had all its values. Otherwise
 the user is asked.
 
-A row's *base* is what the file had when it was last synced, and a *note* is a trigger's record of a write. A *token* is
-an extra key column that tells apart rows which got one id on different devices. A file is *released* once
-`meshnode release` has stopped syncing it. In arguments, `own` is the file's row with its foreign keys as the mesh has
-them.
-
-A stored row is `whole` unless it is deleted, or is only the cells that a concurrent edit has left of a deleted row.
-A file is `pristine` if it has no trace of an adoption. `state.released_position` is where the log ended at its release.
+In arguments, `own` is the file's row with its foreign keys as the mesh has them. A file is `pristine` if it has no
+trace of an adoption. `state.released_position` is where the log ended at its release.
 
 `state.existing` says what is known about the file's rows:
 
@@ -158,7 +153,6 @@ class Matcher:
         """Record in a written row's base which of its differing cells are edits, rather than outdated values.
 
         An edit is a value that is in none of the row's `events`, in a cell that the mesh has not changed since.
-        `_ambiguous` has each written row's differing columns.
         """
         # With part of the log missing, a cell that changed after the last checkout may have had the file's value.
         cutoff_ms = self._synced_ms if lacks_history else self._ambiguous[key].at_ms
@@ -172,7 +166,6 @@ class Matcher:
             for name in self._ambiguous[key].columns
             if written_ms(stored.newest([name])) <= cutoff_ms and not _has_had(events, name, base.file_row.get(name))
         ]
-        # A cell is `reverted` if the application has set it back to an earlier value after seeing a later one.
         # A foreign key is never taken as reverted, because a checkout may have cleared or redirected it.
         foreign_keys = {name for each in self._table.app.references for name in each.columns}
         reverted = []
@@ -185,7 +178,6 @@ class Matcher:
         # Only the store's values that the file has shown enter the base. Signing makes conflicts of the others.
         seen = [name for name in edited if self._has_shown(workspace, key, stored.newest([name]))]
         values = {**base.values, **{name: stored.values.get(name) for name in seen}}
-        # `kept` has the values that only the file has, and `nulls` the mesh's nulls that it may not have seen.
         kept = {**base.kept, **{name: base.mesh_row.get(name) for name in edited}}
         unsigned = Unsigned(
             Action.FOUND,
@@ -251,7 +243,7 @@ class Matcher:
         """Give a row of the file a replicated key and a base. Only a note makes its values count as new writes."""
         table, state = self._table, self._state
         own = workspace.in_mesh(table, values)
-        if table.is_numbered:  # SQLite chooses the id
+        if table.is_numbered:
             key = self._identify_by_id(workspace, own, note)
         elif table.has_own_token:  # the application chooses the key, which a profile's rule may renumber
             key = self._identify_by_key(workspace, values, own, note)
@@ -316,7 +308,6 @@ class Matcher:
                 base.unsigned = Unsigned(Action.INSERT, list(table.app.columns))
         elif self._state.existing is Existing.CURRENT:  # the file has shown all that the store has
             base.values, base.unsigned = stored.values, Unsigned(Action.UPDATE, changed)
-            # `kept` has the values that only the file has, which are now just the changed ones.
             base.kept = {name: base.kept.get(name) for name in changed}
         elif self._was_hidden_at_release(row):  # the file lacked the row, so the application has inserted it
             base.unsigned = Unsigned(Action.INSERT, list(table.app.columns))
@@ -520,7 +511,6 @@ class Matcher:
         If so, and that row is live, it gets a conflict, because the application may have deleted it.
         """
         table = self._table
-        # `may_be_new` says that the note shows an insert which may have found the id free.
         if self._state.existing is not Existing.COPY or not reused_ids.may_be_new(workspace, table, key, note):
             return False
         return not self._resembles(workspace, own, key) and reused_ids.keep_if_unlike(workspace, table, key, own, note)
@@ -537,7 +527,7 @@ class Matcher:
         Rows arrive in id order. Where ids are consecutive, later rows move up too, so that the order stays.
         """
         table = self._table
-        if table.has_blocks:  # each device has its own ranges of ids
+        if table.has_blocks:
             return next(self._new_ids) if is_taken else row_id
         ids = range(max(row_id, self._last_id + 1), LAST_ID + 1)
         self._last_id = next(
@@ -548,9 +538,9 @@ class Matcher:
     def _identify_by_key(self, workspace: Workspace, values: Values, own: Values, note: Note | None) -> Values:
         """Return the replicated key of a row whose key the application chooses: a stored row's, or a new one.
 
-        `values` is the row in the file, and `own` has its references as the mesh has them. An equal row with this key
-        is the same row. So is a differing one, unless devices count the key for themselves and the file cannot have
-        seen that row. The file's row is then new, and a checkout renumbers it.
+        `values` is the row in the file. An equal row with this key is the same row. So is a differing one, unless
+        devices count the key for themselves and the file cannot have seen that row. The file's row is then new, and a
+        checkout renumbers it.
         """
         table = self._table
         is_merge = self._state.existing is Existing.MERGE
@@ -609,15 +599,11 @@ class Matcher:
         return sum(_has_had(events, name, own[name]) for name in self._table.app.columns)
 
     def _resembles(self, workspace: Workspace, own: Values, key: Values) -> bool:
-        """Return whether the store's row has had most of a row's identifying values, in the columns that both fill.
-
-        A value is identifying if rows are unlikely to share it by chance, like a text or a time. Foreign keys do not
-        count, because all children of one parent share them.
-        """
+        """Return whether the store's row has had most of a row's identifying values, in the columns that both fill."""
         table = self._table
         events = whole_rows.history(workspace.tx, table.no, table.encode_key(key))
         written = {name for event in events for name in event.columns or ()}.intersection(table.app.columns)
-        written.difference_update(*(each.columns for each in table.app.references))
+        written.difference_update(*(each.columns for each in table.app.references))  # all siblings share these
         had = [_has_had(events, name, own[name]) for name in written if may_identify(table, name, own[name])]
         return 2 * sum(had) > len(had)
 
@@ -724,7 +710,7 @@ def _cell_writes(events: Sequence[Event], stored: StoreRow, column: str) -> list
 
 def _has_had(events: Sequence[Event], column: str, value: Any) -> bool:
     """Return whether a cell has ever had a value. An insert leaves its nulls out."""
-    payloads = [event.columns for event in events if event.columns is not None]  # a delete has none
+    payloads = [event.columns for event in events if event.columns is not None]
     if value is None and payloads and column not in payloads[0]:
         return True
     return any(column in payload and same_value(payload[column], value) for payload in payloads)

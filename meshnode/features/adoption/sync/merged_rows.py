@@ -1,7 +1,6 @@
 """Carry the values of a row that a `merge` rule hides into the row that stands for it.
 
-Two devices may each add a tag "work". If the profile merges tags by name, files show one row and hide the other, whose
-`rival` is the shown row's key. A *sum* is a column whose merge rule adds up the devices' increments.
+Two devices may each add a tag "work". If the profile merges tags by name, files show one row and hide the other.
 
 The hidden row stays in the store, so references to it and late edits of it still lead somewhere. Each of its values is
 carried over by its author, and until then the row has an open conflict.
@@ -167,8 +166,7 @@ def delete_remainder(workspace: Workspace, row: RowId) -> dict[RowId, list[Local
 class RowMerge:
     """A hidden row, and the shown row that it is merged into.
 
-    `_rules` has each column's merge rule. A column with the rule `latest` takes the later write, and never conflicts. A
-    hidden value is *superseded* if the shown row once had it, and has been edited since.
+    A hidden value is *superseded* if the shown row once had it, and has been edited since.
     """
 
     def __init__(self, workspace: Workspace, hidden: _Side, shown: _Side) -> None:
@@ -251,7 +249,7 @@ class RowMerge:
         for name in (each for each in columns if each in hidden.stored.values):
             value = hidden.stored.values[name]
             if self._is_sum(name):  # any amount that it has added counts, even if the two rows are equal
-                if value != (self._ancestor(name) or 0):  # the ancestor is the amount that both began with
+                if value != (self._ancestor(name) or 0):
                     names.append(name)
             elif (
                 name in changed
@@ -265,7 +263,6 @@ class RowMerge:
         """Return whether the hidden row's value can be ignored without marking it as handled."""
         if self._rules.get(name) is MergeRule.LATEST and len(self._group(name)) == 1:  # only the later write counts
             return name in self._shown.stored.values and not self._hidden_is_later(name)
-        # `cuts` shows that some member has dropped or skipped events of this table.
         if self._workspace.cuts(self._table):  # the members' logs may differ, so only a mark convinces them all
             return False
         # The shown row was inserted with this value, and has been edited since.

@@ -46,7 +46,6 @@ def record(workspace: Workspace, gap: CaptureGap, inserted: Iterable[RowId]) -> 
             continue
         for key, stored in store_rows.load_all(workspace.tx, table, keys).items():
             row = table_no, key
-            # `newest([])` is the row's oldest write that still shows.
             if predates(workspace, gap, stored.newest([])) and not _has_losing_delete(workspace, row):
                 add_conflict(workspace, table, stored, gap.noticed_ms)
 

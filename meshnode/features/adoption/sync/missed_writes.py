@@ -40,7 +40,6 @@ def repeat(workspace: Workspace, row: RowId) -> dict[RowId, list[LocalChange]]:
     context, tx, table = workspace.context, workspace.tx, workspace.tables[row[0]]
     old = store_rows.load(tx, table, row[1])
     replicated = context.destination(tx, context.tables.numbered(tx, table.no))
-    # A `whole` row is live under this key. Otherwise it is deleted, or is only what an edit has left of it.
     if old is None or old.whole or replicated is None:
         return {}
     heads = HeadReader(tx, context.sites, replicated, periods(context, tx)).of_history(row[1], old.state)
@@ -65,7 +64,6 @@ def _list_missed_deletes(workspace: Workspace, row: RowId, deletes: list[Write])
     if len(deletes) < 2:
         return
     site, table = workspace.context.site, workspace.tables[row[0]]
-    # If the row is a hidden duplicate, its `rival` is the row shown instead. `trace` returns bytes for a key change.
     merges = (each.detail for each in file_conflicts.of_row(workspace.tx, row))
     stand_ins = (each.rival for each in merges if each.kind == file_conflicts.DUPLICATE and each.rival)
     if any(isinstance(key_changes.trace(workspace, table, key), bytes) for key in stand_ins):
@@ -79,14 +77,13 @@ def list_missed_delete(workspace: Workspace, row: RowId, ours: Version, theirs: 
     """Record a conflict with this device's delete of a row, if the unseen delete `theirs` has moved it to a new key."""
     table = workspace.tables[row[0]]
     key = key_changes.trace(workspace, table, row[1], theirs)
-    # `trace` returns bytes only for a key change, and `whole` means that the row is still live under that key.
     if isinstance(key, bytes) and (new := store_rows.load(workspace.tx, table, key)) and new.whole:
         moved = Version(theirs, without_internal(new.values))
         file_conflicts.keep_value(workspace.tx, (table.no, key), None, ours, moved, workspace.now_ms)
 
 
 class _Move:
-    """Another device's renumbering of a row. `heads` are the writes to its old key that nothing knowingly replaced.
+    """Another device's renumbering of a row. `heads` are those of its old key.
 
     `old` and `new` are the store's rows under the two keys. `_payloads` has the cells of the old key's events, by rank.
     """

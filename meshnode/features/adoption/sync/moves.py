@@ -32,7 +32,7 @@ from meshnode.store.tables.pending_rows import RowId
 def pointing_to(workspace: Workspace, table: BoundTable, reference: Reference, parent: Values) -> Values:
     """Return the cells that make a row of `table` refer to a parent.
 
-    They are the foreign key's columns, and an internal cell with the *token* that tells apart parents with one id.
+    They are the foreign key's columns and its reference cell.
     """
     cells = dict(zip(reference.columns, map(parent.get, reference.parent_columns), strict=True))
     column = workspace.parent_table(reference).token if reference.target.is_key else None
@@ -129,7 +129,6 @@ class _Mover:
             tx = self._workspace.tx
             stored = store_rows.load(tx, self._workspace.tables[row[0]], row[1])
             base = base_rows.get(tx, row)
-            # A row is `whole` unless it is deleted, or is only what an edit has left of a deleted row.
             if stored is None or not stored.whole or base is None or base.unsigned is not None:
                 self._refuse(row, "it has a change that is not synced yet")
                 stored = None
@@ -146,7 +145,7 @@ class _Mover:
         present = store_rows.load(workspace.tx, table, moved[1])
         if workspace.provenance(table).waiting_cells(stored.state) != []:  # None means that the whole row waits
             self._refuse(row, "it has values for a newer version of the application")
-        elif base is not None and any(map(limits.value_problem, base.kept.values())):  # `kept`: only in the file
+        elif base is not None and any(map(limits.value_problem, base.kept.values())):
             self._refuse(row, "it has a value that cannot sync")
         elif present is None or not present.state.exists:
             # The copy also needs the values that the row has only under its columns' former names.
@@ -185,7 +184,6 @@ def _children(workspace: Workspace, row: RowId, old: Values, new: Values) -> Ite
             claim = reference.target.claim([old.get(name) for name in reference.parent_columns])
             if claim is None or not differing(old, new, names):
                 continue
-            # A token is the extra key column that tells apart rows with one id.
             token = old[table.token] if table.token is not None and reference.target.is_key else None
             for _, child in base_rows.linked(workspace.tx, table.no, claim, Role.CHILD):
                 base = base_rows.get(workspace.tx, child) if child[0] == child_table.no else None
@@ -197,5 +195,4 @@ def _children(workspace: Workspace, row: RowId, old: Values, new: Values) -> Ite
 
 
 def cells_of(table: BoundTable, values: Values) -> Values:
-    """Return a row's replicated values without its key."""
     return {name: values[name] for name in table.cells if name in values}

@@ -1,6 +1,6 @@
 """The cell beside each foreign key, which says which row it refers to (profile §5.10).
 
-Two devices may give one id to different rows, so an id alone may not identify the parent. Its birth *token* does.
+Two devices may give one id to different rows, so an id alone may not identify the parent. Its token does.
 
 The cell repeats the foreign key's values, followed by the parent's token, or by null if the application itself left the
 reference dangling. A cell with other values is ignored: the foreign key was written by a node that does not know it.

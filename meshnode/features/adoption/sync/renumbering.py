@@ -1,7 +1,7 @@
 """Choose new numbers for rows that clash over a dense id, or over a unique value whose rule is `renumber`.
 
-Two devices may each create invoice 7 while apart. Both rows then have the same *claim*, an encoded unique value. The
-*holder* is shown, and its *rival*, the loser, is hidden until it gets another number in the rule's `counter` column.
+Two devices may each create invoice 7 while apart. One is shown, and the loser is hidden until it gets another number in
+the rule's `counter` column.
 
 A *series* is the values of a rule that differ only in its last column. It is walked upwards from a clash. Each loser
 joins a queue, and so do its author's later rows, which keeps their order. A free number goes to the first in line.
@@ -63,7 +63,7 @@ def next_free_number(workspace: Workspace, table: BoundTable, base: BaseRow) -> 
     Uses the first `renumber` rule under which a shown row has this row's number. Returns `{}` if there is no such rule,
     or no higher number is free.
     """
-    if not base.rival:  # no other row is shown in its place
+    if not base.rival:
         return {}
     for rule in table.app.renumbers:
         series = _Series(workspace, table, rule, base.file_row, ())
@@ -84,11 +84,7 @@ def _needs_number(table: BoundTable, rule: Rule, base: BaseRow) -> bool:
 
 
 class _Series:
-    """The series that `example` is a row of.
-
-    `_queues` has each author's rows that wait for a number, and `_pinned` the keys of those that cannot move. If the
-    number is in the key, `_token` names the extra key column that dates a row's insert. Otherwise it is None.
-    """
+    """The series that `example` is a row of."""
 
     def __init__(
         self, workspace: Workspace, table: BoundTable, rule: Rule, example: Values, pinned: Collection[bytes]

@@ -14,9 +14,6 @@
 
 So one device repairs each, with ordinary events, and what it displaces becomes a conflict. A repair writes everything
 that the constraint reads in one changeset, so whichever of two concurrent repairs wins, no further one is needed.
-
-A row's *base* is the version that the file holds, and its *verdict* says whether a constraint hides it. A row is
-*whole* unless it is deleted, or only the cells that a concurrent edit has left of a deleted row.
 """
 
 from __future__ import annotations
@@ -69,11 +66,7 @@ class MissingValuesError(UsageError):
 
 
 class Repairs:
-    """Collects the repairs of one checkout. `before` has the rows as the file has them, and `verdicts` as decided.
-
-    `_changes` has the repairs to sign next, and `_repaired` the rows that have had one, since none is repaired twice.
-    `_can_repair` adds a row to `postponed` if its repair must wait. A verdict's `unmet` references have no parent.
-    """
+    """Collects the repairs of one checkout. `before` has the rows as the file has them, and `verdicts` as decided."""
 
     def __init__(
         self, workspace: Workspace, before: Mapping[RowId, BaseRow | None], verdicts: Mapping[RowId, Verdict]
@@ -106,13 +99,13 @@ class Repairs:
         """Return the repairs that change no key. Each step adds its own to `_changes`."""
         for row, verdict in verdicts.items():
             base = verdict.base
-            if base.hidden is Hidden.ORPHAN:  # its parent is deleted or hidden
+            if base.hidden is Hidden.ORPHAN:
                 self._restore_parents(row, base, verdict.missing)
-            if base.hidden is Hidden.INCOMPLETE and row not in self._repaired:  # a write has outlived its delete
+            if base.hidden is Hidden.INCOMPLETE and row not in self._repaired:
                 self._changes.update(merged_rows.delete_remainder(self._workspace, row))
-            if base.hidden is Hidden.DUPLICATE:  # another row is shown in its place
+            if base.hidden is Hidden.DUPLICATE:
                 self._list_equal_sums(row, base)
-            if base.problem:  # the store's version is invalid
+            if base.problem:
                 self._make_valid(row, base)
             self._finish_rename(row)
             self._overrule_defaults(row)
@@ -141,7 +134,6 @@ class Repairs:
         workspace = self._workspace
         wanted = dict[RowId, Values]()
         notices = dict[RowId, str]()
-        # `unmet` lists a row's references that have no parent.
         renamed = self._renamed(verdicts) if any(each.unmet for each in verdicts.values()) else {}
         for row, (base, unmet) in verdicts.items():
             for reference in unmet:
@@ -220,7 +212,6 @@ class Repairs:
             old = self._before[row]
             # Count only edits: the file showed the mesh's own value, and the new version is valid.
             if old and not (old.hidden or old.mapped or new.hidden in UNFIT):
-                # A claim is an encoded unique value. `aliases` are the claims before references were remapped.
                 for claim in set(old.claims) - {*new.claims, *new.aliases}:
                     renamed[row[0], claim] = new.mesh_row
         return renamed
@@ -269,7 +260,6 @@ class Repairs:
         workspace, table = self._workspace, self._workspace.tables[row[0]]
         stored = store_rows.load(workspace.tx, table, row[1])
         # If the checks pass, a trigger has refused the row, which no repair can change.
-        # `base.kept` has the values that only the file has, such as defaults.
         if stored is None or row in self._made_valid or not table.checks.problem({**stored.values, **base.kept}):
             return
         if base.hidden is Hidden.INVALID:  # this file has no valid version, but the other author's may still show one
@@ -326,7 +316,7 @@ class Repairs:
     def _was_restored(self, parent: RowId, since: Rank) -> bool:
         """Return whether a deleted row has come back since a write. Its next delete may be a user's answer to that."""
         later = (event for _, event in event_log.of_row(self._workspace.tx, *parent) if event.rank > since)
-        # A restore is a delete, which has no columns, followed by a write from the same device.
+        # A restore is a delete followed by a write from the same device.
         return any(one.columns is None and two.columns and one.site == two.site for one, two in pairwise(later))
 
     def _conflict_with_delete(
@@ -360,15 +350,11 @@ class Repairs:
                     file_conflicts.keep_value(tx, row, name, lost, shown, self._workspace.now_ms)
 
     def _list_equal_sums(self, row: RowId, base: BaseRow) -> None:
-        """Record conflicts for a row that has just become a duplicate, if that may lose an increment to a sum.
-
-        A sum is a column whose merge rule adds up the devices' increments.
-        """
+        """Record conflicts for a row that has just become a duplicate, if that may lose an increment to a sum."""
         before = self._before[row]
         if before is not None and before.hidden is not Hidden.DUPLICATE and row not in self._counted:
             self._counted.add(row)
             if changes := merged_rows.list_equal_sums(self._workspace, row, base):
-                # The conflicts belong to the rival, the row that is shown instead.
                 self._changes.setdefault((row[0], base.rival or b""), []).extend(changes)
 
     def _finish_rename(self, row: RowId) -> None:
@@ -419,7 +405,6 @@ def moved_parent(workspace: Workspace, reference: Reference, child: BaseRow) -> 
     if key is None or old is None or old.whole:  # a key change deletes the row under its old key
         return None
     new_key = key_changes.trace(workspace, table, key)
-    # `trace` returns bytes only if the delete was part of a key change.
     new = store_rows.load(workspace.tx, table, new_key) if isinstance(new_key, bytes) else None
     return new.values if new is not None and new.whole else None
 
@@ -467,8 +452,7 @@ def valid_cells(table: BoundTable, base: BaseRow, stored: Values) -> Values:
 def parent_key(workspace: Workspace, reference: Reference, child: Values) -> bytes | None:
     """Return the encoded key of the row that a foreign key refers to, which may spell it differently.
 
-    Return None if the foreign key is null, refers to another unique index than the key, or needs a token that is
-    unknown. A token is the extra key column that tells apart rows with one id.
+    Return None if the foreign key is null, refers to another unique index than the key, or needs an unknown token.
     """
     table, wanted = workspace.parent_table(reference), reference.parent_values(child)
     if not reference.target.is_key or not limits.is_valid_key(wanted):
@@ -491,7 +475,6 @@ def parent_key(workspace: Workspace, reference: Reference, child: Values) -> byt
 
 def require_migrated(workspace: Workspace, table: BoundTable, ranks: Mapping[str, Rank]) -> None:
     """Raise MissingValuesError if these cells have converted values that this file's migration would convert again."""
-    # `rewritten` has the columns that a migration converts. A write `is_ahead` if a newer version made it.
     provenance = workspace.provenance(table)
     if any(name in provenance.rewritten and provenance.order(rank).is_ahead for name, rank in ranks.items()):
         raise MissingValuesError(
@@ -514,7 +497,6 @@ def restore_row(
     logged = {**whole_rows.undeleted(events), **stored.values}
     require_migrated(workspace, table, {name: event.rank for event in events for name in event.columns or ()})
     renamed = workspace.known_renames(table)
-    # `carried` has the values that the store holds only under a column's former name.
     carried = store_rows.carry_over(tx, table, stored, renamed)
     values = {**(base.values if base else {}), **logged, **carried, **(edit or {})}
     for name, former in renamed.items():

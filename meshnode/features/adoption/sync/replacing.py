@@ -1,8 +1,7 @@
 """First contact for a new file, which gives up its rows for the mesh's.
 
-Each row gets a *base*, the record of what the file holds, as if it had come from the mesh, and nothing is queued for
-signing. The next checkout then finds that the store has another version of the row, or none, and changes the file as it
-would for any other device's write.
+Each row gets a base as if it had come from the mesh, and nothing is queued for signing. The next checkout then finds
+that the store has another version of the row, or none, and changes the file as it would for any other device's write.
 """
 
 from __future__ import annotations
@@ -40,7 +39,6 @@ class Replacer:
     def read(self, workspace: Workspace, rows: Iterable[FileRow]) -> None:
         """Give each row a base. Queue those that the mesh lacks first, so that their unique values block no new row."""
         tx, table = workspace.tx, self._table
-        # A row is trackable if an event can carry its key.
         for values in (row.values for row in rows if row.values and is_trackable(workspace, table, row)):
             key, is_equal = self._find(workspace, values)
             row = (table.no, table.encode_key(key))
@@ -65,7 +63,6 @@ class Replacer:
         """Return a row's replicated key, and whether the store has the same values under it."""
         tx, table = workspace.tx, self._table
         keys = [mesh_key(workspace, table, values)]
-        # The key ends with a token that tells apart rows with the same id, and the file does not have it.
         if table.has_own_token:  # try each stored row with this id, and fall back on a key that none has
             keys = [*table.keys_like(tx, keys[0]), {**keys[0], table.key_names[-1]: _NO_SUCH_ROW}]
         for key in keys:

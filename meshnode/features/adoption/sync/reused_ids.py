@@ -1,6 +1,6 @@
-"""Tell a new row from a rewritten one when a file has lost its *base*, the record of the rows that it held.
+"""Tell a new row from a rewritten one when a file has lost its base.
 
-A trigger's *note* says that the application inserted row 7, and the store has an older row 7. The insert may have
+A note says that the application inserted row 7, and the store has an older row 7. The insert may have
 rewritten that row, as REPLACE does. But the file may also have deleted or never shown it, and references to it must
 then not lead to the new row. So if the values are unrelated both rows stay, and a conflict offers to delete the older.
 """

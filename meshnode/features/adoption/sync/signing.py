@@ -1,6 +1,6 @@
 """Turn captured changes into events.
 
-Capture leaves each change in its row's *base*, the record of what the file holds. Signing takes it through four steps:
+Capture leaves each change in its row's base. Signing takes it through four steps:
 
 1. `_RowSigner` translates the file's keys to the mesh's, and drops the values that no event can carry.
 2. Where the store has changed a cell that the file has not shown yet, `Contest` picks the winner.
@@ -10,15 +10,8 @@ Capture leaves each change in its row's *base*, the record of what the file hold
 A change that cannot be decided yet moves to another queue (`Queue`), and nothing of it is lost.
 Events are dated when the application wrote, so that a node that was stopped does not win by signing late.
 
-A *found* row was in the file before it had a base. An *unproven* value may be outdated or a migration's, rather than a
-user's edit, and a *doubt* is a possible conflict over one. In arguments, `own` is the file's row in the mesh's form,
-`stored` is the store's row, and `syncable` has the columns whose values fit in an event.
-
-A base has three layers: `values` is the store's row as the file last saw it, `kept` has the values that only the file
-has, and `mapped` has the keys and references that a checkout wrote differently, such as a null for a deleted parent.
-
-A row's *checkout* writes the store's version to the file. A stored row is `whole` unless it is deleted, or is only what
-a concurrent edit has left of a deleted row. A `sum` column has a merge rule that adds up the devices' increments.
+In arguments, `own` is the file's row in the mesh's form, `stored` is the store's row, and `syncable` has the columns
+whose values fit in an event.
 """
 
 from __future__ import annotations
@@ -211,8 +204,6 @@ def _with_key(table: BoundTable, base: BaseRow, row: Values) -> BaseRow:
 
 
 class _Outcome(msgspec.Struct):
-    """The result of deciding one captured change."""
-
     base: BaseRow | None  # the row's next base, or None if it has left the file
     changes: list[LocalChange] = []
     losers: Losers = msgspec.field(default_factory=Losers)
@@ -222,10 +213,7 @@ class _Outcome(msgspec.Struct):
 
 
 class _RowSigner:
-    """Decides what one captured change does to the store. It writes nothing but notices.
-
-    `parents` has the row that each foreign key refers to in the file, or None. `_outcome` collects the result.
-    """
+    """Decides what one captured change does to the store. It writes nothing but notices."""
 
     def __init__(self, workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow | None, at_ms: int) -> None:
         self._workspace = workspace
@@ -245,7 +233,7 @@ class _RowSigner:
                 workspace.notice(limits.UNSYNCABLE, table, "a forgotten row was written again and is not replicated")
             elif unsigned.action is not Action.DELETE:
                 self._outcome.base = replace(self._base, unsigned=None)  # the next checkout removes it
-        elif self._postpone_for_content(unsigned):  # the decision needs a large value that has not arrived
+        elif self._postpone_for_content(unsigned):
             self._outcome.base = self._base
         elif unsigned.action is Action.DELETE:
             self._delete()
@@ -377,10 +365,9 @@ class _RowSigner:
 
         `after` is the row's next base, and `payload` has the cells being signed.
         """
-        rules = self._table.app.undeclared  # those that no index enforces
+        rules = self._table.app.undeclared
         if rules and not payload:  # it may be queued only because a rule is new, which other rows may break too
             return False
-        # `rule.cell` exempts a row from a rule that the application itself has broken.
         is_exempt = rules and any(after.values.get(rule.cell) for rule in rules)
         return not is_exempt and current_rows.is_undisturbed(after, parents)
 
@@ -394,7 +381,7 @@ class _RowSigner:
         # A null needs no event, unless other files would show the column's default instead.
         cells = {name: own.get(name) for name in table.app.columns if own.get(name) is not None or name in defaults}
         is_mapped = base.mapped or any(parent and parent.mapped for parent in parents.values())
-        has_rules = table.app.undeclared or table.profile.together  # a profile's unique rules and column groups
+        has_rules = table.app.undeclared or table.profile.together
         # A plain insert's base has only the key in `values`, and only the cells to sign in `kept`.
         has_other_cells = len(base.values) > len(table.key_names) or not base.kept.keys() <= cells.keys()
         if is_mapped or has_rules or has_other_cells or outcome.lacks_content:
@@ -420,7 +407,6 @@ class _RowSigner:
             return None
         self._outcome.uncertain += self._inserted_sums(unsigned)
         # A null that is left out could show as the default, or as part of another device's version of its group.
-        # A `together` group wins or loses as one value. It is initial while it has the profile's defaults.
         groups = (each for each in self._table.profile.together if each and not is_initial(self._table, own, each[0]))
         explicit = set(self._table.checks.defaults).union(*groups)
         return {name: own.get(name) for name in syncable if own.get(name) is not None or name in explicit}
@@ -454,8 +440,7 @@ class _RowSigner:
                 payload[name] = value
             elif self._cell_wins(unsigned, stored, name, value):
                 payload[name] = value
-        # `reverted` has the cells of a found row in which the file replaced a value that it had shown.
-        # A found null never wins, so one in such a cell is recorded as a conflict.
+        # A found null never wins, so one in a reverted cell is recorded as a conflict.
         for name in unsigned.reverted:
             is_cleared = name in syncable and own.get(name) is None and stored.values.get(name) is not None
             if is_cleared and name not in payload:
@@ -506,10 +491,7 @@ class _RowSigner:
         return conflicting
 
     def _decide_groups(self, unsigned: Unsigned, stored: StoreRow, own: Values) -> Iterator[tuple[Values, bool]]:
-        """Yield the file's cells that the profile decides about, and whether they beat the store's.
-
-        The columns of a `together` group win or lose as one. A value in `defaults` loses to one that a user has set.
-        """
+        """Yield the file's cells that the profile decides about, and whether they beat the store's."""
         for cells in self._edited_groups(unsigned, own):
             yield cells, self._contest(stored).group_wins(cells)
         for cells in self._added_groups(unsigned, stored, own):
@@ -535,7 +517,7 @@ class _RowSigner:
                 yield {name: own.get(name) for name in group}
 
     def _edited_groups(self, unsigned: Unsigned, own: Values) -> Iterator[Values]:
-        """Yield the cells of each edited `together` group, a set of columns that win or lose as one value.
+        """Yield the cells of each edited `together` group.
 
         Its unchanged cells are signed too, to replace a concurrent version. A group with an unproven or postponed cell
         is skipped, and its cells are decided one by one.
@@ -624,8 +606,7 @@ class _RowSigner:
     def _parent_cells(self, reference: Reference, parent: BaseRow | None, row: Values, known: Values | None) -> Values:
         """Return the cells to sign so that a foreign key of `row` means `parent` on every device.
 
-        Two rows may share an id, so the internal `reference.cell` holds the parent's token, or says that there is no
-        parent. `known` has the cells that the mesh has already, and is None if the row is written whole.
+        `known` has the cells that the mesh has already, and is None if the row is written whole.
         """
         base = self._base
         cells: Values = {}

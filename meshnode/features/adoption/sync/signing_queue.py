@@ -1,8 +1,4 @@
-"""Take rows off the queue for signing a page at a time, so that a row costs no statements of its own.
-
-A row's *base* records what the application's file holds, including the change to sign. Its *claims* are its encoded
-values in the unique indexes. A *checkout* writes the store's changes to the file.
-"""
+"""Take rows off the queue for signing a page at a time, so that a row costs no statements of its own."""
 
 from __future__ import annotations
 

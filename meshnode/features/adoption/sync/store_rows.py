@@ -83,7 +83,6 @@ def author(tx: Tx, row: RowId) -> bytes:
 
 
 def written_ms(rank: Rank) -> int:
-    """Return the time of an event."""
     return hlc_of_rank(rank).physical
 
 
@@ -116,7 +115,6 @@ def _has_moved(tx: Tx, row: RowId, state: RowState) -> bool:
     """Return whether a row's last delete ended a key change (profile §4.7).
 
     A key change is three adjacent events of a changeset: delete the old key, write the new one, delete the old again.
-    An event's *mark* is its changeset and its place in that, or None if it is in none.
     """
     if state.tombstone is None or not (last := mark_of(state.tombstone[SITE_OF_RANK], hlc_of_rank(state.tombstone))):
         return False

@@ -1,7 +1,5 @@
 """Explain a clash of two rows over one UNIQUE value, and share the user's choice between them.
 
-A file hides one of the rows and shows the other, its *rival*. A *claim* is a row's encoded value in one unique index.
-
 The row that loses stays in the store, so every file still finds the clash. The choice is therefore published in the
 table's definition, which outlives compaction, and in which earlier releases ignore it. The choices between two rows are
 numbered, so that a change of mind can be told from opposite choices by devices that had not synced.
@@ -109,7 +107,7 @@ def claim_rank(workspace: Workspace, row: RowId, stored: StoreRow) -> Rank:
 
     Resolving a clash writes the same values again, which does not count.
     """
-    claimed = workspace.tables[row[0]].app.claimed  # the columns that a unique index reads
+    claimed = workspace.tables[row[0]].app.claimed
     rank, values = None, Values()
     for event in whole_rows.history(workspace.tx, *row):
         cells = {name: value for name, value in (event.columns or {}).items() if name in claimed}
@@ -140,7 +138,6 @@ def free_values(workspace: Workspace, row: RowId) -> Values:
         """Return whether the changed row is valid, and no other row has or wants its value in this index."""
         values = {**base.file_row, **cells, **change}
         claim = unique.claim_in(table.checks.claims(values))
-        # The HOLDER is the shown row with the claim. Each RIVAL is a hidden row that needs it.
         links = [] if claim is None else base_rows.linked(workspace.tx, table.no, claim, Role.HOLDER, Role.RIVAL)
         return all(each.row == row for each in links) and not table.checks.problem(values)
 

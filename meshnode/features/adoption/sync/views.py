@@ -4,9 +4,8 @@ If the file's value wins, its event leaves out the value that the file never sho
 value. A conflict that cannot be signed in either way stays in this device's own ledger, for example where ancestry is
 not in use or the file's value is merely outdated.
 
-A file's *view* is the values that it showed when the application wrote. An event's *ancestry* lists the writes that its
-author had seen, so leaving one out makes the two concurrent. A *lost value* travels in an event without changing its
-cell.
+A file's *view* is the values that it showed when the application wrote. Leaving a write out of an event's ancestry
+makes the two concurrent. A *lost value* travels in an event without changing its cell.
 """
 
 from __future__ import annotations
@@ -43,11 +42,7 @@ from meshnode.store.tables.row_heads import written_cells
 
 
 class FileView:
-    """Adds a file's view to the changes for one row. `shown` is the store's version that the file last had.
-
-    `_unseen` has the rank of each write that the events will leave out, and `_lost` the lost values, both by column. A
-    conflict's `column` is None if one side is a delete. That side's value is then None, and the other's is the row.
-    """
+    """Adds a file's view to the changes for one row. `shown` is the store's version that the file last had."""
 
     def __init__(
         self,
@@ -72,7 +67,10 @@ class FileView:
     def add_conflict(
         self, column: str | None, ours: Version, theirs: Version, written_by_app: Iterable[str] = ()
     ) -> None:
-        """Keep both sides of a conflict. `written_by_app` has the columns that are certainly edits."""
+        """Keep both sides of a conflict. `written_by_app` has the columns that are certainly edits.
+
+        `column` is None if one side is a delete. That side's value is then None, and the other's is the row.
+        """
         if self._workspace.merge_rules(self._table).get(column or "") is MergeRule.LATEST:
             return  # such a column never conflicts
         tx, now_ms = self._workspace.tx, self._workspace.now_ms
@@ -127,7 +125,6 @@ class FileView:
         An upsert by this device would make that *remainder* look like a whole, reinserted row.
         """
         stored, tombstone = self._stored, self._stored.state.tombstone or b""
-        # A `whole` row is live and has all its columns, so it is no remainder.
         if stored.whole or self._changes or tombstone[SITE_OF_RANK] != self._workspace.context.site:
             return {}
         # The row's state lacks the columns that this device does not have, and the log lacks evicted writes.
@@ -190,7 +187,6 @@ class FileView:
         """Try to make the cells that the changes bring back concurrent with their delete. Return success."""
         upserts = (each.columns for each in self._changes if each.columns is not None)
         written = {name for each in upserts for name in written_cells(each)}
-        # Columns with the merge rule `latest` never conflict.
         cleared = written - self._stored.values.keys() - self._workspace.latest_columns(self._table)
         if not cleared or delete != self._stored.state.tombstone:  # an event can only leave out the row's latest delete
             return False

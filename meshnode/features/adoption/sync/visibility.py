@@ -7,8 +7,8 @@ Rows that were valid on their own devices may not be valid together. Two things 
 - A missing parent, unless a stand-in or ON DELETE SET NULL gives the reference another value. That *maps* the row,
   which may change its unique values, and so cause or end a clash.
 
-Tables are decided in groups, parents first, where a group is a table and all those that refer to it in a circle. Within
-a group, an attempt starts with every row shown, and only ever hides:
+Tables are decided in groups, parents first. Within a group, an attempt starts with every row shown, and only ever
+hides:
 
 1. Follow the references, until no more rows are hidden or mapped.
 2. Find the clashes. Hide the losers of the first stage that has any, and go back to step 1. Duplicates come first,
@@ -20,8 +20,7 @@ In a group that refers to itself, a winner can lose its parent later, and would 
 attempt is then repeated, with that winner's clashes in a later stage. If it happens again, the row is undermining
 itself, like a child that displaces its own parent. From then on it comes last, and loses its clashes.
 
-A *claim* is a row's encoded value in one unique index. Its *holders* are the shown rows that have it, and a hidden
-row's *rival* is the row that it lost to. A *fixed* row takes part, but its own verdict cannot change.
+A *fixed* row takes part, but its own verdict cannot change.
 """
 
 from __future__ import annotations
@@ -100,8 +99,7 @@ class _Link(NamedTuple):
 class _Row:
     """A row while it is decided.
 
-    `mesh_row` has its replicated values, and `file_row` the same with the `mapped` references replaced. `had` collects
-    every claim that it has had in any attempt.
+    `mesh_row` has its replicated values, and `file_row` the same with the `mapped` references replaced.
     """
 
     def __init__(self, row: RowId, table: BoundTable, base: BaseRow, *, is_fixed: bool) -> None:
@@ -171,7 +169,7 @@ def _connect(world: World) -> list[_Row]:
     """Return the rows that could be shown, each linked to the rows that its references name.
 
     Unsigned rows, whose change only the file has, are fixed. So are the `settled` ones, which are outside this decision
-    but may be parents. Deleted, incomplete and invalid rows (`UNFIT`) are hidden whatever the others are.
+    but may be parents.
     """
     tables = {table.no: table for table in world.tables.values()}
     rows = [
@@ -195,8 +193,7 @@ def _link(world: World, row: _Row, reference: Reference, by_claim: Mapping[_Clai
     claim = reference.target.claim(reference.parent_values(row.mesh_row))
     if claim is None:
         return
-    # A token tells apart rows that got one id on different devices. The author has recorded the token of the parent
-    # that it meant, or DANGLING if its own file had no such parent.
+    # The author has recorded the token of the parent that it meant, or DANGLING if its own file had no such parent.
     token = references.decode(reference, row.mesh_row)
     is_dangling = token == references.DANGLING
     parents = [] if is_dangling else by_claim.get((table.no, claim), [])
@@ -221,7 +218,6 @@ def _index_by_claim(world: World, rows: Iterable[_Row]) -> dict[_Claim, list[_Ro
     for row in rows:
         # A write through the API may refer to a parent's mapped key. Within the group, no mapping is final yet.
         versions = (row.mesh_row, row.file_row) if row.mapped and row.id[0] not in world.group else (row.mesh_row,)
-        # An `UNFIT` row is deleted or invalid in itself, so it can never be a parent.
         for target in targets[row.id[0]] if row.hidden not in UNFIT else ():
             row.referred.update(target.columns or ())
             for claim in {target.claim([each.get(name) for name in target.columns or ()]) for each in versions}:
@@ -241,8 +237,7 @@ class _Followed(NamedTuple):
 def _follow(row: _Row) -> _Followed:
     """Lead each reference to its parent, else to its stand-in, else to null. Otherwise the row is an orphan.
 
-    A link's `named` rows are its possible parents. It is optional if the application itself left it dangling,
-    or if it is undeclared and its parent never existed.
+    A link is optional if the application itself left it dangling, or if it is undeclared and its parent never existed.
     """
     mapped: Values = {}
     parent_claims = dict[Reference, bytes | None]()
@@ -438,7 +433,7 @@ def _in_order(rows: Iterable[_Row]) -> list[_Row]:
 def _seniority(row: _Row) -> tuple[int, bool, int, RowId]:
     """Return a sort key: fixed rows first and demoted ones last, then those never deleted, then the oldest."""
     tier = 0 if row.is_fixed else 2 if row.failed_wins == _DEMOTED else 1
-    # Only tables whose rows can share an id have a token column. Tokens sort by the time of the insert.
+    # Tokens sort by the time of the insert.
     token = row.table.token
     return (tier, False, 0, row.id) if token is None else (tier, row.base.revived, row.mesh_row[token], row.id)
 

@@ -1,8 +1,4 @@
-"""One store transaction on behalf of one adopted file.
-
-A *base row* records how the file shows a row of the store. A *token* is an extra key column that tells apart rows which
-got one id on different devices.
-"""
+"""One store transaction on behalf of one adopted file."""
 
 from __future__ import annotations
 
@@ -70,7 +66,6 @@ class Workspace:
         return mesh_schema(self.context, self.tx)
 
     def provenance(self, table: BoundTable) -> Provenance:
-        """Return a table's `Provenance`, which tells each event's file version and whether a migration wrote it."""
         if table.no not in self._provenances:
             mesh = self.mesh
             defined = mesh.table(table.schema, table.name)
