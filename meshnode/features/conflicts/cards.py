@@ -1,8 +1,4 @@
-"""Explain a group of conflicts to a person, with the choices that settle it and what each one does.
-
-A *card* presents the conflicts that have one cause. The first, its *lead*, determines the choices. Where two rows share
-a unique value, an adopted file hides one and shows the other, its *rival*.
-"""
+"""Explain a group of conflicts to a person, with the choices that settle it and what each one does."""
 
 from __future__ import annotations
 
@@ -87,12 +83,7 @@ def _editable_column(entry: Entry) -> str | None:
 
 
 class Card:
-    """One group of conflicts, within one transaction.
-
-    `_scope.workspace` gives access to the adopted file that shows the table, and is None if there is no usable one. An
-    `_Option` *picks* a side or value in some conflicts, and *dismisses* others, which closes them without a write.
-    Conflicts between *origins* are about devices that each keep their own version of a row.
-    """
+    """One group of conflicts, within one transaction."""
 
     def __init__(self, scope: Scope, group: Group) -> None:
         self._scope = scope
@@ -147,12 +138,11 @@ class Card:
     def _title(self) -> str:
         lead, row = self._lead, self._group.row
         subject = _SUBJECTS.get(lead.kind) or f"different values for {lead.column}"
-        # An orphan's card is normally about its missing parent, but here that parent is unknown.
         if self._lacks_parent:
             subject = "belongs to a missing row"
         elif self._new_key:
             subject = "given another key on one device, changed on another"
-        elif lead.is_suspected_delete:  # the row was missing from the file, and has been put back
+        elif lead.is_suspected_delete:
             subject = "may have been deleted"
         elif lead.kind is Kind.SAME_ID:
             subject = f"same id as {self._causes.name(lead.rival)}"
@@ -182,7 +172,7 @@ class Card:
     def _remark(self) -> str:
         """Return a sentence for a conflict that is not simply two concurrent writes, or an empty string."""
         record, kind = self._lead.record, self._lead.kind
-        if isinstance(record, Conflict):  # between two events; all others were recorded by an adopted file
+        if isinstance(record, Conflict):
             return "" if record.certain else "It is unknown whether the later author had seen the earlier change."
         explanation = record.detail.text
         if kind is Kind.CELL and record.active:  # the file holds a value back: "not shown: the edit is from an older…"
@@ -443,7 +433,6 @@ class Card:
 
     def _lacks_file(self) -> bool:
         """Return whether the row belongs to an adopted file that cannot be used now, so no new value can be checked."""
-        # A conflict about a cell is either between two events (`Conflict`), or was recorded by an adopted file.
         is_of_file = self._group.row[0] in self._scope.context.adopted or not isinstance(self._lead.record, Conflict)
         return is_of_file and self._scope.workspace is None
 

@@ -1,7 +1,6 @@
 """Give the conflicts of both ledgers one form, group them by cause, and say what happened.
 
-The engine's ledger has the conflicts between concurrent writes (`Conflict`). The other has those of adopted files,
-such as rows that a constraint hides (`FileConflict`). This module does not load the engine.
+This module does not load the engine.
 """
 
 from __future__ import annotations
@@ -68,7 +67,6 @@ class Entry(msgspec.Struct, frozen=True):
             kind = Kind.DELETE if record.column is None else Kind.CELL
             return cls(record, kind, (record.table_no, record.key_bytes), record.column, (record.ours, record.theirs))
         detail = record.detail
-        # An "incomplete" row is what a concurrent edit has left of a deleted one.
         if detail.kind in (file_conflicts.VALUE, "incomplete"):
             kind = Kind.DELETE if detail.column is None else Kind.CELL
         else:
@@ -132,11 +130,7 @@ class Group(msgspec.Struct, frozen=True):
 
 
 class Causes:
-    """Groups and describes the conflicts of one snapshot.
-
-    An *orphan* is a row that a file hides because its parent is missing. A *cycle* is made by concurrent moves that put
-    rows inside each other. A file's conflict is `active` while its row is still hidden or invalid.
-    """
+    """Groups and describes the conflicts of one snapshot."""
 
     def __init__(self, tx: Tx, membership: Membership, *, thorough: bool = False) -> None:
         self.tx = tx

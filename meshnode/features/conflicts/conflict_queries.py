@@ -1,11 +1,4 @@
-"""Operations that list and follow conflicts. They do not load the engine.
-
-Conflicts are stored in two *ledgers*: the engine's, for concurrent writes (`Conflict`), and that of adopted files
-(`FileConflict`). Those between *origins*, devices that each keep a version of the same content, are computed from the
-rows. A *content ID* is a row's key as text, without its origin.
-
-A side is `kept` if its value is at hand. Otherwise it must be read from the log, which may no longer have it.
-"""
+"""Operations that list and follow conflicts. They do not load the engine."""
 
 from __future__ import annotations
 
@@ -204,7 +197,6 @@ def _ancestor(tx: Tx, sites: SiteNumbers, found: Conflict) -> Side | None:
     with suppress(CorruptStateError, EnvelopeError):  # a damaged event must not hide the conflict
         table = open_replicated_table(tx, TableNumbers().numbered(tx, found.table_no))
         state = row_states.get(tx, found.table_no, found.key_bytes)
-        # A string is the reason why the table is unusable.
         if isinstance(table, str) or state is None:
             return None
         heads = HeadReader(tx, sites, table, Periods(schema_records.announcements(tx))).of_history(
@@ -296,7 +288,6 @@ def is_incomplete(tx: Tx, found: Conflict) -> bool:
         return False  # an adopted file reports its incomplete rows itself
     entry = TableNumbers().numbered(tx, found.table_no)
     table = open_replicated_table(tx, entry)
-    # A string is the reason why the table is unusable.
     return not isinstance(table, str) and WholeRows(tx, entry, table).is_incomplete(found.key_bytes, state)
 
 

@@ -26,14 +26,13 @@ def find_row(workspace: Workspace, causes: Causes, entry: Entry) -> RowId | None
     if entry.kind is not Kind.CELL or table is None or state is None or state.exists:
         return None
     key = key_changes.trace(workspace, table, entry.row[1])
-    # `trace` returns bytes only if the delete was part of a key change.
     if not isinstance(key, bytes) or causes.is_missing((table.no, key)):
         return None
     stored = store_rows.load(workspace.tx, table, key)
     if stored is None or not stored.whole or entry.column not in table.app.columns:
         return None
     value = stored.values.get(entry.column)
-    # A value that neither side wrote is a later edit. A side is `kept` if its value is at hand.
+    # A value that neither side wrote is a later edit.
     return (table.no, key) if any(side.kept and same_value(side.value, value) for side in entry.sides) else None
 
 

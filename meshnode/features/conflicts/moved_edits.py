@@ -2,9 +2,6 @@
 
 A key change replicates as a delete and an insert, so the edits conflict with a delete. A chosen edit is written to the
 new key, because restoring the old one would make a second copy. This needs ancestry, to tell what each edit had seen.
-
-`heads.writes` has the old key's writes, latest first. A write's `included` has the writes to a column that its author
-had seen. An entry's record is a `Conflict` if the engine found it, and otherwise the file's, about an incomplete row.
 """
 
 from __future__ import annotations
@@ -76,7 +73,6 @@ def _last_move(workspace: Workspace, row: RowId, heads: RowHeads) -> tuple[Write
             if write.site in later_writers:  # the deleter has inserted the old key again
                 break
             key = key_changes.trace(workspace, workspace.tables[row[0]], row[1], write.rank)
-            # `trace` returns bytes only if the delete was part of a key change.
             if isinstance(key, bytes) and key != row[1]:
                 return write, key
     return None

@@ -1,10 +1,6 @@
 """Work out the writes that a decision takes, without signing them, and then carry it out.
 
 The same plan previews a choice for the user and resolves the conflict, so a choice that is offered does what it says.
-
-A *pick* is the decision on one conflict: one of its sides, or a dict with the user's own cells. The *workspace* gives
-access to the adopted file that shows the table, and is None if there is no usable one. A change whose `columns` is None
-deletes its row.
 """
 
 from __future__ import annotations
@@ -163,7 +159,6 @@ class Plan:
         workspace, row = self._scope.workspace, self._present(row)
         if workspace is None or row not in self.changes or self.changes[row][-1].columns is None:
             return []
-        # A claim is a row's encoded value in a unique index, and its HOLDER is the shown row that has that value.
         claims = workspace.tables[row[0]].checks.claims(self._planned_values(workspace, row))
         holders = (link.row for claim in claims for link in base_rows.linked(self._tx, row[0], claim, Role.HOLDER))
         return [each for each in dict.fromkeys(holders) if each != row]
@@ -206,7 +201,6 @@ class Plan:
         state = row_states.get(self._tx, *row)
         if state is None or row not in self.changes or self.changes[row][-1].columns is not None:
             return []
-        # A conflict is `watched` until it is closed. Its `cells` have the ranks of the edits that oppose a delete.
         others = (each for each in conflict_store.derived(self._tx, *row) if each.watched and each.id not in settled)
         return [name for each in others for name, rank in each.cells.items() if state.columns.get(name) == rank]
 
@@ -224,7 +218,7 @@ class Plan:
             needs_event = isinstance(record, Conflict) or entry.kind is Kind.ORPHAN
             if needs_event and entry.row not in self.changes and not settled_ids[entry.row]:
                 confirmations += resolution.confirmation(context, tx, entry.row, entry.column)
-            if isinstance(record, Conflict):  # between two events
+            if isinstance(record, Conflict):
                 if workspace is not None and isinstance(choice, Side):  # the file may have dropped a chosen column
                     cells = resolution.chosen_cells(context, tx, record, choice) or {}
                     file_resolution.keep_former_values(workspace, self._present(entry.row), choice.rank, cells)
@@ -266,7 +260,7 @@ class Plan:
         if workspace is not None and (moved := moved_cells.find_row(workspace, self._scope.causes, entry)):
             self._moved[entry.row] = moved
             return moved_cells.write_choice(workspace, entry, choice, moved)
-        if isinstance(record, Conflict):  # between two events; the other kinds are recorded by an adopted file
+        if isinstance(record, Conflict):
             cells = resolution.chosen_cells(context, self._tx, record, choice)
             if workspace is None:
                 return resolution.changes_for(context, self._tx, record, cells)
@@ -329,7 +323,6 @@ class Plan:
         table, state = workspace.tables.get(row[0]), row_states.get(self._tx, *row)
         if table is None or state is None or state.exists:
             return False
-        # `trace` returns the new key, as bytes, if the delete was part of a key change.
         return not isinstance(key_changes.trace(workspace, table, row[1]), bytes)
 
     def _restore_child(self, workspace: Workspace, row: RowId) -> bool:
@@ -401,7 +394,6 @@ def shown_descendants(
     tx, found, todo = workspace.tx, dict.fromkeys(rows), list(rows)
     while todo:
         parent = base_rows.get(tx, row := todo.pop())
-        # A claim is one of the row's encoded unique values, through which children refer to it.
         for claim in parent.claims if parent is not None and not parent.hidden else ():
             for _, child in base_rows.linked(tx, row[0], claim, Role.CHILD):
                 if child not in found and _depends_on(workspace, child, row[0], claim, needs_parent):

@@ -1,8 +1,8 @@
 """Resolve or acknowledge one of the engine's conflicts at the user's request (`conflicts resolve`).
 
 Resolving writes the preferred value as an ordinary event that includes both sides, which ends the conflict on every
-device. If events do not say which writes they replace (ancestry, profile §27), a value that is already current is not
-written. The stored conflict keeps both values.
+device. Without ancestry (profile §27), a value that is already current is not written. The stored conflict keeps both
+values.
 """
 
 from __future__ import annotations
@@ -58,10 +58,7 @@ def confirmation(context: Context, tx: Tx, row: RowId, column: str | None) -> li
 
 
 def _current_cells(context: Context, tx: Tx, state: RowState, column: str) -> dict[str, Cell]:
-    """Return a column's value with its parent cell, or nothing if they cannot be signed as lost values.
-
-    The *parent cell* says which row a foreign key means. A *lost value* travels in an event without changing its cell.
-    """
+    """Return a column's value with its parent cell, or nothing if they cannot be signed as lost values."""
     ranks = {name: state.columns[name] for name in (column, parent_name([column])) if name in state.columns}
     cells = large_values.load_available(tx, lookup_values(tx, context.sites, ranks))
     # The value's event or content may be gone, or a name may be too long for the suffixes of a large lost value.
@@ -120,7 +117,7 @@ def _require_undecided(tx: Tx, conflict_id: bytes) -> Conflict:
     conflict = conflict_store.get(tx, conflict_id)
     if conflict is None:
         raise NotFoundError(f"no conflict has the id {conflict_id.hex()}: `meshnode conflicts --all` lists them")
-    if not conflict.watched:  # it is watched until it is closed, even if acknowledged
+    if not conflict.watched:
         raise UsageError(f"conflict {conflict_id.hex()} is already closed ({conflict.status.value}): {conflict.reason}")
     return conflict
 

@@ -1,8 +1,4 @@
-"""Operations that explain, resolve and acknowledge conflicts (profile §5.9).
-
-A *card* presents a group of conflicts with one cause, and *settling* it resolves them all. A conflict between *origins*
-is about devices that each keep a version of the same content (profile §5.11). Choosing one changes no row.
-"""
+"""Operations that explain, resolve and acknowledge conflicts (profile §5.9)."""
 
 from __future__ import annotations
 
@@ -141,7 +137,7 @@ class ConflictService:
                     if not Entry.of(found).is_undecided:
                         raise UsageError(f"conflict {found.id.hex()} is already closed")
                     file_conflicts.set_status(tx, found.id, Status.ACKNOWLEDGED)
-            # A conflict between two events, rather than one of an adopted file. This opens its own transaction.
+            # This opens its own transaction.
             if isinstance(found, Conflict):
                 acknowledge(context, found.id)
             with context.transaction() as tx:

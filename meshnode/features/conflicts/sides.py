@@ -1,8 +1,4 @@
-"""The versions shown side by side on a *card*, which explains a group of conflicts with one cause to the user.
-
-A group's `lead` is the conflict that decides the others. A record is a `Conflict` if it is between two events.
-Otherwise it is from an adopted file, or between *origins*, devices that each keep their own version of a row.
-"""
+"""The versions that a card shows side by side."""
 
 from __future__ import annotations
 
@@ -81,7 +77,6 @@ def _shown_index(causes: Causes, entry: Entry, loaded: Sequence[Side]) -> int | 
     record = entry.record
     if entry.kind is Kind.ORIGIN:
         return None if record.status is Status.OPEN else 0  # the chosen origin is stored first
-    # A file's conflict is `active` while its first side is still hidden or invalid.
     if not isinstance(record, Conflict) and record.active:
         return 1
     if entry.kind is not Kind.CELL:
@@ -148,7 +143,7 @@ def _format_delete_sides(causes: Causes, group: Group) -> list[CardSide]:
     missing parent is unknown. A side is `shown` if it is the version that the application sees now.
     """
     lead = group.lead
-    gone = is_gone(causes, group)  # the application does not see `group.row`
+    gone = is_gone(causes, group)
     if lead.kind is Kind.ORPHAN and lead.row == group.row:
         sides = []  # nothing is known about the parent
     else:

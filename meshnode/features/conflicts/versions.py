@@ -1,7 +1,6 @@
 """Versions of one row by different origins, and the operator's choice between them (profile §5.11).
 
-A table's key may include the *origin*, the device that wrote the row. Each device then has its own version of the same
-content, and versions that differ are a conflict.
+Each origin has its own version of the same content, and versions that differ are a conflict.
 
 Open conflicts are computed from the rows, so no path that changes a row can leave them stale. Only choices are stored:
 one record per pair of values, with both rows. They share the storage and the `FileConflict` type of adopted files'

@@ -3,8 +3,6 @@
 The engine queues each row in which a column with a rule has a losing edit, and keeps that conflict unlisted. A row is
 then planned in a read transaction, merged on another thread, and written if it has not changed in between. What cannot
 be merged is listed. Each write-back includes more edits than the value that it replaces, so the process ends.
-
-A plan's `view` is the ancestry to sign with its write, and is None if it has nothing to write.
 """
 
 from __future__ import annotations
