@@ -1,6 +1,6 @@
 """Record in each local write which earlier writes it replaces (profile §27.3).
 
-A write must *include* the values that its author saw, and no others. Including too little lists a conflict that never
+A write must include the values that its author saw, and no others. Including too little lists a conflict that never
 was. Including too much hides a lost edit. The input is the author's `View`, and the output is a `Claim` per column.
 
 For example, desk and lap both change a title, and lap's value wins. An application that then updates the title in SQL
@@ -16,11 +16,8 @@ case to the dearest:
 | Overwrites current values, with no conflict    | The winners, and what they included           | `_over_winners`   |
 | Is any other, or its table has merge rules     | Worked out from the row's heads and the view  | `_claims`         |
 
-Claims travel in an extra cell. A delete has no cells, so it is preceded by an *annotation*: an upsert that carries the
-claims and changes no value. One change can therefore become two events.
-
-A *head* is a write that no other includes. A site begins a new *period* when it may not know all its earlier writes,
-such as after a restore.
+Claims travel in an extra cell. A delete has no cells, so it is preceded by an annotation. One change can therefore
+become two events.
 """
 
 from __future__ import annotations
@@ -86,10 +83,6 @@ class AncestryWriter:
     `_start` is the clock above which a write includes this site's own earlier ones. `_is_explicit` is set when that is
     not the start of a period, as for changes dated among the events lost in a restore. Every change must then state its
     claims.
-
-    Claims are keyed by column, and the one under None holds for all other columns. A `View` lists the columns in which
-    the author saw an outdated value (`stale`), and the conflicts that the write resolves (`settles`) or merges
-    (`merges`).
     """
 
     def __init__(self, context: Context, tx: Tx, own_range: OwnRange, default_view: View) -> None:
@@ -127,10 +120,7 @@ class AncestryWriter:
     def _rewrite_table(
         self, entry: TableEntry, table: ReplicatedTable, changes: Sequence[LocalChange], indexes: Sequence[int]
     ) -> Iterator[tuple[int, list[LocalChange]]]:
-        """Yield the index and replacement of each of one table's changes that may not have the default ancestry.
-
-        `indexes` selects that table's entries in `changes`.
-        """
+        """Yield the index and replacement of each of one table's changes that may not have the default ancestry."""
         if self._is_only_author(table) and all(changes[index].view is None for index in indexes):
             return
         keys = {index: encode_key(changes[index].key) for index in indexes}
@@ -150,7 +140,7 @@ class AncestryWriter:
         self, entry: TableEntry, table: ReplicatedTable, earlier: Sequence[Event], change: LocalChange
     ) -> bytes | None:
         """Return the ancestry cell of an upsert that follows the `earlier` events, to reconstruct a damaged event."""
-        # Replay those events to get the row's state as the author had it. A delete has None for its columns.
+        # Replay those events to get the row's state as the author had it.
         accepted = ((each.rank, each.columns and table.accepted(each.columns)) for each in earlier)
         state = merge_events(None, accepted).state
         ranks = {each.rank for each in earlier}
@@ -202,7 +192,7 @@ class AncestryWriter:
 
     def _rewrite(self, row: _Row, change: LocalChange) -> Iterator[LocalChange]:
         """Yield what to sign for one change: the change with its ancestry, after an annotation if it needs one."""
-        columns = change.columns  # None for a delete
+        columns = change.columns
         view = change.view or self._default_view
         if columns is not None and len(columns) == PAYLOAD_COLUMNS:  # no room for the ancestry cell
             *most, last = columns.items()
@@ -260,7 +250,6 @@ class AncestryWriter:
             rank = row.state.columns.get(column)
             if rank is not None and rank not in by_winner and rank in row.cells:
                 by_winner[rank] = self._including(rank, row.reader.claims(rank, row.cells[rank]) or {})
-            # KEY_ONLY is the placeholder column of an upsert that sets nothing but the key.
             if column == KEY_ONLY or not (winner_claims := by_winner.get(rank)):
                 return None
             claims[column] = winner_claims.get(column, winner_claims[None])
@@ -277,7 +266,6 @@ class AncestryWriter:
     ) -> dict[str | None, Claim]:
         """Return what a change includes in each column that it writes, and in those whose conflicts it ends."""
         heads = self._heads(row, written, whole=change.columns is None or bool(view.stale))
-        # A change without columns is a delete, which replaces every column.
         replaced: list[str | None] = [None, *heads.columns, *written] if change.columns is None else [*written]
         seen = self._seen_in_conflicts(row, heads, view, replaced)
         for column in replaced:
@@ -324,7 +312,6 @@ class AncestryWriter:
         Including both writes in the claim tells the other author's device to close the conflict too.
         """
         for each in filter(None, (conflict_store.get(self._tx, each) for each in view.settles)):
-            # A `derived` conflict was found from ancestry, and `_seen_in_conflicts` handles it.
             if not each.derived and each.key_bytes == row.key:
                 ours, theirs = (Ranges.up_to(side.rank, reading_of(side.rank)) for side in (each.ours, each.theirs))
                 yield claimed_column(row.table, each), ours | theirs
@@ -433,7 +420,7 @@ def _include_key_writes(claims: dict[str | None, Claim]) -> None:
 def _include_earlier(claims: dict[str | None, Claim], earlier: _EarlierChanges) -> None:
     """Extend a change's claims by the same transaction's earlier changes to its row, which the store may still lack."""
     for column, claim in claims.items():
-        before = earlier.claims.get(column, earlier.claims.get(None))  # None holds the claim for all unnamed columns
+        before = earlier.claims.get(column, earlier.claims.get(None))
         if before is None:
             continue
         if earlier.is_deleted:  # this change inserts the row again, so it edits no known value

@@ -80,12 +80,7 @@ def commit_events(
 
 
 class IngestBatch:
-    """One batch of events being committed. Afterwards, `rows.withheld` lists the rows that a table refused.
-
-    `peer` is the sender, or None for local writes. `author_stream` allows the sender's own watermarks to advance, and
-    `stage` is that of the catch-up that brought the events. A `Signer` is an author's state during the batch, and a
-    `Target` is a table's.
-    """
+    """One batch of events being committed. Afterwards, `rows.withheld` lists the rows that a table refused."""
 
     def __init__(
         self,
@@ -207,10 +202,7 @@ class IngestBatch:
             self._record_notice("clock-behind", event.site, "", text)
 
     def _append(self, events: Sequence[Event], signer: Signer, target: Target, state: int) -> None:
-        """Give events their log positions, and count them towards their changesets. `state` is APPLIED or HELD.
-
-        A changeset is the events of one transaction, which an adopted file shows only once all have arrived.
-        """
+        """Give events their log positions, and count them towards their changesets. `state` is APPLIED or HELD."""
         table_no = self._context.tables.number(self._tx, target.entry)
         if table_no in self._tx.adopted or state == event_log.HELD:  # a missing table may be about to be adopted
             self._tx.files_touched = True  # an adopted file may have something new to show

@@ -58,7 +58,6 @@ def _load(context: Context, tx: Tx, table: ReplicatedTable, ranks: list[Rank]) -
     return [
         (event.rank, event)
         for event in found
-        # `judge` returns why an event is revoked, or None.
         if context.membership.judge(event.site, event.hlc) is None and table.takes(event)
     ]
 

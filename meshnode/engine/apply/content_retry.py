@@ -29,7 +29,7 @@ def step(context: Context, tx: Tx) -> bool:
         if (table := context.destination(tx, entry)) is None:  # the table is unusable
             continue
         due = waiting_rows.due(tx, table.no, ROWS_PER_STEP)
-        withheld = row_states.withheld_because(tx, table.no, Cause.NO_CONTENT, -1)  # -1: no limit
+        withheld = row_states.withheld_because(tx, table.no, Cause.NO_CONTENT, -1)
         ready = next((key for key in withheld if _has_content(context, tx, table.no, key)), None)
         if due or ready:
             materializer = Materializer(context, tx, detector=ConflictDetector(context, tx, local=False))

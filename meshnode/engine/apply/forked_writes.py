@@ -11,8 +11,6 @@ wrong clock dates the writes of both copies in the new period.
 Only this device can tell, when a peer returns B: it signed C while B was not in its log. It then signs B's value again
 as a lost value, which changes no cell and which every device lists as a conflict. Until then, the pause that it
 has published between A and C keeps the peers from compacting B (`engine/core/own_pauses.py`).
-
-A *pause* is a span of clocks in which this copy has no event of its own. A *head* is a write that no other includes.
 """
 
 from __future__ import annotations
@@ -83,7 +81,6 @@ class _Fork:
 
     def _repeats_replaced_value(self, head: Write, column: str) -> bool:
         """Return whether this copy signed `head` as a lost value, and every other write of that value is replaced."""
-        # An ANNOTATION changes no cell. It only carries ancestry or lost values.
         if head.kind is not Kind.ANNOTATION or head not in self._here.history(column):
             return False
         sources = [each for each in self._row.history(column) if each is not head and each.agrees_with(head, column)]
@@ -145,7 +142,6 @@ def _stands_for(other: Write, write: Write, column: str) -> bool:
 def _is_increment(write: Write, column: str) -> bool:
     """Return whether a write is a user's edit of a number under a merge rule, rather than the result of a merge."""
     claim = write.claim(column)
-    # A claim is the write's ancestry in one column. It has `parents` only if that column has a merge rule.
     is_edit = claim is not None and claim.parents is not None and not claim.is_write_back
     return is_edit and isinstance(write.cells[column], int | float)
 
@@ -201,7 +197,6 @@ def _changes_for_row(
     """Yield the changes that list a row's hidden values."""
     table = context.destination(tx, entry)
     if table is None:
-        # The table is missing or unusable here.
         return
     logged = event_log.of_row(tx, table.no, key, annotations=True)
     own_positions = {event.rank: position for position, event in logged if event.site == context.site}

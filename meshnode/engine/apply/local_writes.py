@@ -80,7 +80,7 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, c
         drafts = [_draft(change, context.tick(now_ms), store) for _, change in timed]
     events = sign_drafts(key, context.mesh_id, drafts)
     for event in events:
-        if event.referring:  # it has a large value or an attachment
+        if event.referring:
             _check_references(tx, event)
     batch = IngestBatch(context, tx, author_stream=True, scope=Scope(), peer=None)
     results = batch.run([VerifiedEvent(event, context.generation) for event in events])
@@ -125,7 +125,6 @@ def is_writer(context: Context) -> bool:
     """Return whether this device has its key, and a role that allows writing."""
     if context.key is None:
         return False
-    # `judge` returns the reason for refusing a write, or None.
     return context.membership.judge(context.site, context.next_hlc(context.env.wall_ms())) is None
 
 
@@ -157,7 +156,6 @@ def _with_ancestry(
     `default_view` says what the author saw, for a change that does not say so itself. A delete cannot carry ancestry,
     so it may be preceded by an annotation event that does.
     """
-    # `own_range` says which of this site's earlier writes a change includes. It varies only after a restore.
     for own_range, run in by_own_range(context, tx, changes):
         if own_range is None:  # this site writes no ancestry, for example while a member runs an old release
             yield from run
@@ -202,11 +200,7 @@ def _draft_changeset(context: Context, changes: Iterable[tuple[int, LocalChange]
 def _with_tokens(
     context: Context, tx: Tx, changes: Sequence[LocalChange], tables: Sequence[tuple[TableEntry, ReplicatedTable]]
 ) -> list[LocalChange]:
-    """Turn plain table names and ids into those that replicate (profile §5.10).
-
-    Two devices can give different rows the same automatic id, so such a key also has a *token*. An existing row's token
-    is looked up, and a new row gets a fresh one.
-    """
+    """Turn plain table names and ids into those that replicate (profile §5.10)."""
     token = birth_token(context.env.wall_ms(), context.env.random_bytes(4))
     return [
         msgspec.structs.replace(
@@ -246,7 +240,7 @@ def _check_change(change: LocalChange, destination: ReplicatedTable) -> None:
             f"invalid key for table {destination.text!r}: expected exactly the key columns {named}, "
             f"got {key_text(change.key) or 'an empty key'}"
         )
-    # A delete has no columns to check. If `accepted` returns its argument itself, every column is valid.
+    # If `accepted` returns its argument itself, every column is valid.
     if change.columns is None or destination.accepted(change.columns) is change.columns:
         return
     for name, value in change.columns.items():

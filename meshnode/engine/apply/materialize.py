@@ -8,9 +8,8 @@ Each affected row is loaded once and written once, however many events touch it.
 4. Read the values that are about to be overwritten, for the change feed.
 5. Write the table and the states.
 
-The state is saved even if a constraint or trigger refuses the row. Such a row is *withheld*: it is absent from the
-table, and its `reason` says why. Devices with different constraints thus still agree on the state, and the row is tried
-again with its next event.
+The state is saved even if a constraint or trigger refuses the row, which is then withheld. Devices with different
+constraints thus still agree on the state, and the row is tried again with its next event.
 """
 
 from __future__ import annotations
@@ -53,11 +52,7 @@ SKIPPED_ROWS_PER_STEP: Final = 16  # small, so that a rollback wastes little wor
 
 
 class Materializer:
-    """Collects the applied events of one batch and writes them all at once.
-
-    `entry` is a table's name and settings, and `destination` its SQL definition. With `states_only` the tables already
-    have the values, so they are not written. A `MergedRow` is `shown` if it was visible before the batch.
-    """
+    """Collects the applied events of one batch and writes them all at once."""
 
     def __init__(
         self,
@@ -326,7 +321,7 @@ def _key_text(write: MergedRow) -> str:
 def _operation(write: MergedRow) -> str | None:
     """Return the change that a reader of the table would observe, or None if there is none."""
     merge = write.merge
-    if not merge.state.exists:  # `shown` means that the row was visible before this batch
+    if not merge.state.exists:
         return changes.DELETE if write.shown else None
     if write.reason is not None:  # withheld now
         return changes.WITHHOLD if write.shown else None

@@ -3,8 +3,6 @@
 A rebuild runs in bounded steps, interleaved with other work. Each row keeps its values until one step writes all its
 cells together. Events that arrive meanwhile are merged in before any further row is written. After a restart, the
 remaining work starts over.
-
-A table's *horizon* is the clock below which its events may have been evicted. A *purge* removes revoked events.
 """
 
 from __future__ import annotations
@@ -220,7 +218,6 @@ def frozen_state(state: RowState, horizon: Hlc, membership: Membership) -> RowSt
 
     def stays(rank: Rank) -> bool:
         hlc = hlc_of_rank(rank)
-        # `judge` returns None if the signer was allowed to write at that time.
         return hlc < horizon and membership.judge(rank[SITE_OF_RANK], hlc) is None
 
     return partial_state(state, stays)

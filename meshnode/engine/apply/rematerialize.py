@@ -142,7 +142,7 @@ class Rematerializer:
                 to_report.append(
                     (update, MergedRow(update.key_bytes, update.key, self._as_full_write(update, {})), shown)
                 )
-        sites, barred = self._context.sites, self._context.pending.barred  # rows that have caused rollbacks
+        sites, barred = self._context.sites, self._context.pending.barred
         TableWriter(self._tx, self._context.env.sqlite, self._table, sites, barred).write(writes)
         self._save_states(updates, {write.key_bytes: write.reason for write in writes})
         entries = [self._feed_entry(update, write, shown) for update, write, shown in to_report]
@@ -250,7 +250,6 @@ class Rematerializer:
 
     def _feed_entry(self, update: RowUpdate, write: MergedRow, shown: Shown | None) -> changes.ChangeRow | None:
         """Return a row's change feed entry, or None if readers see no difference. Report withheld or partial rows."""
-        # A `reason` says why the row is withheld: in `update` before the rewrite, and in `write` after it.
         was_visible = write.merge.existed and update.reason is None
         if write.reason is not None:
             sample = f"row {key_text(update.key)} is withheld: {withholding.describe(write.reason)}"
@@ -285,7 +284,6 @@ class Rematerializer:
 
     def _operation(self, update: RowUpdate, write: MergedRow) -> str:
         """Return the kind of change that the change feed reports for a rewritten row."""
-        # A `reason` says why the row is withheld: in `update` before the rewrite, and in `write` after it.
         if write.reason is not None and update.after.exists:
             return changes.WITHHOLD
         if self._taken_back and update.after != update.before:
@@ -297,10 +295,7 @@ class Rematerializer:
     def _with_columns(
         self, change: RowEffect, update: RowUpdate, write: MergedRow, before: RowState, shown: Shown
     ) -> RowEffect:
-        """Complete a change with the columns that differ from `shown` or no longer have a value.
-
-        A column without a value is *cleared* if the row was ever deleted, and otherwise *unmaterialized*.
-        """
+        """Complete a change with the columns that differ from `shown` or no longer have a value."""
         known = self._table.columns
         values = {
             name: value

@@ -98,7 +98,7 @@ class EventValidator:
         if event.hlc.physical < target.oldest_ms:  # this device's scope or replay budget excludes it
             return SCOPE
         entry = target.entry
-        if entry.reserved:  # the table's name may not be replicated
+        if entry.reserved:
             return RESERVED_NAME
         key = event.key
         if not key:
@@ -109,9 +109,9 @@ class EventValidator:
             return FORGOTTEN
         if self.is_known(event, signer):
             return DUPLICATE
-        if event.hlc < entry.horizon:  # the table's history before the horizon is frozen
+        if event.hlc < entry.horizon:
             return BELOW_HORIZON
-        if target.destination is None:  # the table is missing or unusable here
+        if target.destination is None:
             return HELD if self._may_hold(event, signer, target) else REJECTED_QUOTA
         # A key resolves if it has exactly the table's key columns, with values that they store unchanged.
         return APPLIED if target.destination.resolves(key) else UNRESOLVED_KEY
@@ -119,7 +119,6 @@ class EventValidator:
     def retain(self, event: Event, signer: Signer) -> bool:
         """Track an event that this batch appends. Return whether another event has the same clock (profile §4)."""
         hlc = event.hlc
-        # `newest` is the signer's highest logged clock. `appended` has the ids that this batch has logged, by clock.
         if signer.newest is None or hlc > signer.newest:
             signer.newest = hlc
             signer.appended[hlc] = (event.event_id,)

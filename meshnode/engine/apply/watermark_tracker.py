@@ -1,8 +1,7 @@
 """Advance the watermarks of the groups that one batch touches (SSP/1 §14.2, profile §6).
 
-A *group* is one author's events in one table. Its *watermark* promises that none is missing up to that clock, so it
-must never pass a gap. Here it advances only on the author's own stream, since a relay may have left events out. It
-stays below a rejected event until that is sent again, and does not move while events are held.
+A watermark must never pass a gap. Here it advances only on the author's own stream, since a relay may have left events
+out. It stays below a rejected event until that is sent again, and does not move while events are held.
 
 A member could name any number of tables that do not exist, so only a limited number of such groups are stored. The
 rest are *untracked*: they have no watermark, and share one record of their rejected events.
@@ -100,7 +99,6 @@ class WatermarkTracker:
             signer.untracked.reject(hlc)
             return
         if group.reached < hlc:  # the watermark may still cover the earlier events
-            # Without a `destination`, the table is missing or unusable here, so its events are held.
             group.advance(held=target.destination is None or self._may_have_untracked_rejection(signer, group))
         group.reject(hlc)
 
@@ -134,7 +132,6 @@ class WatermarkTracker:
             watermarks.save(self._tx, untracked)
         changed = []
         for group in self._groups:
-            # `applied` is the watermark, and `reached` the highest clock that it may advance to.
             if group.reached > group.applied:
                 group.advance(held=watermarks.is_stalled(self._tx, group))
             if group.changed:

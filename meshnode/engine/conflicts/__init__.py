@@ -1,1 +1,9 @@
-"""Conflict detection, which runs inside the transactions that apply events and settle acks."""
+"""Conflict detection, which runs inside the transactions that apply events and settle acks.
+
+`conflict_store` is the *ledger* of conflicts. A conflict is *watched* while later events can affect it.
+
+- Where both events have ancestry, their conflict is *derived* from it (`derivation`). A *clash* is such a conflict as
+  computed from the heads, before it is stored.
+- Otherwise one of their authors *infers* it from acks (`detection`, `causality`). It is only *possible* until an ack
+  shows whether the other author had seen our write. If it had, the writes were *sequential*, and do not conflict.
+"""

@@ -1,8 +1,4 @@
-"""Confirm or withdraw recorded conflicts when acks arrive or events are purged.
-
-A conflict is only *possible* while no ack shows whether the other author had seen our write. If it had, the writes were
-*sequential*, and there is no conflict.
-"""
+"""Confirm or withdraw recorded conflicts when acks arrive or events are purged."""
 
 from __future__ import annotations
 
@@ -53,6 +49,6 @@ def _reevaluate(context: Context, tx: Tx, found: Sequence[Conflict]) -> None:
 def withdraw_purged(context: Context, tx: Tx, sites: Sequence[bytes]) -> None:
     """Withdraw the conflicts that involve a revoked event of these sites."""
     for each in conflict_store.of_sites(tx, sites):
-        judge = context.membership.judge  # returns why an event is revoked, or None
+        judge = context.membership.judge
         if any(judge(side.site, hlc_of_rank(side.rank)) is not None for side in (each.ours, each.theirs)):
             conflict_store.end(tx, each, Status.WITHDRAWN, TAKEN_BACK)

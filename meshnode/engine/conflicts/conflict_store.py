@@ -1,12 +1,10 @@
 """The conflict ledger: pairs of concurrent events, and their status.
 
-A *derived* conflict follows from ancestry, the events' record of what their authors had seen, and stays as long as it
-does. The others are closed, or were *inferred* from acks by one of their authors. Those are limited per remote site and
-in total, and closed ones are dropped first.
+A derived conflict stays as long as it follows from ancestry. The others are closed, or were inferred by one of their
+authors. Those are limited per remote site and in total, and closed ones are dropped first.
 
-A conflict is *watched* while later events can affect it. It is *unlisted* (stored as 'agreed') while its values are
-equal or a merge rule has yet to be tried. Each row has the sequence number of its last change, from which a subscriber
-can resume.
+A conflict is *unlisted* (stored as 'agreed') while its values are equal or a merge rule has yet to be tried. Each row
+has the sequence number of its last change, from which a subscriber can resume.
 """
 
 from __future__ import annotations
@@ -143,7 +141,6 @@ def end(tx: Tx, conflict: Conflict, status: Status, reason: str) -> None:
 
 
 def acknowledge(tx: Tx, conflict_id: bytes) -> None:
-    """Mark a conflict as acknowledged by the user."""
     _change(tx, conflict_id, "status = ?", Status.ACKNOWLEDGED.value)
 
 
@@ -163,7 +160,6 @@ def mark_changed(tx: Tx, conflict_id: bytes) -> None:
 
 
 def watched(tx: Queryable, table_no: int, key_bytes: bytes) -> list[Conflict]:
-    """Return a row's watched conflicts."""
     return _select(tx, "table_no = ? AND key = ? AND watched = 1 ORDER BY no", table_no, key_bytes)
 
 
@@ -191,7 +187,6 @@ def possible(tx: Queryable, their_no: int, first: int, last: int) -> list[Confli
 
 
 def get(tx: Queryable, conflict_id: bytes) -> Conflict | None:
-    """Return the conflict with this ID, or None if it is unknown or unlisted."""
     return next(iter(_select(tx, "id = ? AND status <> 'agreed'", conflict_id)), None)
 
 
@@ -240,7 +235,6 @@ def of_sites(tx: Queryable, sites: Iterable[bytes]) -> list[Conflict]:
 
 
 def remove_row(tx: Tx, table_no: int, key_bytes: bytes) -> None:
-    """Delete all conflicts of one row."""
     tx.execute("DELETE FROM meshnode_conflicts WHERE table_no = ? AND key = ?", (table_no, key_bytes))
 
 

@@ -1,12 +1,6 @@
 """Keep the conflict ledger equal to the conflicts that follow from ancestry (`merge/heads.py`).
 
-An event's *claims* (its ancestry) say which earlier writes it *includes*, that is, which its author had seen. A *head*
-is a write that no other includes. Without ancestry, conflicts are *inferred* from acks instead (`detection.py`).
-
 Conflicts are a function of a row's events. The ledger only indexes them, and adds this device's acknowledgements.
-
-An author's *period* is an announced span of time in which each of its writes includes its earlier ones by default. An
-event outside any period has no ancestry. A *clash* is a conflict as computed from the heads, before it is stored.
 
 A row's state names the winner of each cell. If its conflicts depend on other events too, such as a write that lost, the
 ranks of those are saved in `row_heads`. Most rows have none saved.
@@ -164,7 +158,6 @@ class Derivation:
                 winners[name] = later
                 if current == checked_winner:
                     continue
-                # Claims are by column. The key None holds the default for all other columns.
                 claims = self._reader.claims(later, ancestry_cells[later]) if later in ancestry_cells else None
                 if claims is None or later == tombstone or self._omits_own_write(later, claims):
                     return False  # these two events alone cannot settle it
@@ -289,7 +282,7 @@ class Derivation:
         for each in conflicts:
             conflict_store.stop_deriving(tx, each.id)
             self._sites_to_trim.add(each.their_no)
-            # A conflict is `watched` until it is closed. Inference looks for ended ones only in `WatchedRows`.
+            # Inference looks for ended conflicts only in `WatchedRows`.
             if each.watched and loser_may_be_unseen:
                 self._context.cache(WatchedRows).rows(tx).add((self._table.no, hash(key)))
             elif each.watched:
@@ -300,7 +293,6 @@ class Derivation:
         context = self._context
         column, rival = clash.column, clash.rival
         if column is None:  # writes against a delete
-            # KEY_ONLY stands for a write that set no column.
             heads = {name: each for name, each in clash.heads.items() if name != KEY_ONLY}
             values = {name: each.cells[name] for name, each in heads.items()}
             ours = Side(clash.rank, values, cells={name: each.rank for name, each in heads.items()})

@@ -2,8 +2,6 @@
 
 Ranks alone decide which value wins (SSP/1 §13); a conflict only records that a write lost to a concurrent one. Only
 rows with a local write or a watched conflict are examined. `row_detection` has the rules.
-
-Ancestry is an event's record of what its author had seen. A conflict is *watched* while later events can affect it.
 """
 
 from __future__ import annotations
@@ -69,7 +67,6 @@ class ConflictDetector:
         if self._local or not _has_rank_of(before, self._own):
             return False  # a new conflict needs a remote event, and a write of ours in the row
         ranks = before.ranks().union(dict(ranked))
-        # `start` is None for an event signed at a time when its author recorded no ancestry.
         return None in map(self._periods.start, ranks)
 
     @cached_property
@@ -106,7 +103,6 @@ class ConflictDetector:
         assert entry.no is not None
         is_watched = (entry.no, hash(key_bytes)) in self._watched.rows(self._tx)
         watched = conflict_store.watched(self._tx, entry.no, key_bytes) if is_watched else []
-        # A `derived` conflict follows from ancestry, and needs no inference.
         inferred = [each for each in watched if not each.derived]
         # An application that writes SQL to an adopted file sees only a conflict's winner.
         may_be_sql = entry.no in self._context.adopted and not self._from_api

@@ -142,7 +142,7 @@ class RowConflicts:
 
         Either side may be the delete. If ours is the write, `own` has the rank of each cell that we have won.
         """
-        relation, position = self._relation(our_rank, theirs.rank)  # both None if they cannot conflict
+        relation, position = self._relation(our_rank, theirs.rank)
         may_ignore_blobs = self._evidence.may_ignore_blobs(theirs.rank)
         values = lookup_values(self._tx, self._context.sites, own) if relation is not None or may_ignore_blobs else {}
         # A release without blobs may have deleted the row without ever showing our value.
@@ -230,7 +230,6 @@ class RowConflicts:
         relation = self._evidence.relation(self._entry, pair.ours.rank, rank)
         if relation is Relation.SEQUENTIAL and self._evidence.may_ignore_blobs(rank) and has_reference(pair.ours.value):
             relation = Relation.UNKNOWN  # their release received our event, but may not have shown its value
-        # SEQUENTIAL means that the author had seen our write. The event must also win over both sides.
         if relation is Relation.SEQUENTIAL:
             if rank > max(pair.ours.rank, pair.theirs.rank):
                 self._close_if_seen(pair, columns, OVERWRITTEN)

@@ -1,8 +1,5 @@
 """Decide whether this site's events have ancestry, and announce that to the members (profile §27.2).
 
-*Ancestry* says which earlier writes an event's author had seen. By default, those are its own writes of the current
-*period*, which begins with a signed announcement.
-
 An earlier release would report the ancestry cell as a column that it lacks. So a site writes no ancestry while it knows
 of a member that runs one. It names that member in its announcement, for the sites that never connect to it.
 """
@@ -140,7 +137,6 @@ def _own_range(context: Context, tx: Tx, at_ms: int, lost_ms: int | None) -> Own
         Hlc(first_hlc.physical, first_hlc.logical - 1) if first_hlc.logical else Hlc(first_hlc.physical - 1, U64_MAX)
     )
     if lost_ms is not None and first_hlc.physical < lost_ms:
-        # Events have no ancestry while `waits_for` lists members on an old release.
         return None if period.waits_for else OwnRange(reading(just_before), is_period=False)
     if lost_ms is not None:  # this is the first write dated after the lost events
         meta.remove(tx, meta.LOST_UNTIL)

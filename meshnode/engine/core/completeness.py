@@ -32,7 +32,6 @@ class StreamCompleteness(msgspec.Struct, frozen=True):
 
 def read_completeness(tx: Tx, stream: Stream) -> StreamCompleteness:
     """Read a stream's current completeness. Committing an `answered` frame changes it."""
-    # `restored` marks a request made after our restore, when only events that the peer relays may be missing.
     unanswered = inbound.incomplete_requests(tx, stream)
     return StreamCompleteness(
         stream.peer,

@@ -155,7 +155,6 @@ class Context:
     def _run_joined(self, tx: Tx) -> None:
         """Run the queued jobs of a group commit inside this transaction, just before it commits."""
         join, self._join = self._join, None
-        # `barred` has the rows that this job skips because their triggers rolled it back.
         if join is None or self.schema.changed or self.pending.barred:
             return  # a joined job must see the same state as it would in its own transaction
         self._joined = tx
@@ -231,7 +230,6 @@ class Context:
 
     @property
     def membership(self) -> Membership:
-        """The current membership."""
         return self.snapshot.membership
 
     @property
@@ -250,7 +248,6 @@ class Context:
 
         The first lookup also records or ends the table's `table-unusable` notice.
         """
-        # `no` is None for a table that was never stored.
         if entry.no is None or not entry.registered:
             return None
         if entry.no not in self.schema.definitions:
@@ -272,7 +269,6 @@ class Context:
 
     @property
     def clock(self) -> Hlc:
-        """The current HLC."""
         return self.counters.clock
 
     @clock.setter

@@ -3,8 +3,6 @@
 The side that knows of the gap acts. A receiver stores a request, which is repeated until it is answered. A sender
 resends without being asked. Either way, the events go through the sender's resend queue.
 
-A *covering set* is the events that the current rows depend on, without superseded ones. *Genesis* is the log's start.
-
 | When                                           | Trigger                  | Recovers                                 |
 |------------------------------------------------|--------------------------|------------------------------------------|
 | A restore is detected, or the identity resumed | `request_site`           | This site's own events                   |

@@ -1,7 +1,4 @@
-"""Keep a copied database from publishing under the original's identity (profile §8.8).
-
-An *incarnation* is a random id that is stored both in the database and beside the key.
-"""
+"""Keep a copied database from publishing under the original's identity (profile §8.8)."""
 
 from __future__ import annotations
 

@@ -123,7 +123,6 @@ class MembershipState(msgspec.Struct):
 
     def rollback(self) -> None:
         """Revert at once, so that other threads do not keep trusting an uncommitted member."""
-        # `dirty` means that the membership has changed since the last commit.
         if self.dirty and self._committed is not None:
             self.set(self._committed.mesh_id, self._committed.membership)
 

@@ -3,10 +3,7 @@
 A full backfill queues every matching event. After a policy is widened on either side, a *covering set* is enough: the
 events that each row's state can depend on under any schema, chosen by clock and never by value (SSP/1 §13.1; proof in
 merge/covering_set.py). That needs the events grouped by row, so they are first indexed in a temporary table that the
-streams share.
-
-A backfill's *place* is its stored resume point. An *unresolved* event does not fit its table's primary key, and is
-never sent.
+streams share. A backfill's *place* is its stored resume point.
 """
 
 from __future__ import annotations
@@ -110,7 +107,6 @@ class Coverage:
         return not self._cursors
 
     def drop(self, tx: Tx) -> None:
-        """Drop the temporary table."""
         self._index.drop(tx)
 
 
@@ -217,7 +213,6 @@ def _is_needed(
     _, table_no, site_no, log_state = outline[0]
     event = event_log.read_row(tx, place.position)
     assert event is not None
-    # An event is *forged* if its row's key names another device as the only writer.
     if context.membership.judge(event.site, event.hlc) is not None or is_forged(event):
         return False  # it does not apply, so it supersedes nothing
     key = (table_no, event.key_bytes)

@@ -237,8 +237,7 @@ class CatchUp:
     def announce_next_cut(self) -> bool:
         """Sign a cut for one more table whose history is to be left out (profile §21.4). Return False if none is left.
 
-        A *cut* is a record that tells the members what is missing. If it cannot be signed, the history is sent
-        after all.
+        If it cannot be signed, the history is sent after all.
         """
         tx, context = self._tx, self._context
         for entry in context.tables.registered(tx) if self.omits_to else ():

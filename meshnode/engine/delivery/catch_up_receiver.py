@@ -1,11 +1,4 @@
-"""Follow a catch-up that a peer sends: its progress, and the history that is missing meanwhile (profile §25).
-
-A catch-up sends the events of the current rows (the *state*) first, and then their history. Each batch reports its
-*phase*: the stage, and how far that has come.
-
-A *changeset* is the events of one application transaction, which an adopted file shows only once it is complete. The
-whole state counts as one more changeset, named by `state_mark`.
-"""
+"""Follow a catch-up that a peer sends: its progress, and the history that is missing meanwhile (profile §25)."""
 
 from __future__ import annotations
 

@@ -150,7 +150,6 @@ class Superseded:
         for winner in self._winners_of(table_no, event.key_bytes):
             if winner.rank > event.rank:
                 covering.needs(winner.columns)  # called to add the winner to the set
-        # `row_heads` has the events that a row needs besides its winners, such as the losing side of a conflict.
         if covering.needs(event.columns) or event.rank in row_heads.get(self._tx, table_no, event.key_bytes):
             return False
         if table_no not in self._thinned_tables:

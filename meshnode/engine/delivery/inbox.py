@@ -230,7 +230,6 @@ def _commit_batches(
         job.outcomes.append(_tally(job, frame, verdicts, len(batch.events)))
         for site, counter in batch.clock.items():
             vector_clock[site] = max(vector_clock.get(site, 0), counter)
-        # Only the batches of a catch-up have a `phase`, which says how far it has come.
         if isinstance(batch, BatchFrame) and batch.phase is not None:
             record_phase_untrusted(context, job.tx, job.stream.peer, batch.epoch, batch.phase)
     # The frontier is a vector clock of batches, which is kept only for diagnostics.
@@ -310,7 +309,6 @@ def wanted_indexes(context: Context, tx: Tx, stream: Stream, offer: Offer) -> tu
         position = None if site_no is None else event_log.position_of(tx, site_no, hlc, short_id)
         if position is not None:
             peer_cache.add_position(position)
-        # A receipt is the id that remains of a forgotten row's event.
         elif not held.has_receipt(tx, short_id):
             peer_cache.add_id(short_id)
             indexes.append(index)

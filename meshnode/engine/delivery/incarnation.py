@@ -2,8 +2,6 @@
 
 `resume` keeps the identity and requests the site's own events from every peer. `switch_site` gives the copy a new
 identity; it keeps its rows and log, and relays the old site's undelivered events.
-
-Both store a new *incarnation*, the random id that tells one copy of a site's database from another.
 """
 
 from __future__ import annotations

@@ -105,7 +105,6 @@ class OfferPlanner:
             self._tx, cache.scanned_to, self._excluded_authors, self._allowed
         ):
             count += 1
-            # `cache.positions` are the events that need no offer, because the peer is known to have them.
             peer_may_have = site_no is not None and position in cache.positions
             if peer_may_have or site_no is None:  # None: the event is excluded or filtered out
                 if cache.scanned_to == self.cursor:  # no earlier event awaits an offer

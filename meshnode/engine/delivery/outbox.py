@@ -1,8 +1,7 @@
 """The sender's transactions: settle acks, stage and resend frames, open epochs and queue answers (profile §8).
 
-A frame is *staged* (stored) before it is sent, and *settled* once acknowledged. An *epoch* is one run of frame numbers.
-It starts at the settled cursors or at *genesis*, the start of the log. *Live* frames carry this node's newest writes
-ahead of the backlog. *Room* is the number of frames that may be sent; live and backlog frames each have their own.
+An epoch starts at the settled cursors or at genesis. *Room* is the number of frames that may be sent; live and backlog
+frames each have their own.
 
 A stream stores its settled cursors and its staged frames. Each frame has its exact bytes, so that a resend has the same
 digest, and the cursors that hold once it is acknowledged. Settling an ack adopts those cursors and deletes the frame.
@@ -315,10 +314,7 @@ def _remember_delivered(peer_cache: PeerCache, row: StagedRow, ack: Settlement) 
 
 
 def _with_offer_mode(outbound: Outbound, *, offers: bool) -> Outbound:
-    """Turn offers on or off while nothing is in flight. Turning them off resumes from the lower cursor.
-
-    With *offers*, other sites' events are announced by ID before they are sent, and have a cursor of their own.
-    """
+    """Turn offers on or off while nothing is in flight. Turning them off resumes from the lower cursor."""
     if offers == outbound.offers:
         return outbound
     return replace(outbound, cursor=min(outbound.cursors), offer_cursor=outbound.cursor if offers else None)

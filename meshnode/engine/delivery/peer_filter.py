@@ -1,7 +1,4 @@
-"""Filter outgoing events by the peer's scope and this node's policy (profile §8.7).
-
-The *replay budget* is the age beyond which a raw table's events may no longer be sent.
-"""
+"""Filter outgoing events by the peer's scope and this node's policy (profile §8.7)."""
 
 from __future__ import annotations
 

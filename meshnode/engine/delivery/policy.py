@@ -95,7 +95,6 @@ def _take_effect(
             cancel_table_request(tx, entry.schema, entry.name)  # a request would reveal the table's name
     if narrower:
         _discard_staged(context, tx, linked)
-    # `resend_table` queues the table on each stream that may have skipped it, and returns whether there was one.
     resent = [entry for entry in wider if resend_table(context, tx, entry.schema, entry.name)]
     for entry in resent:  # the resend omits superseded events; say so now, before new events can overtake it
         if entry.no is not None:
@@ -104,7 +103,6 @@ def _take_effect(
     to_request = [(each.schema, each.name) for each in wider if accepts(each.schema, each.name, each.table_class)]
     classes = policies.classes(tx)
     to_request += [pair for pair in scope_gains if context.policy.days(classes.get(pair, TableClass.SHARED))]
-    # `covering` asks only for the events that the current rows depend on.
     peers_asked = request_tables_again(context, tx, list(dict.fromkeys(to_request)), covering=True)
     return PolicyChange(
         narrowed=bool(narrower),

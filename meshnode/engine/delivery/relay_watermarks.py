@@ -1,8 +1,5 @@
 """Store a peer's watermarks, and adopt them once all its earlier frames are committed (SSP/1 §14.2, profile §6).
 
-A *watermark* says that none of one author's events in one table (a *group*) is missing up to a clock. `claims` are
-those that the peer reports.
-
 Adoption fails closed: a watermark that may cover events missing here is ignored. The next connection repeats it.
 """
 
@@ -76,7 +73,6 @@ def apply_relay_watermarks_untrusted(
             deleted_values.note_sent_by_deleter(
                 tx, context.tables.entry(tx, claim.schema, claim.table), claim.site, hlc
             )
-        # A void clock is a future date that its author has cancelled.
         if hlc > group.reached and not context.membership.is_void(claim.site, hlc):
             before = group.applied
             # The watermark (`applied`) follows `reached` only while none of the group's events is held or rejected.

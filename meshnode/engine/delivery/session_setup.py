@@ -163,7 +163,6 @@ def _newest_per_site(context: Context, tx: Tx, peer: bytes) -> tuple[tuple[bytes
     Tables that do not replicate are left out, because the peer cannot request them. If the list is truncated, this site
     and the peer are kept, so that a restored peer can detect its loss (profile §8.8).
     """
-    # `days` is how much history replicates for a table class. Zero means none.
     private = [each for each in context.tables.known(tx) if not context.policy.days(each.table_class)]
     private_numbers = {each.no for each in private}
     private_names = {(each.schema, each.name) for each in private}

@@ -15,9 +15,6 @@ the end of a catch-up    it tells the peer that the history has been sent
 `answered`               it tells the peer that everything it requested has been sent
 =======================  ==========================================================================
 
-An *offer* lists relayed events by ID, and the peer's ack says which it wants. A *backfill* refills the resend queue
-from the log. A *history cut* is a record that says that some superseded events are left out.
-
 Live events are this node's newest (profile §18). They are sent again in log order, and the peer ignores the duplicates.
 The stream cursor thus stays a single number, and no live state needs to be stored.
 

@@ -1,7 +1,6 @@
 """Issue membership records: vouches, roles and retirements (profile §9).
 
-A *vouch* admits a device. An *authority* is a member that may sign these records; only present and former authorities
-have a `path`. A `signer` key is the mesh's recovery key, and defaults to this device's own.
+A `signer` key is the mesh's recovery key, and defaults to this device's own.
 """
 
 from __future__ import annotations
@@ -148,7 +147,6 @@ def next_issued(context: Context, signer: bytes, subject: bytes) -> Hlc:
     """Advance the HLC past every effective record about the signer or the subject, and return it (profile §9)."""
     membership = context.membership
     last = max(context.clock, membership.latest_about(signer), membership.latest_about(subject))
-    # Voids are clocks that a clock repair has cancelled. The stride keeps a restored device from reusing clocks.
     issued = membership.skip_voids(signer, context.counters.stride.tick(last, context.env.wall_ms()))
     context.clock = issued  # saved with this transaction
     return issued

@@ -1,7 +1,7 @@
 """Tell the members that this site sends a table without some of its history, and record what they tell (profile §21.4).
 
-That statement is a *cut*. Its *sums* are each author's event count and checksum, from which a receiver can tell when it
-has the whole history. A cut is a schema record, so it always arrives before the events that lack their predecessors.
+A cut's *sums* are each author's event count and checksum, from which a receiver can tell when it has the whole history.
+A cut is a schema record, so it always arrives before the events that lack their predecessors.
 """
 
 from __future__ import annotations

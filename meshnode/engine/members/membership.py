@@ -177,7 +177,6 @@ class _RecordBatch:
         # The set of effective records can change without affecting any member or cancelled write.
         changed = (self._before.by_site, self._before.voids) != (self._membership.by_site, self._membership.voids)
         if self._membership != self._before:
-            # `counted` has the ids of the effective records.
             rows.mark_counting(self._tx, self._before.counted, self._membership.counted)
             self._context.set_membership(self._membership)
         if changed:
@@ -189,7 +188,7 @@ class _RecordBatch:
     def _may_have_effect(self, candidate: _Candidate) -> bool:
         """Return whether a record can change the membership.
 
-        An ordinary member can only retire itself, or *void* (cancel) its own wrongly dated writes.
+        An ordinary member can only retire itself, or void its own wrongly dated writes.
         """
         record = candidate.record
         member = self._before.by_site.get(record.signer)

@@ -103,8 +103,8 @@ class _Purge:
     def _remove_some(self, tx: Tx) -> bool:
         """Remove the next revoked events from the log. Return whether there were any.
 
-        These are the events that their author has *voided* as wrongly dated, and those outside the time spans in which
-        it was allowed to write.
+        These are the events that their author has voided, and those outside the time spans in which it was allowed to
+        write.
         """
         for site in pending_purges.pending(tx):
             number = self._context.sites.find(tx, site)

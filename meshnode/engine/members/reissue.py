@@ -1,7 +1,5 @@
 """Sign this device's voided events again, at the earliest time at which they can have been written (profile §16).
 
-A device whose clock was ahead *voids* (cancels) the events that it dated in the future.
-
 A reissued event must beat everything that its author had seen, and must lose to edits made since. Its new HLC depends
 only on what preceded it in this database, so a restored backup reissues the same bytes, which are duplicates.
 """
@@ -130,7 +128,6 @@ def _reissued(context: Context, tx: Tx, before: Membership) -> Iterator[Event]:
         )
         previous_hlc = write.hlc
         previous_position = max(previous_position, write.position)
-        # The mark is the part of a clock that groups the events of one application transaction.
         above_floor = redate(without_mark(write.hlc), floor)
         after_last_reissued = tick(new_hlc, 0)
         new_hlc = membership.skip_voids(site, max(above_floor, after_last_reissued))

@@ -47,7 +47,7 @@ def add_schema_records_untrusted(
         added += 1
         if isinstance(record.body, TableDefinition) and any(column.former_names for column in record.body.columns):
             context.schema.changed = context.pending.schema_update = True  # the next job learns the renames
-        # A *cut* says that its signer leaves out history. Without a peer, a repair is only restoring old records.
+        # Without a peer, a repair is only restoring old records.
         if isinstance(record.body, HistoryCut) and peer is not None:
             record_cut(context, tx, record.signer, record.body)
     if added:

@@ -23,10 +23,7 @@ OWN_RETIREMENT: Final = "own-retirement"  # a notice kind
 
 
 def apply_membership_change(context: Context, tx: Tx, before: Membership, after: Membership) -> None:
-    """Update the keyring, request newly acceptable events, reissue voided ones and purge revoked ones.
-
-    An author *voids* the events that it dated in the future, and signs them again with a correct clock.
-    """
+    """Update the keyring, request newly acceptable events, reissue voided ones and purge revoked ones."""
     _write_keyring(tx, after)
     request_accepted_sites(context, tx, _newly_accepted(before, after))
     for site in after.by_site:
@@ -44,7 +41,7 @@ def apply_membership_change(context: Context, tx: Tx, before: Membership, after:
 def _newly_accepted(old: Membership, new: Membership) -> list[bytes]:
     """Return the sites for which `new` accepts events that `old` does not.
 
-    Either the site may write for longer, or a *void*, by which it cancelled wrongly dated writes, no longer counts.
+    Either the site may write for longer, or one of its voids no longer counts.
     """
     return [
         each.site
@@ -54,7 +51,7 @@ def _newly_accepted(old: Membership, new: Membership) -> list[bytes]:
 
 
 def _has_more_voids(one: Membership, other: Membership, site: bytes) -> bool:
-    """Return whether `one` has a record that `other` lacks, by which the site cancels wrongly dated writes."""
+    """Return whether `one` has a void by the site that `other` lacks."""
     return not set(one.voids.get(site, ())) <= set(other.voids.get(site, ()))
 
 

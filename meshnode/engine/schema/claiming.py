@@ -37,7 +37,7 @@ def claim(context: Context, tx: Tx, spec: TableSpec) -> None:
     if any(types.get(each.name, each.declared).upper() != each.declared.upper() for each in present):
         _retype(context, tx, table, spec)
     for name, declared in spec.columns.items():
-        if name not in table.columns and name not in table.aliases:  # an alias is another name of a renamed column
+        if name not in table.columns and name not in table.aliases:
             alter.add_column(context, tx, entry, name, declared)
 
 

@@ -25,7 +25,7 @@ def learn_published(context: Context, tx: Tx) -> None:
         return
     for site, definition in published:
         published_renames = [Rename(old, column.name) for column in definition.columns for old in column.former_names]
-        # Only an adopted table has `file`. `judge` returns why the signer could not write then, or None.
+        # Only an adopted table has `file`.
         if published_renames and definition.file is None and context.membership.judge(site, definition.issued) is None:
             entry = context.tables.entry(tx, definition.schema, definition.table)
             if entry.no is not None and entry.registered and entry.no not in context.adopted:
@@ -72,7 +72,6 @@ def record(context: Context, tx: Tx, entry: TableEntry, rename: Rename) -> None:
     shape, progress = shapes.read(tx, table_no)
     if shape is not None:
         columns = {new if name == old else name: declared for name, declared in shape.columns.items()}
-        # An alias maps a name in events to its column. `new` is now the column's own name, so it needs none.
         aliases = tuple((name, new if column == old else column) for name, column in shape.aliases if name != new)
         shapes.write_shape(tx, table_no, shape._replace(columns=columns, aliases=aliases))
     # `names` is None if the update covers every column.

@@ -1,7 +1,4 @@
-"""Create, check and register replicated tables, and apply their held events (profile §5, §6).
-
-An event is *held* while its table is missing. A spec without a key registers an existing SQL table as it is.
-"""
+"""Create, check and register replicated tables, and apply their held events (profile §5, §6)."""
 
 from __future__ import annotations
 

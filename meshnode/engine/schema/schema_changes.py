@@ -6,8 +6,6 @@ second fills new columns, or all columns after a primary key change, from the lo
 most rows are written once, and resends events whose keys only now resolve.
 
 Both passes can be interrupted: new events merge into the same states, and merging is idempotent.
-
-A table's *shape* is its key and column types. Its *horizon* is the clock below which events may have been evicted.
 """
 
 from __future__ import annotations
@@ -126,7 +124,7 @@ def _schedule_update(
     whole, replay = (progress.whole, progress.replay) if progress is not None else (False, False)
     if stored is not None and (new_aliases := dict(set(shape.aliases) - set(stored.aliases))):
         shapes.forget_ignored(tx, destination.no, list(new_aliases))
-        replay = True  # an alias is another name of a renamed column, and values under it may have been ignored
+        replay = True  # values under the alias may have been ignored
     if progress is not None and to_refill is not None:  # merge with the pending update's remaining columns
         to_refill = None if progress.names is None else sorted({*to_refill, *progress.names} & shape.columns.keys())
     if stored != shape:
