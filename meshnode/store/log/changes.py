@@ -63,7 +63,7 @@ class RowEffect(msgspec.Struct, frozen=True, array_like=True, gc=False):
     @property
     def exists(self) -> bool:
         """Whether the row is visible after this change."""
-        return self.op not in HIDES and not self.gone  # `gone`: reverting revoked writes removed it
+        return self.op not in HIDES and not self.gone
 
 
 _encode = msgspec.msgpack.Encoder(enc_hook=to_extension).encode

@@ -21,8 +21,6 @@ _NAME: Final = "change_epochs"
 
 
 class Epoch(NamedTuple):
-    """An epoch and its starting point."""
-
     id: bytes
     seq: int  # the last change before this epoch
 

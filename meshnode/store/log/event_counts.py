@@ -2,8 +2,6 @@
 
 Appends are counted once per batch. Triggers count deletions and state changes (`store/sqlite/formats.py`). A backlog
 query therefore scans at most one chunk, however long the log is.
-
-An *unresolved* event (state 2) has a key that does not fit its table, and is not sent to peers.
 """
 
 from __future__ import annotations
@@ -38,7 +36,6 @@ def add(tx: Tx, events: Iterable[tuple[int, int, int]]) -> None:
 
 
 def total(reads: Queryable) -> int:
-    """Return the number of events in the log."""
     return int(reads.execute("SELECT coalesce(sum(events), 0) FROM meshnode_log_counts").fetchone()[0])
 
 

@@ -1,8 +1,4 @@
-"""The event log: the exact bytes of each event, at positions that are never reused (SSP/1 §2, profile §1).
-
-An event's state is *applied*, *held* while its table is missing, or *unresolved* if its key does not fit the table. Its
-*rank* is its clock, site id and event id, as bytes that sort in that order.
-"""
+"""The event log: the exact bytes of each event, at positions that are never reused (SSP/1 §2, profile §1)."""
 
 from __future__ import annotations
 
@@ -74,7 +70,7 @@ def append(tx: Tx, events: Sequence[NewEvent]) -> None:
     event_counts.add(tx, [each[:3] for each in events])
     row_hashes.add(tx, [row_hashes.entry(at, table_no, event.key_bytes) for at, _, table_no, _, event in events])
     for position, site_no, table_no, _, event in events:
-        if event.referring:  # it refers to blobs
+        if event.referring:
             references.add(tx, position, site_no, table_no, event)
 
 
@@ -156,10 +152,7 @@ def positions_of(tx: Tx, ranks: Iterable[Rank]) -> Iterator[int]:
 
 
 def ancestry_cells(tx: Tx, ranks: Iterable[Rank]) -> dict[Rank, bytes | None]:
-    """Return the ancestry cell of each of these events that is logged and readable, or None if it has none.
-
-    That cell names the earlier writes that the event's author had seen.
-    """
+    """Return the ancestry cell of each of these events that is logged and readable, or None if it has none."""
     # Most events have no such cell, so load and parse only those that contain its name.
     rank_and_event = f"column5, iif(instr(event, x'{ANCESTRY_CELL.encode().hex()}'), event, NULL)"
     cells = dict(_select_by_rank(tx, ranks, rank_and_event))
@@ -343,7 +336,7 @@ def unreadable(position: int) -> NoReturn:
 
 def remove(tx: Tx, positions: Collection[int]) -> None:
     """Delete events. The caller must record their positions in `removed_ranges`."""
-    tx.log_touched = True  # invalidates the caches of the log
+    tx.log_touched = True
     # The change feed and the row index both need the events' bytes, so they are updated first.
     changes.inline(tx, positions)
     row_hashes.remove(tx, positions)
@@ -352,7 +345,7 @@ def remove(tx: Tx, positions: Collection[int]) -> None:
 
 def restore_columns(tx: Tx, position: int, site_no: int, table_no: int, event: Event) -> None:
     """Repair a log row's metadata columns from its event."""
-    tx.log_touched = True  # invalidates the caches of the log
+    tx.log_touched = True
     # The cached checksums of this part of the log were computed from the damaged columns.
     tx.execute("DELETE FROM meshnode_log_sums WHERE chunk = ?", (position >> event_counts.CHUNK_BITS,))
     tx.execute(
@@ -376,7 +369,7 @@ def scan(tx: Tx, table_no: int, state: int, after: int, limit: int) -> Iterator[
 
 def set_states(tx: Tx, state: int, positions: Iterable[int]) -> int:
     """Update the state of held or unresolved events, and return how many changed."""
-    tx.log_touched = True  # invalidates the caches of the log
+    tx.log_touched = True
     changed = "UPDATE meshnode_log SET state = ? WHERE position = ? AND state <> ?"
     return int(tx.executemany(changed, [(state, each, state) for each in positions]).rowcount)
 

@@ -1,8 +1,4 @@
-"""Bookkeeping for incomplete history: why the log has gaps, and which tables a purge leaves in need of it.
-
-A *purge* reverts revoked writes, and so needs the events that they had superseded. A table's *horizon* is the clock
-below which events were evicted. *Rehydrating* the table drops its horizon and fetches those events again.
-"""
+"""Bookkeeping for incomplete history: why the log has gaps, and which tables a purge leaves in need of it."""
 
 from __future__ import annotations
 

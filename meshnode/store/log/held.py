@@ -1,10 +1,4 @@
-"""Track held events (those for missing tables), ignored columns and forgotten rows (profile §6).
-
-A row is *forgotten* once the user has erased it from this device. Its events are dropped, and only their ids are kept,
-as *receipts*. A *group* is one author's events in one table.
-
-Setting `tx.manifest_touched` updates the *manifest*, a file from which a lost database is rebuilt.
-"""
+"""Track held events (those for missing tables), ignored columns and forgotten rows (profile §6)."""
 
 from __future__ import annotations
 
@@ -82,7 +76,6 @@ def recount(tx: Tx) -> None:
 
 
 def release_table(tx: Tx, table_no: int) -> None:
-    """Clear a table's held totals."""
     tx.execute("DELETE FROM meshnode_held WHERE table_no = ?", (table_no,))
 
 
@@ -107,7 +100,6 @@ def count_ignored(tx: Tx, counts: Mapping[tuple[int, str, bytes], int], now_ms: 
 
 
 def ignored_columns(tx: Tx) -> list[IgnoredColumn]:
-    """Return the ignored columns of all tables."""
     found = tx.execute("SELECT table_no, column_name, count, last_ms, site FROM meshnode_ignored ORDER BY 1, 2")
     return [IgnoredColumn(*row) for row in found]
 
@@ -118,7 +110,7 @@ def ignored_since(tx: Tx, table_no: int, first_ms: int, last_ms: int) -> list[st
         "SELECT column_name FROM meshnode_ignored WHERE table_no = ? AND first_ms <= ? AND last_ms >= ? ORDER BY 1",
         (table_no, first_ms, last_ms),
     )
-    return [name or "(others)" for (name,) in found]  # names past the limit share the empty name
+    return [name or "(others)" for (name,) in found]
 
 
 def is_forgotten(tx: Tx, table_no: int, key_bytes: bytes) -> bool:
@@ -150,7 +142,7 @@ def unforget(tx: Tx, table_no: int, key_bytes: bytes) -> bool:
 
 
 def remember_token(tx: Tx, table_no: int, plain_key: bytes, token: int) -> None:
-    """Record a forgotten row's token, the hidden part of its key, so that a user can undo that by the id alone."""
+    """Record a forgotten row's token, so that a user can undo that by the id alone."""
     entry = blake3_256(plain_key) + token.to_bytes(8, "big", signed=True)
     tx.execute("INSERT OR IGNORE INTO meshnode_forgotten VALUES (?, ?)", (table_no, entry))
 

@@ -69,7 +69,7 @@ class NoticeBuffer:
         seq = meta.read_counter(tx, _NEXT_SEQ)
         recorded = []
         for (kind, site, table), (count, sample) in self._pending.items():
-            sample_limit = SAMPLE_CHARACTERS if site else OWN_SAMPLE_CHARACTERS  # local notices may hold SQL to run
+            sample_limit = SAMPLE_CHARACTERS if site else OWN_SAMPLE_CHARACTERS
             site, table, is_new = _aggregation_key(tx, kind, site, table, total)
             total += is_new
             sample = sample.encode("utf-8", "replace").decode()[:sample_limit]  # SQLite refuses lone surrogates
@@ -114,7 +114,6 @@ def recorded_after(
 
 
 def acknowledge(tx: Tx, no: int) -> bool:
-    """Acknowledge a notice. Return False if it does not exist."""
     return bool(tx.execute("UPDATE meshnode_notices SET acknowledged = 1 WHERE no = ?", (no,)).rowcount)
 
 

@@ -18,7 +18,6 @@ def pending(tx: Tx) -> dict[bytes, int]:
 
 
 def count(tx: Tx, site: bytes, events: int) -> None:
-    """Add to a site's count of purged events."""
     tx.execute("UPDATE meshnode_takebacks SET events = events + ? WHERE site = ?", (events, site))
 
 

@@ -27,7 +27,6 @@ class KeyringRow(NamedTuple):
 
 
 def is_stored(tx: Tx, record_id: bytes) -> bool:
-    """Return whether the record is stored, verified or not."""
     return tx.execute("SELECT 1 FROM meshnode_records WHERE record_id = ?", (record_id,)).fetchone() is not None
 
 
@@ -46,7 +45,7 @@ def allocate_position(tx: Tx) -> int:
 
 def insert(tx: Tx, record_id: bytes, signer: bytes, data: bytes, *, verified: bool) -> None:
     """Store a record at the next position. Positions are never reused."""
-    tx.manifest_touched = True  # the manifest, from which a damaged database is rebuilt, copies the records
+    tx.manifest_touched = True
     position = allocate_position(tx)
     tx.execute(
         "INSERT INTO meshnode_records (position, record_id, signer, verified, counts, record)"
@@ -92,7 +91,6 @@ def kept_count(tx: Tx, signer: bytes, *, counting: bool) -> int:
 
 
 def mark_verified(tx: Tx, record_id: bytes) -> None:
-    """Mark a record's signature as verified."""
     tx.execute("UPDATE meshnode_records SET verified = 1 WHERE record_id = ?", (record_id,))
 
 

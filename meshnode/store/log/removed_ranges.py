@@ -40,7 +40,6 @@ def record(tx: Tx, positions: Iterable[int], why: str) -> None:
 
 
 def is_recorded(tx: Tx, position: int) -> bool:
-    """Return whether the position is recorded as removed."""
     return _range_at(tx, position) is not None
 
 
@@ -74,12 +73,10 @@ def record_lost(tx: Tx, first: int, last: int) -> None:
 
 
 def any_recorded(tx: Tx) -> bool:
-    """Return whether any position is recorded as removed."""
     return tx.execute("SELECT 1 FROM meshnode_removed LIMIT 1").fetchone() is not None
 
 
 def count(tx: Tx) -> int:
-    """Count the removed positions."""
     return int(tx.execute("SELECT coalesce(sum(last - first + 1), 0) FROM meshnode_removed").fetchone()[0])
 
 

@@ -36,12 +36,10 @@ class RowIndex:
         self._table = f'temp."meshnode_gathered_{name}"'
 
     def create(self, tx: Tx) -> None:
-        """Create the temporary table."""
         columns = "row BLOB, rank BLOB, position INTEGER, PRIMARY KEY (row, rank, position)"
         tx.execute(f"CREATE TABLE {self._table} ({columns}) WITHOUT ROWID")
 
     def drop(self, tx: Tx) -> None:
-        """Drop the temporary table."""
         tx.execute(f"DROP TABLE IF EXISTS {self._table}")
 
     def add(self, tx: Tx, events: Iterable[tuple[int, int, Event]]) -> None:

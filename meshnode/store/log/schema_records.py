@@ -85,7 +85,6 @@ def subjects(tx: Queryable, after: int = 0) -> list[tuple[int, bytes, str | None
 
 
 def is_stored(tx: Queryable, record_id: bytes) -> bool:
-    """Return whether the record is stored."""
     query = "SELECT 1 FROM meshnode_schema_records WHERE record_id = ?"
     return tx.execute(query, (record_id,)).fetchone() is not None
 

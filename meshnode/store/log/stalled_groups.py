@@ -1,6 +1,5 @@
 """Find the groups whose watermark is stalled, and the reason (SSP/1 §14.2, profile §6).
 
-A *group* is one author's events in one table, and its *watermark* is the clock up to which none is missing.
 The results are for display; no decision depends on them.
 """
 
@@ -41,7 +40,6 @@ class StalledGroup(msgspec.Struct, frozen=True):
 def find_stalled_groups(tx: Tx, own: bytes) -> list[StalledGroup]:
     """Return all stalled groups. This node's own events are assumed to have no gaps."""
     groups = {(each.site_no, each.table_no): each for each in watermarks.read_all(tx)}
-    # Events are held while their table is missing.
     held: dict[_Key, int] = {
         (row[0], row[1]): row[2]
         for row in tx.execute("SELECT site_no, table_no, events FROM meshnode_held WHERE events > 0")
@@ -63,8 +61,7 @@ def find_stalled_groups(tx: Tx, own: bytes) -> list[StalledGroup]:
 def _reason(group: Group, held: int, known: Hlc, *, is_own: bool) -> str | None:
     """Return why a group's watermark is behind `known`, the clock of its newest known event, or None.
 
-    `held` counts its events that wait for their table. HOLE means that earlier events may not have arrived, which is
-    not assumed of this node's own.
+    `held` counts its held events. This node's own events are never taken to have a HOLE.
     """
     if held:
         return HELD

@@ -1,8 +1,4 @@
-"""Store each group's applied watermark: the clock up to which no event is missing (SSP/1 §14.2, profile §6).
-
-A *group* is one author's events in one table. An event is *held* while its table is missing, and *rejected* if the peer
-must send it again. It has *settled* once its verdict is final.
-"""
+"""Store each group's applied watermark: the clock up to which no event is missing (SSP/1 §14.2, profile §6)."""
 
 from __future__ import annotations
 
@@ -141,7 +137,6 @@ def save(tx: Tx, groups: Iterable[Group]) -> None:
 def is_stalled(tx: Tx, group: Group) -> bool:
     """Return whether the watermark must wait for held events, or for rejections recorded under UNTRACKED.
 
-    Only a limited number of a site's groups get a row. The rejections of the others share the pseudo table UNTRACKED.
     A group with a nonzero watermark has its own row, so those rejections cannot be its own.
     """
     if held.has_held(tx, group.site_no, group.table_no):
