@@ -88,7 +88,6 @@ def rewind(tx: Tx, stream: Stream) -> None:
 
 
 def move(tx: Tx, no: int, place: bytes) -> None:
-    """Save a backfill's progress."""
     tx.execute("UPDATE meshnode_backfills SET place = ? WHERE no = ?", (place, no))
 
 
@@ -99,7 +98,6 @@ def finish(tx: Tx, no: int) -> None:
 
 def _read(stream: Stream, row: tuple[object, ...]) -> Backfill:
     """Decode a row of `meshnode_backfills`. Raises CorruptStateError if a field has the wrong type."""
-    # The row has an id, the five fields of the selector, and then the scan's log positions and resume point.
     no, schema, name, author, covering, own, passed, passed_others, last, place = row
     if not (
         isinstance(no, int)

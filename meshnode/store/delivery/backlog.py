@@ -1,8 +1,6 @@
 """Measure replication lag in both directions, for `peers`, `status` and `wait`.
 
 The queries are read-only and work on any connection. No cursor depends on their results.
-
-A *group* is one author's events in one table, and its *watermark* is the clock up to which none is missing.
 """
 
 from __future__ import annotations
@@ -80,8 +78,8 @@ def backlog(
     Raises CorruptStateError if the peer's delivery state is unreadable.
     """
     stream = find_stream(reads, peer, path)
-    outbound = read_outbound(reads, stream)  # None if the stream was never opened
-    staged = read_staged(reads, stream, outbound) if outbound else []  # the frames that await an ack
+    outbound = read_outbound(reads, stream)
+    staged = read_staged(reads, stream, outbound) if outbound else []
     inbound = read_inbound(reads, stream)
     # Resent items lie behind the cursors and have left the resend queue, so they are counted separately.
     resent = {
@@ -174,10 +172,7 @@ def _with_bundle_acks(reads: Queryable, stream: Stream, at: Outbound) -> Outboun
 
 
 def _raise_cursors(at: Outbound, cursor: int, record_cursor: int) -> Outbound:
-    """Return `at` with its event cursors raised to at least `cursor`, and its record cursor to `record_cursor`.
-
-    Only a stream with `offers` has a second event cursor, for other sites' events.
-    """
+    """Return `at` with its event cursors raised to at least `cursor`, and its record cursor to `record_cursor`."""
     return replace(
         at,
         cursor=max(at.cursor, cursor),
@@ -232,7 +227,7 @@ def _describe_group(reads: Queryable, group: event_counts.GroupCount) -> tuple[s
 def _count_recent(reads: Queryable, group: event_counts.GroupCount, after: int, oldest_ms: int) -> int:
     """Count a raw table's events within the replay budget. Scans all of the author's events in that period.
 
-    The replay budget is the age limit, which gives `oldest_ms`. Events in state 2 (unresolved) are never sent.
+    Unresolved events are never sent.
     """
     found = reads.execute(
         "SELECT count(*) FROM meshnode_log INDEXED BY meshnode_log_clock"
@@ -249,7 +244,7 @@ def oldest_after(
 
     `at` has the acknowledged cursors, and `allowed` applies the policy to a table number and physical time.
     """
-    # An event is not due if it is the peer's own, is unresolved (state 2), or lies behind its author's cursor.
+    # An event is not due if it is the peer's own, is unresolved, or lies behind its author's cursor.
     rows = reads.execute(
         "SELECT table_no, physical, site_no = ? OR state = 2 OR position <= CASE WHEN site_no = ? THEN ? ELSE ? END"
         " FROM meshnode_log WHERE position > ? ORDER BY position LIMIT ?",

@@ -44,7 +44,6 @@ def sending(tx: Tx, peer: bytes) -> Sending | None:
 
 
 def save_sending(tx: Tx, peer: bytes, progress: Sending | None) -> None:
-    """Store a catch-up's progress, or remove it if `progress` is None."""
     _save(tx, _SENDING + peer.hex(), progress)
 
 
@@ -61,7 +60,6 @@ def all_receiving(tx: Tx) -> dict[bytes, Receiving]:
 
 
 def save_receiving(tx: Tx, peer: bytes, progress: Receiving | None) -> None:
-    """Store a catch-up's progress, or remove it if `progress` is None."""
     _save(tx, _RECEIVING + peer.hex(), progress)
 
 

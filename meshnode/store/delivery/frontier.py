@@ -38,7 +38,6 @@ def tick(slots: dict[bytes, int], local: bytes) -> dict[bytes, int]:
 
 
 def write_local(tx: Tx, slots: Mapping[bytes, int], local: bytes) -> None:
-    """Save this node's counter."""
     tx.execute("INSERT OR REPLACE INTO meshnode_frontier (site, counter) VALUES (?, ?)", (local, slots[local]))
 
 

@@ -1,8 +1,4 @@
-"""Store an inbound stream: its high-water mark, recent acks and this node's unanswered requests (profile §8).
-
-An *epoch* is one run of frame numbers, and the *high-water mark* is the next number expected in it.
-`stream.unreadable` raises CorruptStateError.
-"""
+"""Store an inbound stream: its high-water mark, recent acks and this node's unanswered requests (profile §8)."""
 
 from __future__ import annotations
 

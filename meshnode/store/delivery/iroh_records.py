@@ -38,5 +38,4 @@ def read_port(tx: Tx) -> int:
 
 
 def save_port(tx: Tx, port: int) -> None:
-    """Save the UDP port that this device uses for iroh."""
     meta.write(tx, _PORT, port)

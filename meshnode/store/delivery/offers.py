@@ -3,8 +3,6 @@
 Each read is bounded in rows and bytes, even if the peer's filter lets nothing through, and says how far it got. An
 event that the cursor passes is not looked at again. So a damaged event, or a missing position that `removed_ranges`
 does not explain, raises CorruptStateError instead of being skipped.
-
-In the queries, state 2 is `event_log.UNRESOLVED`: the event's key does not fit its table, so it is never sent.
 """
 
 from __future__ import annotations
@@ -54,7 +52,6 @@ class RecordFilter(NamedTuple):
         _, _, record_id, signer, schema, table, raw = row
         if signer is None:  # a membership record
             return record_id not in self.skip
-        # Without a schema filter, no schema record is sent.
         return self.schema is not None and self.schema(signer, schema, table, raw)
 
 
@@ -201,7 +198,6 @@ def skippable_after(tx: Tx, position: int, excluded: tuple[int, int]) -> Skippab
     ).fetchone()
     if others:
         return None
-    # A run is `whole` if none of its positions is missing.
     return SkippableRun(rows, last, last - position == rows) if rows else SkippableRun(0, position, whole=True)
 
 
@@ -258,7 +254,7 @@ def records_after(tx: Tx, position: int, allowed: RecordFilter = MEMBERSHIP_RECO
     """Return the next records that the filter allows (profile §9)."""
     content = FrameContent.after(position)
     with closing(tx.execute(_RECORDS.format(">"), (position, position))) as rows:
-        # Each row starts with the position, the record and its id. `add` returns False once the frame is full.
+        # Each row starts with the position, the record and its id.
         for row in rows:
             if allowed.allows(row) and not content.add(row[0], _checked_record(*row[:3])):
                 return content

@@ -1,9 +1,6 @@
 """Store an outbound stream: its cursor, staged frames and past epochs (SSP/1 §14.1, profile §8.3).
 
-A frame is *staged* (stored) before it is sent, and *settled* once acknowledged. An *epoch* is one run of frame numbers.
-
-Every function runs in the caller's transaction. An unreadable row raises a CorruptStateError that names the peer; it is
-never silently reset.
+Every function runs in the caller's transaction. An unreadable row is never silently reset.
 """
 
 from __future__ import annotations
@@ -158,7 +155,6 @@ def read_outbound(tx: Queryable, stream: Stream) -> Outbound | None:
 
 
 def write_outbound(tx: Tx, stream: Stream, outbound: Outbound) -> None:
-    """Save the stream's cursor."""
     tx.execute(
         "INSERT OR REPLACE INTO meshnode_outbound (site_no, path, epoch, cursor, record_cursor, settled_no,"
         " settled_digest, rewound_ms, replaces, offer_cursor) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
@@ -228,7 +224,6 @@ def read_frames(tx: Tx, stream: Stream, staged: list[StagedRow]) -> list[StagedF
 
 
 def add_staged(tx: Tx, stream: Stream, row: StagedRow, cbor: bytes) -> None:
-    """Store a frame in flight."""
     tx.execute(
         "INSERT INTO meshnode_staged"
         " (site_no, path, no, frame, digest, cursor_after, record_cursor_after, items, filter, expires_ms,"
@@ -344,10 +339,7 @@ def unpack_items(stream: Stream, packed: object) -> Items:
 
 
 def _follows(after: int | None, before: int | None) -> bool:
-    """Return whether a staged frame's offer cursor, `after`, is valid given the preceding one, `before`.
-
-    This cursor tracks other sites' events and must not move back. Without the feature `offer`, it is None throughout.
-    """
+    """Return whether a staged frame's offer cursor, `after`, is valid given the preceding one, `before`."""
     if after is None or before is None:
         return after is before
     return type(after) is int and after >= before

@@ -29,7 +29,6 @@ class PeerDelivery:
         stored = outbound_stream.read_outbound(tx, self._stream)
         self.staged = outbound_stream.read_staged(tx, self._stream, stored) if stored else []
         outbound = stored or Outbound(b"")
-        # This node's own events and relayed ones have separate cursors. `of(own=...)` picks one.
         self.acknowledged = outbound.cursors
         self.sent = outbound.after(self.staged).cursors
 
@@ -48,10 +47,7 @@ class PeerDelivery:
         return position <= self.sent.of(own=author_no == self._own_no) or position in self._in_flight
 
     def first_unconfirmed(self, group: GroupName, watermark: Hlc) -> Hlc | None:
-        """Return the clock of a group's first event that neither the peer's acks nor its watermark cover, or None.
-
-        A group is one author's events in one table. The peer reports having all of them up to `watermark`.
-        """
+        """Return the clock of a group's first event that neither the peer's acks nor its watermark cover, or None."""
         author, schema, table = group
         if self._is_backfilling(schema, table):  # the peer is waiting for events that it confirmed or skipped before
             return clock_ranges.first_after(self._tx, group, ZERO, after_position=0)

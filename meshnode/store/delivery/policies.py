@@ -38,13 +38,11 @@ def generation(tx: Tx) -> int:
 
 
 def write(tx: Tx, policy: Policy) -> None:
-    """Save the policy."""
     value = [list(policy.scope.patterns), policy.replicate_raw_ingress, policy.replay_budget_days]
     meta.write(tx, _POLICY, cbor.encode(value))
 
 
 def bump_generation(tx: Tx) -> int:
-    """Increment the generation and return it."""
     number = generation(tx) + 1
     meta.write(tx, meta.POLICY_GENERATION, number)
     return number

@@ -128,7 +128,6 @@ def restore(tx: Tx, stream: Stream, items: Items) -> None:
 
 
 def kind_of(items: Items) -> int:
-    """Return EVENT or RECORD, according to the frame's contents."""
     return RECORD if items.kind in (RECORDS, RECORDS_RESENT) else EVENT
 
 
