@@ -1,7 +1,4 @@
-"""The list of adopted files, with the options and the position of each.
-
-Setting `tx.manifest_touched` updates the manifest (`manifest.py`).
-"""
+"""The list of adopted files, with the options and the position of each."""
 
 from __future__ import annotations
 
@@ -137,7 +134,6 @@ class _ReleasedFlags(msgspec.Struct):
 
     def as_profile(self) -> Profile:
         """Convert the flags that an earlier release stored to the profile that means the same."""
-        # The default block size is left unset. `own_numbers` tables have ids that the application keeps unique.
         profile = Profile(
             id_block=None if self.id_block == ID_BLOCK else self.id_block,
             tables={ANY: TableProfile(ids=Ids.OWN)} if self.own_numbers_in_all else {},

@@ -92,7 +92,6 @@ class ConflictNeeds:
             return False  # only a row of an adopted file can come back as the parent or child of another
         state = row_states.get(self._tx, *row)
         is_deleted = state is not None and state.tombstone is not None
-        # `_with_relatives` adds the deleted parents and children of the rows in conflict.
         return is_deleted and (row in self._conflicts or row in self._with_relatives)
 
     def events(self, row: RowId) -> set[Rank]:
@@ -128,7 +127,6 @@ class ConflictNeeds:
         on_row = [each for each in conflicts if each.column is None]
         # Bringing the row back may write any value of either side, or one that the delete took.
         only_acknowledged = not conflicts and row in self._conflicts
-        # `restores` also covers a deleted parent or child of a row in conflict.
         if on_row or (not only_acknowledged and self.restores(row)):
             events = self._logged_events(row)
             sides = {rank for each in on_row for rank in each.sides}

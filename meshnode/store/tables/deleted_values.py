@@ -65,13 +65,12 @@ class DeletedValues:
         delete = min((event.rank for _, event in events if event.columns is None), default=tombstone)
         gaps = [gap for gap in self._gaps_of(key) if hlc_of_rank(delete).physical <= gap.exact_from_ms]
         catch_up_reasons = [history_gaps.ARRIVING]
-        if has_declined_history(tx):  # this node once caught up without fetching history
+        if has_declined_history(tx):
             catch_up_reasons.append(history_gaps.NOT_SENT)
         if any(gap.reason in catch_up_reasons and self._is_open(gap) for gap in gaps):
             return False  # an event that a catch-up skipped may have overwritten the values that are here
         if self._may_be_outdated(gaps, events, delete):
             return False
-        # `doubtful` means that some of the events came from a member that may lack later ones.
         if not lacks_columns and not (fetched and fetched.doubtful):
             return True
         # A column without an event is null only if nothing can be missing from the log.
@@ -137,7 +136,6 @@ def _complete_to(tx: Tx, entry: TableEntry, site: bytes) -> bytes:
 
 
 def _raise_complete_to(tx: Tx, entry: TableEntry, site: bytes, hlc: Hlc) -> None:
-    """Raise the clock up to which a site's deletes are unaffected by other members' history gaps."""
     if (clock := clock_bytes(hlc, site)) > _complete_to(tx, entry, site):
         meta.write(tx, _COMPLETE_TO.format(entry.no, site.hex()), clock)
 

@@ -94,7 +94,7 @@ def _faults(
     *,
     own_numbers: bool,
 ) -> Iterator[str]:
-    """Yield each reason why a table cannot be replicated. `described` has a row for each of its columns."""
+    """Yield each reason why a table cannot be replicated."""
     values: list[object] = [value for row in described for value in row]
     unreadable = [value for value in values if isinstance(value, UnreadableText)]
     if unreadable:

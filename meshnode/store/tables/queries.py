@@ -73,7 +73,7 @@ class Table:
         if not entry.registered:
             raise NotFoundError(f"table {entry.text!r} is not registered: add it first")
         destination = open_replicated_table(tx, entry)
-        if isinstance(destination, str):  # the reason why it cannot be used
+        if isinstance(destination, str):
             raise NotFoundError(f"table {entry.text!r} cannot be used: {destination}")
         self._tx = tx
         self.entry = entry
@@ -101,7 +101,7 @@ class Table:
 
     def find(self, key: Mapping[str, KeyValue]) -> StoredRow | None:
         """Return the row with this key, live or not, or None. Raises UsageError for an invalid key."""
-        key = complete_key(self._tx, self.destination, key)  # adds the hidden key column, if the table has one
+        key = complete_key(self._tx, self.destination, key)
         if not self.destination.resolves(key):
             named = ", ".join(column.name for column in self.destination.key if not is_internal(column.name))
             raise UsageError(f"a key of table {self.entry.text!r} must have exactly the columns {named}")
@@ -168,7 +168,6 @@ class Table:
 
     def _live_keys(self) -> Iterator[list[tuple[dict[str, Any], RowState]]]:
         """Yield the keys and states of live rows in pages, without those left over from an earlier primary key."""
-        # A row with a `reason` is withheld: its SQL table refuses it.
         sql = "SELECT key, state FROM meshnode_rows WHERE table_no = ? AND reason IS NULL ORDER BY key"
         page, size = [], 0
         for key_bytes, packed in self._tx.execute(sql, (self.destination.no,)):

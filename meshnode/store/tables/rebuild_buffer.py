@@ -62,7 +62,6 @@ class RebuildBuffer:
 
 
 def _unpacked(stored: bytes | None) -> RowMerge:
-    """Decode a buffered row. None is the entry of a row into which no event has been merged yet."""
     if stored is None:
         return RowMerge(None)
     state, values = _decode(stored)

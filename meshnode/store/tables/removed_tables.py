@@ -8,7 +8,7 @@ from meshnode.store.sqlite.database import Tx
 
 def mark(tx: Tx, table_no: int, table_class: TableClass | None) -> None:
     """Record that a table of this class was removed. None clears the record."""
-    tx.manifest_touched = True  # the manifest keeps a copy, for rebuilding a lost database
+    tx.manifest_touched = True
     tx.execute(
         "UPDATE meshnode_tables SET removed_class = ? WHERE no = ?", (table_class and table_class.value, table_no)
     )

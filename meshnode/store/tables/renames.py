@@ -39,7 +39,7 @@ def read(tx: Tx, table_no: int | None) -> list[Rename]:
 
 
 def write(tx: Tx, table_no: int, renames: Sequence[Rename]) -> None:
-    tx.manifest_touched = True  # the manifest, from which a damaged database is rebuilt, has a copy
+    tx.manifest_touched = True
     tx.execute("UPDATE meshnode_tables SET renames = ? WHERE no = ?", (msgspec.msgpack.encode(renames), table_no))
 
 

@@ -123,7 +123,7 @@ class HeadReader:
         claims = self.claims(rank, event.ancestry)
         if event.columns is None:
             return Write(rank, Kind.DELETE, {}, claims)
-        if event.is_annotation:  # it writes no cell, and only carries ancestry or values that lost a conflict
+        if event.is_annotation:
             payload = with_lost_values(event.columns)
             lost = with_current_names(without_internal(payload), table.aliases)
             return Write(rank, Kind.ANNOTATION, lost, claims, payload=payload)

@@ -135,7 +135,6 @@ def index_resurrected(tx: Tx) -> None:
 
 def resurrected(tx: Tx, table_no: int) -> list[tuple[bytes, RowState]]:
     """Return the key and state of each row that was written again after a delete, and is not withheld."""
-    # Only typed tables create this index.
     is_indexed = tx.execute(f"PRAGMA main.index_info({_RESURRECTED_INDEX})").fetchall()
     source = f"meshnode_rows INDEXED BY {_RESURRECTED_INDEX}" if is_indexed else "meshnode_rows"
     found = tx.execute(f"SELECT key, state FROM {source} WHERE table_no = ? AND {_RESURRECTED}", (table_no,))  # noqa: S608

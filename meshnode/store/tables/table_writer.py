@@ -93,7 +93,6 @@ class TableWriter:
         updates: dict[tuple[str, ...], list[tuple[MergedRow, Parameters]]] = {}
         for write in writes:
             merge = write.merge
-            # `_barred` has the rows whose triggers rolled back an earlier attempt at this batch.
             if self._barred and self._withhold_if_barred(write):
                 continue
             if not merge.state.exists:
@@ -107,7 +106,6 @@ class TableWriter:
                 if names:
                     updates.setdefault(names, []).append((write, values + write.key))
         self._delete(deletes)
-        # `_update` returns the rows that it found missing from the table.
         for names, group in updates.items():
             inserts.extend(self._update(names, group))
         self._insert(inserts)

@@ -52,7 +52,6 @@ def load_side(tx: Tx, sites: SiteNumbers, side: Side, column: str | None) -> Sid
     found = lookup_side(tx, sites, side, column)
     if not found.has_large_value:
         return found
-    # In a conflict about a whole row (`column` is None), the value is a map of columns.
     if isinstance(found.value, dict):
         found = Side(side.rank, {name: large_values.load(tx, cell) for name, cell in found.value.items()})
     else:
@@ -65,7 +64,6 @@ def _current_columns(tx: Tx, event: Event) -> Mapping[str, Cell]:
     """Return an event's columns under the names that its table has now."""
     entry = TableNumbers().entry(tx, event.schema, event.table)
     table_renames = renames.read(tx, entry.no)
-    # An annotation writes no cell, but may carry a conflict's losing values under suffixed names.
     columns = with_lost_values(event.columns or {}) if event.is_annotation else event.columns or {}
     if not table_renames:
         return columns

@@ -33,7 +33,6 @@ class WholeFile(msgspec.Struct, frozen=True):
 
 
 def read_all(tx: Tx) -> list[WholeFile]:
-    """Return the files in order of adoption."""
     try:
         return msgspec.json.decode(meta.read(tx, LIST) or b"[]", type=list[WholeFile])
     except (msgspec.DecodeError, TypeError) as error:
@@ -41,7 +40,6 @@ def read_all(tx: Tx) -> list[WholeFile]:
 
 
 def find(tx: Tx, home: Path, path: Path) -> WholeFile | None:
-    """Return the file at a path, or None."""
     return next((each for each in read_all(tx) if (home / each.path).resolve() == path.resolve()), None)
 
 
@@ -52,7 +50,6 @@ def write_all(tx: Tx, files: Sequence[WholeFile]) -> None:
 
 
 def add(tx: Tx, schema: str, path: str) -> WholeFile:
-    """List a file."""
     files = read_all(tx)
     file = WholeFile(max((each.no + 1 for each in files), default=_FIRST_NO), schema, path)
     write_all(tx, [*files, file])
@@ -66,7 +63,6 @@ def remove(tx: Tx, file: WholeFile) -> None:
 
 
 def set_path(tx: Tx, file_no: int, path: str) -> None:
-    """Record that a file has moved."""
     write_all(tx, [WholeFile(each.no, each.schema, path) if each.no == file_no else each for each in read_all(tx)])
 
 

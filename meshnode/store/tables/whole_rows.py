@@ -86,7 +86,6 @@ class WholeRows:
 
     def first_insert(self, key: bytes, state: RowState) -> Rank | None:
         """Return the rank of the write that inserted a deleted row again, which later edits may have overwritten."""
-        # The row was never deleted, or is still deleted.
         if state.tombstone is None or state.upsert is None:
             return None
         # An insert writes every column, so it cannot be newer than the oldest write that still shows.
@@ -173,7 +172,7 @@ def undeleted(events: Iterable[Event], table: ReplicatedTable | None = None) -> 
     live: dict[str, Any] = {}
     deleter = None
     for event in events:
-        if event.columns is None:  # a delete
+        if event.columns is None:
             deleted.update(live)
             live = {}
             deleter = event.site
