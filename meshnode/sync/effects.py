@@ -1,7 +1,6 @@
 """The effects that a session returns for its driver to perform in order (profile §8).
 
-A job (`Advance`, `Resend`, `NewEpoch`, `Answer`, `Commit`) is one transaction on the writer thread. Its result goes to
-the session method named in its docstring. `meshnode.sync` describes the driver.
+A job's result goes to the session method that its docstring names.
 """
 
 from __future__ import annotations

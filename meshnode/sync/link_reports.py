@@ -26,7 +26,7 @@ class BacklogReports:
 
         `in_flight` is the number of unacknowledged frames. Returning True starts the next interval.
         """
-        is_transferring = self._reported or in_flight > 1  # `_reported` is the last count that the peer was told
+        is_transferring = self._reported or in_flight > 1
         counted_recently = self._counted_ms is not None and 0 <= now_ms - self._counted_ms < BACKLOG_INTERVAL_MS
         if not is_transferring or (in_flight and counted_recently):
             return False

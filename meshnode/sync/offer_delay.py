@@ -1,7 +1,4 @@
-"""Decide up to which log position relayed events are due to be offered (profile §14, feature `offer`). Pure.
-
-An *offer* lists other authors' events by id, and the peer asks for those that it lacks.
-"""
+"""Decide up to which log position relayed events are due to be offered (profile §14, feature `offer`). Pure."""
 
 from __future__ import annotations
 
@@ -55,10 +52,7 @@ class OfferDelay:
             self._next_due_to = scanned_to
 
     def end_if_due(self, now_ms: int) -> bool:
-        """End the delay if it has elapsed or the wall clock stepped back, and return whether it ended.
-
-        This advances `due_to`, the log position up to which events may be offered.
-        """
+        """End the delay if it has elapsed or the wall clock stepped back, and return whether it ended."""
         if self._ends_at is None or (now_ms < self._ends_at <= now_ms + self._wait_ms):
             return False
         self._ends_at = None

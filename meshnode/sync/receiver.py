@@ -62,7 +62,6 @@ class Receiver:
 
     @property
     def uncommitted_bytes(self) -> int:
-        """The size of the accepted frames that are not committed."""
         return sum(self._sizes.values())
 
     @property
@@ -119,7 +118,7 @@ class Receiver:
         frames = self._take_frames()
         first_still_queued = self._next - len(self._queue)
         claims = watermarks.due(self._epoch, first_still_queued)  # the peer's watermarks, for us to adopt
-        if not (frames or self._adopt or claims):  # `_adopt` is a new epoch that is not stored yet
+        if not (frames or self._adopt or claims):
             return []
         self._busy = True
         job = Commit(self._adopt, self._epoch, frames, claims)
@@ -215,6 +214,5 @@ class EarlyFrames:
         return frames
 
     def clear(self) -> None:
-        """Discard all buffered frames."""
         self._control.clear()
         self._events.clear()

@@ -1,7 +1,7 @@
 """Detect a restore from an old copy: a peer claims own events that this node does not know (profile §8).
 
 A *claim* is the HLC of the newest event by this device that the peer has. Returning `RolledBack` makes the driver
-request our own history. A claim that is too far in the future (beyond the *skew bound*) waits for our clock.
+request our own history. A claim beyond the skew bound waits for our clock.
 
 Each claimed HLC is requested once per connection, because the peer may no longer have the event. It is requested once
 more if an earlier request was in progress, since that answer covers only what the peer had when it began.

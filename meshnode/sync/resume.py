@@ -1,7 +1,6 @@
 """Decide from the peer's hello whether our stream can resume (profile §8, "Resuming"). Pure.
 
-A stream is the numbered frames of one *epoch*. A frame is *staged* (stored) before it is sent, and *settled* by its
-ack. `inbound` is how far the peer says it has our stream. To rewind to *genesis* is to send the whole log again.
+`inbound` is how far the peer says it has our stream.
 """
 
 from __future__ import annotations

@@ -41,7 +41,7 @@ class SendWindow:
     @property
     def events(self) -> int:
         """Events per frame, chosen so that whole frames fill one of the peer's transactions."""
-        if self._window is None:  # no rate has been measured yet
+        if self._window is None:
             return FIRST_EVENTS
         events = min(max(self._window // FRAMES, LEAST_EVENTS), BATCH_EVENTS)
         if events >= COMMIT_EVENTS:
@@ -54,7 +54,7 @@ class SendWindow:
     @property
     def room(self) -> int:
         """The number of additional frames that may be sent. However slow the peer, LEAST_FRAMES may be in flight."""
-        if self._window is None:  # no rate has been measured yet
+        if self._window is None:
             return WINDOW_FRAMES
         return max((self._window - self._in_flight) // self.events, LEAST_FRAMES - len(self._frames))
 
@@ -86,12 +86,10 @@ class SendWindow:
             self._ran_empty = True
 
     def forget(self, no: int) -> None:
-        """Stop tracking a frame."""
         _, load = self._frames.pop(no, (0, 0))
         self._in_flight -= load
 
     def forget_all(self) -> None:
-        """Stop tracking all frames."""
         self._frames.clear()
         self._in_flight = 0
 

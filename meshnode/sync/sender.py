@@ -1,13 +1,8 @@
 """The sending half of a session: staging, acks and naks (profile §8, "Sender"). Pure.
 
-A stream is a sequence of numbered frames within an *epoch*. A frame is *staged* (stored) before it is sent, and
-*settled* when the peer acknowledges its number and digest. Only that ack moves the stored cursor past the frame's
-events, so a crash or a lost connection can repeat events but never skip them. When the two sides disagree about the
-frames, the sender discards the staged ones and opens a new epoch. It starts at the *settled* cursor if the peer still
-has everything that it acknowledged, and otherwise at *genesis*, the beginning of the log.
-
-*Live* frames carry this node's newest writes ahead of a long backlog. Other authors' events are first *offered* by id,
-after a delay if the peer is connected to the author. A *cycle* is the periodic check for anything to send or retry.
+Only an ack moves the stored cursor past a frame's events, so a crash or a lost connection can repeat events but never
+skip them. When the two sides disagree about the frames, the sender discards the staged ones and opens a new epoch. It
+starts at the settled cursor if the peer still has everything that it acknowledged, and otherwise at genesis.
 
 `Sender` mirrors the stored stream and does no I/O. Inputs only record pending work. `pump` turns that work into one
 store job at a time (`_busy`), so results arrive in order and many inputs share one transaction.
@@ -72,7 +67,6 @@ def _is_due(at_ms: int, now_ms: int, span_ms: int) -> bool:
 
 def _check_indexes_untrusted(ack: Ack, staged: Staged) -> None:
     """Check that `rejected` indexes only events that the frame carries, and `wanted` only those that it offers."""
-    # A frame either carries events or, if it `offers`, only names them. `items` is their number.
     if (ack.wanted is not None) is not staged.offers:
         raise ProtocolError("wanted must be present in the ack of an offer, and only there")
     if any(index >= staged.items for index in ack.rejected) or (ack.rejected and staged.offers):
@@ -168,7 +162,6 @@ class Sender:
         if self._opening is not None:
             return self._open_at
         due = [self._cycle_at]
-        # Events that came from this peer are not urgent to it, so they only schedule a later scan.
         if self._rescan_at is not None:
             due.append(self._rescan_at)
         if self._can_report_watermarks:
@@ -212,7 +205,6 @@ class Sender:
             self._watermarks_wanted = True
 
     def hurry(self) -> None:
-        """Offer delayed events now."""
         if self._offer_delay is not None:
             self._offer_delay.hurry()
             self._stage_wanted = True
@@ -265,10 +257,7 @@ class Sender:
         return True
 
     def log_grew(self, now_ms: int) -> None:
-        """Schedule staging because the log grew, including rejected events whose backoff has ended.
-
-        This supersedes the delayed scan (`_rescan_at`) that follows events from the peer itself.
-        """
+        """Schedule staging because the log grew, including rejected events whose backoff has ended."""
         if self._has_rejections and self.idle and _is_due(self._retry_at, now_ms, CYCLE_MS):
             self._retry_rejected = True
         self._stage_wanted = True
@@ -324,7 +313,6 @@ class Sender:
             return []
         if _is_due(self._cycle_at, now_ms, CYCLE_MS):
             self._start_cycle(now_ms)
-        # The delayed scan that follows events from the peer itself.
         if self._rescan_at is not None and _is_due(self._rescan_at, now_ms, RESCAN_MS):
             self.log_grew(now_ms)
         if self._offer_delay is not None and self._offer_delay.end_if_due(now_ms):
@@ -351,7 +339,7 @@ class Sender:
         self._has_backlog = result.more
         self._stage_wanted = self._stage_wanted or result.more
         self._live_after = result.live_after
-        if self._watermarks_asked:  # the job was to return our watermarks for a report
+        if self._watermarks_asked:
             self._watermarks_blocked = result.watermarks is None
             if self._watermarks_blocked:  # events remain to be staged first, so ask again after the next ack
                 self._watermarks_wanted = True
@@ -446,7 +434,7 @@ class Sender:
         self._watermarks_blocked = False
         if self._offer_delay is not None:  # earlier reports left out the authors whose offers were delayed
             self._watermarks_wanted = True
-        if not self._has_rejections:  # the peer has rejected nothing since the last retry
+        if not self._has_rejections:
             self._retry_backoff_ms = 0
         self._retry_rejected = self._retry_rejected or _is_due(self._retry_at, now_ms, CYCLE_MS)
 
@@ -480,7 +468,6 @@ class Sender:
         return max(min(free, self._window.room), 0)
 
     def _live_room(self) -> int:
-        """Return how many live frames may be staged."""
         if not self._supports_live:
             return 0
         live = sum(each.live for each in self._unsettled)

@@ -239,7 +239,7 @@ class SyncSession:
         if state.outbound_fault is not None:  # our stored stream is unreadable, but receiving still works
             effects.extend(self._stop_sending(state.outbound_fault))
         self._sender.set_paused(self._publishing_paused, now_ms)
-        if self._greeting.introduce:  # our membership records, for a peer that may not know us yet
+        if self._greeting.introduce:
             effects.append(control_message(Introduce(records=self._greeting.introduce)))
         effects.append(control_message(own_hello(self._greeting, state, self._receiver.position, now_ms)))
         early = self._early.take_control()
@@ -276,7 +276,6 @@ class SyncSession:
         return self._start_due_jobs(now_ms)
 
     def wake(self, now_ms: int) -> list[Effect]:
-        """Start a sync cycle now."""
         if self._sender is not None:
             self._sender.wake(now_ms)
         return self._start_due_jobs(now_ms)
@@ -448,7 +447,7 @@ class SyncSession:
         scope = check_hello_untrusted(hello, self.peer)
         # If the peer has a newer event by this device (`claimed`) than we do (`known`), we were restored.
         claimed = hello.max_hlc.get(self._greeting.site, ZERO)
-        hello, skewed = without_skew(hello, now_ms)  # drops the clocks that are too far in the future
+        hello, skewed = without_skew(hello, now_ms)
         self.hello = hello
         self._features = frozenset(hello.features).intersection(self._greeting.features)
         known = max(self._state.own_newest, dict(self._state.max_hlc).get(self._greeting.site, ZERO))
@@ -457,7 +456,6 @@ class SyncSession:
             claimed, skewed=self._greeting.site not in hello.max_hlc, known=known, outstanding=outstanding
         )
         effects: list[Effect] = [PeerHello(hello, scope, hello.wall - now_ms, self._features, claimed)]
-        # These report a clock that is off, and a restore of this node.
         effects.extend(hello_effects(hello, skewed, known, self._greeting.site, now_ms))
         # The peer has frames that we do not remember sending.
         if holds_more(hello.inbound, self._state.outbound, self._state.past_epochs):

@@ -1,12 +1,7 @@
 """Track the watermarks sent and received on a connection, as coalesced changes (SSP/1 §14.2, profile §8). Pure.
 
-A watermark claims that a node has applied all of one author's events in one table up to an HLC. A receiver that has
-been sent everything may adopt the claim, which is how watermarks pass through relays.
-
 Reports travel on the control stream and can arrive before the events that they cover. Each one therefore names the last
 frame staged before it (`after`), and the receiver keeps its claims back until that frame is committed.
-
-A claim is beyond the *skew bound* if its HLC is too far in the future. A *group* is one author and table.
 """
 
 from __future__ import annotations
@@ -62,7 +57,6 @@ class SentWatermarks:
             self._due_at = min(now_ms + IDLE_WATERMARKS_MS, self._latest_at)
 
     def next_timer(self) -> int | None:
-        """Return when deferred entries are due."""
         return self._due_at
 
     def release_if_due(self, now_ms: int) -> bool:
