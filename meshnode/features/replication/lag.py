@@ -2,9 +2,8 @@
 
 No I/O. The comparison fails closed: a peer that reported no watermark for a group counts as lacking all of it.
 
-A *group* is one author's events in one table, named (site, schema, table). Its *watermark* is the clock up to which a
-device has all of them. `applied` has this node's watermarks, and `reported` those that a peer sent. `wants` says
-whether the peer replicates a table, and `accepts` whether this node does.
+`applied` has this node's watermarks, and `reported` those that a peer sent. `wants` says whether the peer replicates a
+table, and `accepts` whether this node does.
 """
 
 from __future__ import annotations

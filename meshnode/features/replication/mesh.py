@@ -91,7 +91,6 @@ class Mesh:
         """The UDP port in use or, while offline, the one that the node would listen on."""
         if self.network is not None:
             return self.network.port
-        # A stopped node has no `settings`, so its port comes from the home.
         return self.settings.config.port if self._runtime.running else self._runtime.home.port
 
     def addresses(self) -> list[str]:

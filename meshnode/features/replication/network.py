@@ -186,7 +186,6 @@ class Network:
 
     @property
     def port(self) -> int:
-        """The UDP port."""
         return self._transports.port
 
     @property
@@ -196,7 +195,6 @@ class Network:
 
     @property
     def finder(self) -> PeerDiscovery:
-        """Peer discovery and dialing."""
         return self._discovery
 
     @property
@@ -281,7 +279,6 @@ class Network:
     async def membership_changed(self) -> None:
         """Recheck links, dial targets and announcements, and request newly acceptable events (profile §9)."""
         self._generation = self._storage.engine.context.generation
-        # The introduction is the records that prove our membership to a peer that does not know us yet.
         records = await self._storage.transact(lambda context, tx: tuple(load_introduction(context, tx, context.site)))
         fits_frame = sum(map(len, records)) + _ITEM_HEAD * len(records) < INTRODUCE_BYTES
         self._introduction = records if fits_frame else ()
@@ -376,7 +373,7 @@ class Network:
 
     def _is_known_to(self, peer: bytes) -> bool:
         """Return whether a peer has our records: it has sent us a hello, or one of us vouched for the other."""
-        if peer in self._unknown_to:  # it closed a connection with NOT_A_MEMBER
+        if peer in self._unknown_to:
             return False
         by_site, own = self._membership.by_site, self.settings.key.site
         vouched_for_us = own in by_site and by_site[own].vouched_by == peer
@@ -476,7 +473,7 @@ class Network:
         """Act on the close codes by which a peer says something about this device."""
         if code is CloseCode.NOT_A_MEMBER:
             self._unknown_to.add(peer)  # the next connection presents our membership records
-        elif code is CloseCode.TWIN:  # the peer has seen two copies of this device running
+        elif code is CloseCode.TWIN:
             self._stop_publishing(peer)
         elif code is CloseCode.RETIRED:
             self._on_retirement_claim(peer)
@@ -601,7 +598,6 @@ class Network:
         return self._storage.engine.context.membership
 
     def _members(self) -> list[bytes]:
-        """Return the sites of the members that are not retired."""
         return [member.site for member in self._membership.members() if member.cutoff is None]
 
     def open_drivers(self) -> list[SessionDriver]:
@@ -618,7 +614,7 @@ class Network:
         await self._storage.transact(lambda context, tx: context.record_notice(tx, kind, peer, text), peer)
 
     def _notice(self, kind: str, site: bytes | None, text: str) -> None:
-        """Store a notice from the network. A `twin` is a second running copy of a device."""
+        """Store a notice from the network."""
         if kind == "twin" and site == self.settings.key.site and self.publishing:
             self._stop_publishing(site)  # this node dialed a copy of itself
         self._spawn(self.record_notice(kind, site, text))

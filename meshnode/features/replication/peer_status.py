@@ -2,8 +2,6 @@
 
 Lag is stated from the peer's side: it is `behind` by what it lacks, and `ahead` by what this node lacks. There are two
 sources: the acks and watermarks that it sent to this node, and its progress report, which others relay (profile §20).
-
-A *group* is one author's events in one table. Its *watermark* is the clock up to which a device has all of them.
 """
 
 from __future__ import annotations
@@ -59,7 +57,7 @@ class MeshSnapshot(msgspec.Struct, frozen=True):
     tx: Tx
     membership: Membership
     own: bytes
-    peer_states: Mapping[bytes, PeerState]  # the in-memory state of each peer, by site
+    peer_states: Mapping[bytes, PeerState]
     rows: Mapping[bytes, peers.PeerRow]
     applied: Mapping[GroupName, Hlc]  # our watermarks
     peer_watermarks: Mapping[bytes, Mapping[GroupName, PeerWatermark]]  # by peer, for groups authored by members
@@ -97,7 +95,6 @@ class MeshSnapshot(msgspec.Struct, frozen=True):
         return [member for member in self.membership.members() if member.site != self.own]
 
     def class_of(self, schema: str, table: str) -> TableClass:
-        """Return a table's class on this node."""
         return self.classes.get((schema, table), TableClass.SHARED)
 
     def accepts_history(self, schema: str, table: str) -> bool:
@@ -201,7 +198,7 @@ def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> 
     tx = mesh.tx
     row = mesh.rows.get(member.site)  # from its last hello or bundle; None if there has been no contact
     state = mesh.peer_states.get(member.site, PeerState())
-    note = state.stopped or state.note  # why sending is stalled, or else why the last connection failed
+    note = state.stopped or state.note
     stuck = bool(state.stopped)
     pending, groups = Backlog(), PeerGroups()
     blobs = 0
@@ -269,7 +266,7 @@ def _with_report(mesh: MeshSnapshot, site: bytes, view: PeerView) -> PeerView:
     ahead = lag.ahead
     if not lag.behind:  # until it has the events, a member cannot know which blobs it needs
         view = msgspec.structs.replace(view, blobs_behind=min(view.blobs_behind, stored.signed.content.blobs))
-    if not mesh.reports.overrides_acks(stored):  # the report was not relayed, or an ack has arrived since
+    if not mesh.reports.overrides_acks(stored):
         # The report may be outdated, so still count the events that the member has announced directly.
         ahead = max(ahead, _count_missing_here(mesh, site, mesh.peer_states.get(site, PeerState())))
         lag_by_report = (lag.behind, ahead)

@@ -48,7 +48,6 @@ class RowCheck:
         behind, warnings = [], []
         for peer, comparison in zip(linked, comparisons, strict=True):
             warnings += [f"{peer.name or peer.short}: {each}" for each in comparison.intended]
-            # `pending` says why the comparison is not conclusive yet, and is empty if it is.
             reason = "; ".join(filter(None, [comparison.pending, *comparison.differences]))
             if reason:
                 behind.append(BehindView(site=peer.site, short=peer.short, name=peer.name, linked=True, reason=reason))

@@ -240,8 +240,7 @@ class ReplicationService:
     ) -> tuple[WaitResult, list[PeerView]]:
         """Check once whether events and blobs are delivered both ways. Also return the members that were checked.
 
-        `live_only` limits the check to connected members, and `only` to one site. With `require_contact`, each member
-        must also have connected, or reported through another, since this node came online.
+        The arguments are those of `_until_complete`.
         """
         before = self._peer_states()
         views = [view for view in await self._mesh.read(peer_views) if only is None or view.site == site_text(only)]

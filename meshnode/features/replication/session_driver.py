@@ -1,7 +1,6 @@
 """Run one peer's `SyncSession` over its link, executing its effects in order (profile §8).
 
-The driver follows the contract of `sync.session`. Stream bytes are sent immediately. Each job is one transaction on the
-writer thread, and the session gets its result only after it is on disk. No driver state outlives the link.
+The driver follows the contract of `meshnode.sync`, and sends stream bytes at once. No driver state outlives the link.
 """
 
 from __future__ import annotations
@@ -84,7 +83,6 @@ class SessionEnd(msgspec.Struct, frozen=True):
         """An explanation for the user, or an empty string after a normal close."""
         if self.code in (None, CloseCode.DONE, CloseCode.SHUTTING_DOWN, CloseCode.DUPLICATE):
             return ""
-        # `local` is true if this side closed the link.
         if self.code is CloseCode.RETIRED and not self.local:
             return "the peer says that this device was retired"
         if self.code is CloseCode.LIMIT and self.reason == TOO_MANY_PEERS and not self.local:
@@ -141,7 +139,6 @@ class SessionDriver:
 
     @property
     def peer(self) -> bytes:
-        """The site at the other end."""
         return self.link.site
 
     # --- commands
@@ -171,7 +168,6 @@ class SessionDriver:
         self._execute(self.session.linked(sites, self._now_ms()))
 
     def hurry(self) -> None:
-        """Send delayed offers now."""
         self._execute(self.session.hurry(self._now_ms()))
 
     def send_requests(self, bodies: Iterable[bytes]) -> None:
@@ -183,19 +179,15 @@ class SessionDriver:
         self._execute(self.session.send_comparison(frame))
 
     def send_progress(self, frame: Progress) -> None:
-        """Send progress reports."""
         self._execute(self.session.send_progress(frame))
 
     def send_iroh_records(self, frame: IrohRecords) -> None:
-        """Send iroh records."""
         self._execute(self.session.send_iroh_records(frame))
 
     def allow_sending(self, allowed: bool) -> None:
-        """Allow or suspend sending events."""
         self._execute(self.session.publish(allowed, self._now_ms()))
 
     def wake(self) -> None:
-        """Start a sync cycle now."""
         self._execute(self.session.wake(self._now_ms()))
 
     def policy_changed(self, *, widened: bool) -> None:
@@ -247,7 +239,6 @@ class SessionDriver:
         self._hooks.on_end(self, ending)
 
     def _log(self, event: LogEvent, **values: str) -> None:
-        """Log an event about this peer."""
         log_event(logger, logging.INFO, event, trace=False, peer=short_text(self.peer), **values)
 
     # --- effects out
@@ -350,7 +341,7 @@ class SessionDriver:
         )
         self._execute(self.session.committed(result, self._now_ms()))
         self._apply_backpressure()
-        if result is not None:  # None if the frames did not continue the stored stream, and were not committed
+        if result is not None:
             self._hooks.on_commit(self, result)
 
     def _submit_outbound(self, job: OutboundJob) -> Awaitable[Reply]:
@@ -391,7 +382,7 @@ class SessionDriver:
         except CorruptStateError:
             return  # the outbound stream reports it
         events = pending.events_behind if self.session.is_sending else 0
-        if self._backlog_reports.should_report(events):  # not if it is unchanged, or the transfer fits in one frame
+        if self._backlog_reports.should_report(events):
             self._execute(self.session.send_backlog(events))
 
     async def _introduce(self, records: tuple[bytes, ...]) -> None:
@@ -416,7 +407,7 @@ class SessionDriver:
 
     def _queue_notice(self, kind: str, text: str) -> None:
         """Batch notices, so that a misbehaving peer costs at most one write per second."""
-        before = self._pending_notices.get(kind)  # (count, latest text)
+        before = self._pending_notices.get(kind)
         self._pending_notices[kind] = (1 if before is None else before[0] + 1, text)
         if not self._saving_notices:
             self._saving_notices = True
@@ -485,7 +476,6 @@ class SessionDriver:
 
     async def _guarded(self, work: Coroutine[None, None, None]) -> None:
         """Run a job. An exception closes only this link."""
-        # While a task has not started, later jobs must not go straight to the writer and overtake it.
         self._unstarted_tasks -= 1
         try:
             await work
