@@ -1,7 +1,4 @@
-"""Rebuild a damaged adopted file from its readable pages.
-
-Lost rows of synced tables come from their *base rows*, the store's copy of what the file held when last synced.
-"""
+"""Rebuild a damaged adopted file from its readable pages. Lost rows of synced tables come from their base rows."""
 
 from __future__ import annotations
 
@@ -87,7 +84,7 @@ def _build_file(store: Tx, file: AdoptedFile, path: Path, pages: Pages, draft: P
 def _restore_lost_rows(store: Tx, db: sqlite3.Connection, file: AdoptedFile, damaged: set[str]) -> bool:
     """Put back the lost rows of synced tables. Return whether any such table is among the `damaged` ones.
 
-    Call this before the application's triggers exist. The file's *stamp* says how far it was synced with the store.
+    Call this before the application's triggers exist. The file's stamp says how far it was synced with the store.
     """
     stamp = app_file.read_stamp(db)
     tables = [(table_no, table) for table_no, table in synced_tables(store, db, file) if table.name in damaged]

@@ -99,11 +99,7 @@ def _check_content(tx: Tx, sqlite: ModuleType, key_of: KeyLookup, findings: Find
 
 
 class _TableChecker:
-    """Checks one replicated table against its events.
-
-    A row's *state*, or its *clocks*, are the ranks of its last delete and of the write that won each column. A table's
-    *horizon* is the time before which its events may have been dropped.
-    """
+    """Checks one replicated table against its events."""
 
     def __init__(
         self,
@@ -192,7 +188,6 @@ class _TableChecker:
         if self._is_forgotten(key_bytes):
             self._report(_row_label(key_bytes), "the row was forgotten but its clocks remain: forget it again")
             return
-        # `absent` are the stored ranks whose events are not in the log.
         replayed, absent = self._replay(key_bytes, None, state.ranks())
         self._rows_with_events += replayed.touched
         if absent:
@@ -241,7 +236,6 @@ class _TableChecker:
                 )
 
     def _is_forgotten(self, key_bytes: bytes) -> bool:
-        # `forgotten` says whether any row of the table was erased with `forget`, which usually saves the lookup.
         return self._entry.forgotten and held.is_forgotten(self._tx, self._table.no, key_bytes)
 
     def _report_row(self, key_bytes: bytes, what: str) -> None:
@@ -327,7 +321,6 @@ class ShadowTable:
         return [(name, expected, actual) for name, expected, actual in columns if not _is_same(expected, actual)]
 
     def close(self) -> None:
-        """Close the in-memory database."""
         self._connection.close()
 
 

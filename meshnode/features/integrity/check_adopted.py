@@ -1,8 +1,4 @@
-"""Check that each adopted file is intact and current, and that its rows equal their base rows.
-
-A *base row* is the store's copy of a row as the file last held it. *Capture* reads the application's writes from the
-file, and *checkout* writes the mesh's changes into it.
-"""
+"""Check that each adopted file is intact and current, and that its rows equal their base rows."""
 
 from __future__ import annotations
 
@@ -104,7 +100,7 @@ def synced_tables(tx: Tx, db: sqlite3.Connection, file: AdoptedFile) -> Iterator
 
 
 def shown_rows(tx: Tx, table_no: int) -> Iterator[BaseRow]:
-    """Yield the base rows that the file should have. A row is `hidden` if, for example, it breaks a constraint."""
+    """Yield the base rows that the file should have."""
     after = b""
     while page := base_rows.page(tx, table_no, after, _PAGE_ROWS):
         yield from (base for _, base in page if not base.hidden)

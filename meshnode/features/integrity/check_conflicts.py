@@ -18,7 +18,6 @@ from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry, TableNumbers
 
 
 def check_conflicts(tx: Tx, findings: Findings) -> None:
-    """Check every stored conflict."""
     sites, tables = SiteNumbers(), TableNumbers()
     try:
         for conflict in conflict_store.read_all(tx):

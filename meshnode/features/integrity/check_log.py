@@ -158,7 +158,6 @@ class _Counts:
         self._unresolved: Counter[tuple[int, int, int]] = Counter()
 
     def add(self, position: int, site_no: int, table_no: int, state: int) -> None:
-        """Count one log row."""
         part = position >> event_counts.CHUNK_BITS, site_no, table_no
         self._events[part] += 1
         self._unresolved[part] += state == event_log.UNRESOLVED

@@ -1,9 +1,9 @@
 """Check that no applied watermark claims more than the log supports (SSP/1 §14.2, profile §6).
 
-A watermark claims that its group is completely applied up to an HLC. It is wrong if an event at or below it is held,
-was rejected and never arrived, or is missing although a row depends on it. It is also wrong if it exceeds the highest
-HLC reached or, for this node's own events, the clock. A watermark that does not end at a logged event (a relay reported
-it, or the event was dropped or removed) cannot be verified and is counted as `assumed`.
+A watermark is wrong if an event at or below it is held, was rejected and never arrived, or is missing although a row
+depends on it. It is also wrong if it exceeds the highest HLC reached or, for this node's own events, the clock. A
+watermark that does not end at a logged event (a relay reported it, or the event was dropped or removed) cannot be
+verified and is counted as `assumed`.
 """
 
 from __future__ import annotations
@@ -44,7 +44,6 @@ class WatermarkChecker:
         self._missing[group] = min(self._missing.get(group, hlc), hlc)
 
     def check(self) -> None:
-        """Check every group's watermark."""
         try:
             groups = watermarks.read_all(self._tx)
         except (struct.error, TypeError) as error:
@@ -69,7 +68,6 @@ class WatermarkChecker:
         site, schema, table = name
         claims = f"it claims {clock_text(group.applied)}"
         faults = []
-        # `reached` is where the watermark would be if nothing stalled it, so it is an upper bound.
         if group.applied > group.reached:
             faults.append(f"{claims}, but nothing beyond {clock_text(group.reached)} was reached")
         if site == self._own and group.applied > self._clock:
@@ -105,7 +103,7 @@ class WatermarkChecker:
         so that watermark is counted as `assumed`.
         """
         found: dict[_Key, list[tuple[Hlc, int]]] = {}
-        # Log state 1 is `event_log.HELD`: the event waits for its table.
+        # Log state 1 is `event_log.HELD`.
         for site_no, table_no, physical, logical, position in self._tx.execute(
             "SELECT l.site_no, l.table_no, l.physical, l.logical, l.position FROM meshnode_log AS l"
             " JOIN meshnode_watermarks AS w ON w.site_no = l.site_no AND w.table_no = l.table_no"
@@ -130,7 +128,7 @@ class WatermarkChecker:
         site = self._sites.get(group.site_no)
         if site is None:
             return None
-        if group.table_no == UNTRACKED:  # one shared group for all of a site's tables that are not tracked singly
+        if group.table_no == UNTRACKED:
             return site, "*", "*"
         row = self._tx.execute("SELECT schema, name FROM meshnode_tables WHERE no = ?", (group.table_no,)).fetchone()
         return None if row is None else (site, row[0], row[1])

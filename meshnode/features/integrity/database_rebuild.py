@@ -62,7 +62,6 @@ def rebuild(home: Home, key: SiteKey, manifest: Manifest, progress: Callable[[in
         raise StoreError(f"cannot rebuild the database {path}: {reason_of(error)}") from error
 
     def fill(pages: Pages, draft: Path) -> SalvageReport:
-        # The manifest, a small file in the home, supplies the settings and schema if their pages are unreadable.
         pragmas = pages.pragmas() or manifest.pragmas
         pages.encoding = str(pragmas.get("encoding", pages.encoding))
         file = encrypted_file(draft, key) if pages.key or manifest.encrypted else DatabaseFile(draft)
@@ -205,10 +204,7 @@ def _open_or_empty(path: Path) -> BinaryIO:
 
 
 def _build(path: Path, copy: Path, key: SiteKey, fill: Fill, marker: str) -> SalvageReport:
-    """Write the new database beside `path` from the damaged `copy`, unless an interrupted run already has.
-
-    `fill` builds it from the copy's pages. `marker` is a table by which the old database is recognized.
-    """
+    """Write the new database beside `path` from the damaged `copy`, unless an interrupted run already has."""
     draft, ready = _sibling(path, ".rebuilding"), _sibling(path, ".rebuilt")
     with _open_or_empty(copy) as old, _open_or_empty(_sibling(copy, "-wal")) as wal:
         pages = Pages.detect(old, wal, key.database_key())

@@ -15,8 +15,6 @@ REPAIRED_AT_ONCE: Final = 10_000  # limit per kind of damage in one round of rep
 
 
 class Difference(msgspec.Struct, frozen=True):
-    """One inconsistency."""
-
     table: str  # empty if it concerns no particular table
     where: str
     what: str

@@ -28,8 +28,6 @@ _ENCODINGS: Final = {1: "UTF-8", 2: "UTF-16le", 3: "UTF-16be"}
 
 
 class TreePage(NamedTuple):
-    """One b-tree page."""
-
     data: bytes
     kind: int
     cells: tuple[int, ...]  # offsets
@@ -197,7 +195,6 @@ class Pages:
         data = self._read_raw(no)
         if not self.key:
             return data[: self._usable_size]
-        # `_mac_key` is None if the salt is lost. Pages then still decrypt, but cannot be authenticated.
         if len(data) < self._page_size or (self._mac_key and not self._is_authentic(no, self._mac_key)):
             return b""
         prefix = _MAGIC if no == 1 else b""  # the salt is stored in its place

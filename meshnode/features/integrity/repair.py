@@ -70,9 +70,9 @@ class RepairJob:
     def _repair_log(self, tx: Tx) -> None:
         """Remove what is damaged, ask peers for the history again, and correct the counters that depend on the log."""
         context, damage = self._context, self._damage
-        for position in damage.mislabelled:  # intact events whose indexed columns are wrong
+        for position in damage.mislabelled:
             _restore_log_columns(context, tx, position)
-        if damage.damaged or damage.gaps:  # invalid events, or ranges of missing log positions
+        if damage.damaged or damage.gaps:
             abandon(context, tx)  # rebuilds in progress may have read the events that are removed here
             event_log.remove(tx, damage.damaged)
             removed_ranges.record(tx, damage.damaged, removed_ranges.LOST)
@@ -95,7 +95,7 @@ class RepairJob:
         meta.write_clock(tx, context.clock)
         for blob in damage.blobs:
             discard_damaged(context, tx, blob)
-        if damage.streams:  # the delivery state of some peers is damaged
+        if damage.streams:
             reset_streams(context, tx)
         if damage:
             context.record_notice(tx, MENDED, None, f"`check --repair` repaired {damage.text()}")

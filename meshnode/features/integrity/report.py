@@ -42,7 +42,7 @@ async def check_and_repair(
         for start in range(0, len(damage.rows), BATCH_EVENTS):
             keys = damage.rows[start : start + BATCH_EVENTS]
             await storage.write(lambda engine, keys=keys: restore_own_events(engine.context, keys))  # type: ignore[misc]
-        for no in sorted(damage.files):  # adopted files that differ from the store's record of their rows
+        for no in sorted(damage.files):
             await storage.transact(lambda _, tx, no=no: adopted_files.request_reconciliation(tx, no))  # type: ignore[misc]
         if damage.streams or damage.gaps or damage.damaged:
             await reconnect()

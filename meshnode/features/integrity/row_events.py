@@ -64,7 +64,6 @@ class RowEvents:
                 yield key_bytes_untrusted(data)
 
     def close(self) -> None:
-        """Delete the index."""
         self._index.close()
 
     def _digest(self, key_bytes: bytes) -> bytes:

@@ -2,8 +2,6 @@
 
 Signed records and events are verified again. The application's tables and the owner's settings are copied. Delivery
 state is dropped, so every stream restarts and peers resend whatever is missing.
-
-The *manifest* is a small file in the home with a second copy of the membership, the schema and the table settings.
 """
 
 from __future__ import annotations
@@ -70,10 +68,7 @@ class SalvageReport:
 
 
 class Rebuilder:
-    """One rebuild. `progress` is called with the number of events verified so far.
-
-    `_source` reads the damaged file, and `_source.damaged` collects the names of the tables that may have lost rows.
-    """
+    """One rebuild. `progress` is called with the number of events verified so far."""
 
     def __init__(
         self,
@@ -254,10 +249,7 @@ class Rebuilder:
             )
 
     def _restore_tables(self, context: Context, tx: Tx, copied: dict[str, int]) -> None:
-        """Restore each table's recorded columns and horizon, and report the damaged tables that no peer can refill.
-
-        `copied` has the number of rows salvaged per table. A *horizon* is the time before which events are dropped.
-        """
+        """Restore each table's recorded columns and horizon, and report the damaged tables that no peer can refill."""
         entries = {entry.no: entry for entry in context.tables.known(tx)}
         for number, shape in self._manifest.former_shapes.items():  # or a released file could not be adopted again
             tx.execute("UPDATE meshnode_tables SET shape = ? WHERE no = ? AND NOT registered", (shape, number))
@@ -271,7 +263,6 @@ class Rebuilder:
                 elif horizon != ZERO:
                     self._report_loss(f"the horizon of table {entry.text!r}: after syncing, run `meshnode evict` again")
                 self._restore_shape(tx, row, context.next_position)
-        # `days` is 0 for a class of tables that does not replicate.
         replicated = {
             entry.text for entry in entries.values() if entry.registered and context.policy.days(entry.table_class)
         }

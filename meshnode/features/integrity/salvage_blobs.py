@@ -15,10 +15,7 @@ _TABLES = ("meshnode_blobs", "meshnode_blob_chunks")
 
 
 def copy_blobs(context: Context, tx: Tx, source: Salvage) -> None:
-    """Copy the blobs. Call this before the log is replayed, which looks for them.
-
-    `source.damaged` collects the tables that lose a row, because it is refused, mistyped or fails verification.
-    """
+    """Copy the blobs. Call this before the log is replayed, which looks for them."""
     for table in _TABLES:
         for row in source.rows(tx, table):
             if not insert(tx, context.env.sqlite, table, row):
