@@ -213,7 +213,7 @@ class Services:
     @cached_property
     def replication(self) -> ReplicationService:
         from meshnode.features.replication.service import ReplicationService
-        from meshnode.features.status.overview import read_peers, unfinished_files, with_schema_report
+        from meshnode.features.status.overview import read_peers, unfinished_files, with_causes, with_schema_report
 
         runtime = self._runtime
         return ReplicationService(
@@ -223,6 +223,7 @@ class Services:
             lambda: self.definitions.update(),
             lambda mesh, result: with_schema_report(mesh, runtime.home, result),
             read_peers,
+            lambda reasons: runtime.storage.read(lambda tx: with_causes(tx, runtime, reasons)),
         )
 
     @cached_property

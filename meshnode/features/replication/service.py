@@ -16,7 +16,6 @@ from meshnode.features.replication import sync_status
 from meshnode.features.replication.mesh import FolderInbox, Mesh
 from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, peer_views, wait_result
 from meshnode.features.replication.row_check import RowCheck
-from meshnode.features.status.overview import with_causes
 from meshnode.home.config import DISABLED
 from meshnode.model.ancestry import Periods
 from meshnode.model.scope import Scope
@@ -47,7 +46,9 @@ class ReplicationService:
         update_definitions: Callable[[], Awaitable[None]],
         add_schema_report: Callable[[MeshSnapshot, WaitResult], WaitResult],
         read_peers: Callable[[MeshSnapshot], list[PeerView]],
+        with_causes: Callable[[dict[str, str]], Awaitable[dict[str, str]]],
     ) -> None:
+        self._with_causes = with_causes  # of the reasons why files are not current
         self._read_peers = read_peers  # with their states
         self._add_schema_report = add_schema_report
         self._update_definitions = update_definitions
@@ -233,7 +234,7 @@ class ReplicationService:
         """Sync the adopted files of both modes with the store. Return why a file is not current, by path."""
         runtime = self._runtime
         reasons = await runtime.files.flush(seconds) | await runtime.sync_whole_files(seconds)
-        return await runtime.storage.read(lambda tx: with_causes(tx, runtime, reasons)) if reasons else {}
+        return await self._with_causes(reasons) if reasons else {}
 
     async def _check_delivery(
         self, *, live_only: bool, only: bytes | None, require_contact: bool
