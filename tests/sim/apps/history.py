@@ -130,10 +130,18 @@ class History:
                         self._record_row(device, table, was, None, old_file, new_file, kind)
                         was = None
                 self._record_row(device, table, was, now, old_file, new_file, kind)
+            if kind is Kind.EDIT and self._enforces_references and self._schema.is_numbered(table):
+                self._record_new_parents(device, [row_of(table, new[key]) for key in added], old_file)
             # Without triggers, using an id again leaves the same file as a REPLACE of the row that had it.
             for released in self.at_release.get(device, {}).get(table, ()):
                 if now := new.get(key_of(released)):
                     self.identities.join(row_of(table, released), row_of(table, now))
+
+    def _record_new_parents(self, device: str, rows: list[Row], old_file: Snapshot) -> None:
+        """Record that these rows take over the children which a delete earlier in the transaction left at their ids."""
+        by_id = {row._replace(tag=None): row for row in rows}
+        for cell in (each for each in old_file if isinstance(each.value, Row) and each.value in by_id) if rows else ():
+            self.add(device, cell._replace(value=by_id[cell.value]), Kind.IMPLIED, cell.value, old_file)
 
     def _record_row(
         self,

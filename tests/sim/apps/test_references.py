@@ -201,3 +201,19 @@ def test_moves_to_two_parents_with_one_id_are_a_conflict(is_signed_late):
             assert [each.column for each in await device.node.conflicts("t1") if each.kind == "write"] == ["r1"]
 
     assert play(script, "migrations").findings == []
+
+
+def test_a_row_that_replaces_a_parent_within_one_transaction_gets_its_children():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (3, 'v1')", "INSERT INTO t1 (tag, r0) VALUES ('v2', 3)")
+        await act(mesh, a, "sync")
+        await mesh.execute(a, "DELETE FROM t0", "INSERT INTO t0 (id, tag) VALUES (3, 'v3')")
+        await act(mesh, a, "sync")
+        assert [(row["tag"], row.get("r0")) for rows in mesh.rows(b).values() for row in rows] == [
+            ("v3", None),
+            ("v2", 3),
+        ]
+
+    deferred = Table("rowid", ("t0", "t0"), ("DEFERRABLE INITIALLY DEFERRED", ""))
+    assert play(script, schema=Schema([deferred] * 2, [])).findings == []
