@@ -273,6 +273,8 @@ async def evict(mesh: Mesh, device: Device, chance: Chance) -> None:
     await device.start()
     if mesh.synced_ms < mesh.horizon_ms:
         return  # a horizon cannot be lowered
+    if mesh.sandbox.clock_errors_ms.get(device.home, 0) < 0:
+        return  # nor can it be in the device's future
     mesh.horizon_ms = mesh.synced_ms
     with suppress(NotFoundError):  # a restored node may not know the table yet
         await device.node.evict(table, before_ms=mesh.synced_ms, everything=everything)

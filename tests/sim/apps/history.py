@@ -234,8 +234,9 @@ class History:
         """Return the cells of one side of a conflict, whose value is a cell's or a row's."""
         no_file = Snapshot(self._schema, {})  # so a reference may mean any row that has had the id
         if conflict.column is not None:
-            is_known = side.kept and conflict.column in self._schema.columns
-            return [no_file.cell(row_of(conflict.table, conflict.key), conflict.column, side.value)] * is_known
+            if not side.kept or conflict.column not in self._schema.columns:
+                return []
+            return [no_file.cell(row_of(conflict.table, conflict.key), conflict.column, side.value)]
         if side.value is None:
             return []
         values = {**conflict.key, **side.value}
