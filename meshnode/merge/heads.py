@@ -97,9 +97,11 @@ class Write(msgspec.Struct, eq=False):
     def agrees_with(self, other: Write, column: str) -> bool:
         """Return whether both are known to give a column the same value."""
         has_values = self.is_logged and other.is_logged and column in self.cells and column in other.cells
-        # Equal ids can mean two rows, which got that id on different devices.
-        parents = {each.payload.get(parent_name([column])) for each in (self, other)} - {None}
-        return has_values and same_value(self.cells[column], other.cells[column]) and len(parents) < 2
+        if not (has_values and same_value(self.cells[column], other.cells[column])):
+            return False
+        # Equal foreign keys can mean two rows, which got that id on different devices.
+        ours, theirs = (each.payload.get(parent_name([column])) for each in (self, other))
+        return ours is None or theirs is None or ours == theirs
 
 
 class Clash(NamedTuple):

@@ -74,11 +74,12 @@ class WatermarkChecker:
             faults.append(f"{claims}, but this node's own clock is at {clock_text(self._clock)}")
         watermark_position = self._watermark_position(group)
         # A held event that arrived after the watermark was set is its author's fault, and not the watermark's.
-        # If the watermark's own event may have been removed, nothing says which came first.
         if watermark_position is not None:
             skipped = [hlc for hlc, position in held if position < watermark_position]
+        elif held and removed_ranges.any_recorded(self._tx):
+            skipped = []  # the watermark's own event may have been removed, so nothing says which came first
         else:
-            skipped = [] if held and removed_ranges.any_recorded(self._tx) else [hlc for hlc, _ in held]
+            skipped = [hlc for hlc, _ in held]
         if skipped:
             faults.append(f"{claims}, but the event at {clock_text(min(skipped))} is held")
         faults += [

@@ -61,6 +61,14 @@ def claim(bench: Bench, table: str, ms: int, *, site: int = 2, reached: int | No
     context.transact(work)
 
 
+def evict_all(bench: Bench) -> None:
+    bench.time.now_ms += 1000
+    sweep = eviction.evict(bench.engine.context, "main", "t", Hlc(START_MS + 500, 0), everything=True)
+    while sweep.step():
+        pass
+    sweep.finish()
+
+
 def told(ms: int) -> str:
     return clock_text((START_MS + ms, 0))
 
@@ -138,11 +146,7 @@ def test_a_watermark_without_a_logged_event_is_counted_as_given(bench: Bench) ->
 
 
 def test_a_watermark_over_removed_events_is_counted_as_given(bench: Bench) -> None:
-    bench.time.now_ms += 1000
-    sweep = eviction.evict(bench.engine.context, "main", "t", Hlc(START_MS + 500, 0), everything=True)
-    while sweep.step():
-        pass
-    sweep.finish()
+    evict_all(bench)
     found = checked(bench)
     assert found.differences == []
     given = 2 * 2 + 2 + 2  # per row: a column clock, its value and existence; plus the table's two watermarks
@@ -165,10 +169,6 @@ def test_an_event_sent_out_of_order_is_not_a_difference(bench: Bench) -> None:
 
 
 def test_an_event_sent_out_of_order_is_no_difference_once_the_watermarks_event_is_removed(bench: Bench) -> None:
-    bench.time.now_ms += 1000
-    sweep = eviction.evict(bench.engine.context, "main", "t", Hlc(START_MS + 500, 0), everything=True)
-    while sweep.step():
-        pass
-    sweep.finish()
+    evict_all(bench)
     claim(bench, "late", 5)  # as if an event at that time had been passed, and then removed
     assert checked(bench).differences == []

@@ -55,7 +55,7 @@ def _settle_row(workspace: Workspace, row: RowId, doubts: list[Doubt], events: S
     for doubt in doubts:
         others = [each for each in events if each.rank != doubt.ours.rank]  # a value must not explain itself
         wins, is_conflict = _History(workspace.provenance(table), workspace.bindings[table.no], others).decide(doubt)
-        if wins and not may_write(workspace.context):
+        if wins and not may_write(workspace.context):  # a reader cannot sign its value, so it keeps it as a conflict
             wins, is_conflict = False, True
         if wins and doubt.column is not None:
             changes.append(table.change(events[-1].key or {}, {doubt.column: doubt.ours.value}))
