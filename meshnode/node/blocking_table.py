@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from copy import deepcopy
 from typing import Any, Final, Generic, Self, TypeVar
 
 from meshnode.api.views.common import Receipt
 from meshnode.features.tables.change import Change
+from meshnode.features.tables.pydantic_models import copy_row
 from meshnode.features.tables.row_writes import RequestedWrite, check_one_base
 from meshnode.features.tables.table import Key, MismatchHandler, Table
 from meshnode.features.tables.where import Where
@@ -70,7 +70,7 @@ class BlockingTable(Generic[T]):
     def edit(self, key: Key, /) -> Iterator[T]:
         """Read a row, and save the fields that the block changes. Raises NotFoundError if it does not exist."""
         base = self._node.run(lambda _: self._table._get_to_edit(key))
-        yield (row := deepcopy(base))
+        yield (row := copy_row(base))
         self.upsert(row, base=base)
 
     def delete(self, key: Key, /) -> Receipt:

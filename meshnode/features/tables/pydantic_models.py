@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Mapping
+from copy import deepcopy
 from datetime import date, datetime
 from functools import lru_cache
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, TypeVar, cast
+
+T = TypeVar("T")
 
 _CONSTRAINED: Final[Mapping[str, type]] = {
     "AwareDatetime": datetime,
@@ -61,7 +64,27 @@ def from_json_value(python: type, value: Any) -> Any:
 
 def build(model: Any, values: Mapping[str, Any]) -> Any:
     """Validate field values into a model. Raises pydantic's ValidationError, which is a ValueError."""
-    return model.model_validate(values, by_alias=False, by_name=True)
+    if not _is_sqlmodel(model):
+        return model.model_validate(values, by_alias=False, by_name=True)
+    # SQLModel's `model_validate` cannot ignore aliases, and the constructor of its table models validates nothing.
+    row = model.__new__(model)
+    model.__pydantic_validator__.validate_python(values, self_instance=row, by_alias=False, by_name=True)
+    return _mapped(row)
+
+
+def copy_row(row: T) -> T:
+    """Return a deep copy of a row of any type."""
+    return cast(T, _mapped(deepcopy(row))) if _is_sqlmodel(type(row)) else deepcopy(row)
+
+
+def _is_sqlmodel(python: type) -> bool:
+    return hasattr(python, "__sqlmodel_relationships__")
+
+
+def _mapped(row: Any) -> Any:
+    """Rebuild an instance of a table model through its constructor, which lets SQLAlchemy track it."""
+    model = type(row)
+    return model(**{name: vars(row)[name] for name in model.model_fields}) if model.model_config.get("table") else row
 
 
 def constraint_check(info: Any) -> Callable[[Any], object] | None:

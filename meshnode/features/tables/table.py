@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
-from copy import deepcopy
 from functools import partial
 from typing import Any, Final, Generic, Protocol, Self, TypeVar
 
@@ -15,6 +14,7 @@ from meshnode.errors import ClosedError, NotFoundError, RegistrationError, RowEr
 from meshnode.features.tables.change import Change
 from meshnode.features.tables.indexes import Indexes, parse_indexes
 from meshnode.features.tables.keys import named_key, stored_key
+from meshnode.features.tables.pydantic_models import copy_row
 from meshnode.features.tables.row_pages import RowPages, row_count
 from meshnode.features.tables.row_types import MismatchHandler as MismatchHandler
 from meshnode.features.tables.row_types import RowType
@@ -180,7 +180,7 @@ class Table(Generic[T]):
         Nothing is written if the block raises. Raises NotFoundError if the row does not exist.
         """
         base = await self._get_to_edit(key)
-        yield (row := deepcopy(base))
+        yield (row := copy_row(base))
         await self.upsert(row, base=base)
 
     async def _get_to_edit(self, key: Key) -> T:
