@@ -19,8 +19,12 @@ async def put(mesh: Mesh, device: Device, table: str, key: Any, column: str, val
     """Write one cell. Return False if the row has just left the file."""
     async with mesh.deciding(device), mesh.overruling(device):
         for row in (each for each in mesh.rows(device)[table] if each["id"] == key and column in each):
+            # `put` replaces what `get` returns, which is ahead of a file that awaits a migration.
+            stored = await device.node.get(table, {"id": key})
             await device.node.put(table, {"id": key}, {column: value})
-            _record_changes(mesh, device, row_of(table, row), [CellChange(column=column, old=row[column], new=value)])
+            for each in [row] if stored is None else [row, {**row, "tag": None, column: None, **stored.columns}]:
+                change = CellChange(column=column, old=each[column], new=value)
+                _record_changes(mesh, device, row_of(table, each), [change])
             return True
     return False
 

@@ -190,9 +190,13 @@ class History:
         self._synced = len(self.writes)
         self._left_behind.clear()
 
-    def record_merges(self, conflicts: Iterable[ConflictView]) -> None:
-        """Learn which rows have become one, as duplicates or by a profile's `merge` rule."""
+    def record_rows(self, conflicts: Iterable[ConflictView]) -> None:
+        """Learn the keys of rows that no file shows, and which rows have become one, as duplicates or by a rule."""
         for each in conflicts:
+            # A hidden row may get another key, and its children follow it.
+            for side in (each.ours, each.theirs) if each.kind in HIDING and each.table in self._schema.synced else ():
+                if isinstance(side.value, dict):
+                    self.identities.see(row_of(each.table, {**each.key, **side.value}))
             if each.kind == "duplicate":
                 # The shown row may have taken the other's tag, so only their keys are certain.
                 keys = (Row(each.table, key_of(side.value), None) for side in (each.ours, each.theirs))

@@ -208,7 +208,7 @@ class Mesh:
     async def conflicts(self, device: Device, *, everything: bool = False) -> list[ConflictView]:
         """Return a device's conflicts, except those of `notes`, which has checkers of its own."""
         listed = await device.node.conflicts(everything=everything)
-        self.history.record_merges(listed)
+        self.history.record_rows(listed)
         return [each for each in listed if each.table in self.schema.synced]
 
     async def write(self, device: Device, statements: Callable[[sqlite3.Connection], Iterable[Statement]]) -> None:
