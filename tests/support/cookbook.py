@@ -1,7 +1,10 @@
 """A small application, and the concurrent writes that give it a conflict of each kind."""
 
+import asyncio
 import sqlite3
-from contextlib import closing
+from contextlib import asynccontextmanager, closing
+
+from meshnode.testing import LocalMesh
 
 SCHEMA = """
 CREATE TABLE folders (id INTEGER PRIMARY KEY, name TEXT, parent_id INTEGER REFERENCES folders);
@@ -52,3 +55,63 @@ def column(path, sql):
     """Return the first column of a query, sorted."""
     with closing(sqlite3.connect(path, timeout=30)) as db:
         return sorted(row[0] for row in db.execute(sql))
+
+
+class Kitchen:
+    """Devices with one adopted file each. The second one, lap, decides."""
+
+    def __init__(self, mesh, paths):
+        self.mesh, self.paths = mesh, paths
+        self.desk, self.lap, *_ = mesh
+
+    async def apart(self, *clashes, order=1):
+        """Run each device's part of each clash as a transaction of its own."""
+        await self.mesh.partition()
+        for path, statements in list(zip(self.paths, zip(*clashes, strict=True), strict=True))[::order]:
+            for statement in filter(None, statements):
+                execute(path, statement)
+                await asyncio.sleep(0.003)  # for a later millisecond
+                await self.mesh.wait_synced()
+        await self.mesh.heal()
+        await self.sync()
+
+    async def sync(self):
+        for _ in range(2):  # a repair is a write too
+            await self.mesh.wait_synced()
+
+    async def ids(self):
+        return [each.id for each in await self.lap.conflicts()]
+
+    async def card(self, name):
+        (card,) = (each for each in await self.lap.explain_conflicts(await self.ids()) if name in each.title)
+        assert "meshnode-" not in repr(card)
+        assert len({each.label for each in card.choices}) == len(card.choices)
+        return card
+
+    async def choose(self, name, label, **value):
+        card = await self.card(name)
+        (choice,) = (each for each in card.choices if each.label == label)
+        assert not choice.unavailable
+        (receipt,) = await self.lap.settle_conflicts(card.conflicts[-1:], choice=choice.name, **value)
+        assert receipt.settled, receipt.text
+        return choice.effect
+
+    async def assert_settled(self):
+        await self.sync()
+        assert [each.summary for node in self.mesh for each in await node.conflicts()] == []
+
+    def agreed(self, sql):
+        first, *others = (column(path, sql) for path in self.paths)
+        assert others == [first] * len(others)
+        return first
+
+
+@asynccontextmanager
+async def kitchen(folder, schema=SCHEMA, rows=ROWS, names=("desk", "lap")):
+    async with LocalMesh(*names) as mesh:
+        paths = [folder / f"{name}.db" for name in names]
+        for node, path in zip(mesh, paths, strict=True):
+            execute(path, schema, rows if path is paths[0] else "")
+            await node.adopt_file(path)
+            await mesh.wait_synced()
+        yield Kitchen(mesh, paths)

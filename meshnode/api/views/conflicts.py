@@ -46,7 +46,7 @@ class ConflictView(View, frozen=True, kw_only=True):
     ancestor: SideView | None = None  # the latest value in this device's log that both sides started from
     row_name: str = ""  # the value of a readable column, or else the key
     summary: str = ""  # what happened, as a sentence
-    group: str = ""  # equal, within one listing, for conflicts with one cause
+    group: str = ""  # equal, within one listing, for conflicts that share a card
 
     @property
     def value(self) -> Value:
@@ -117,7 +117,7 @@ class CardChoice(View, frozen=True, kw_only=True):
 
 
 class ConflictCard(View, frozen=True, kw_only=True):
-    """Conflicts with one cause, explained for a person. All text is untrusted, so escape it for display."""
+    """Conflicts that one choice decides, explained for a person. All text is untrusted, so escape it for display."""
 
     conflicts: list[str]  # their IDs, starting with the one that the card is about
     table: str

@@ -168,6 +168,11 @@ def open_deletes(tx: Queryable) -> list[Conflict]:
     return _select(tx, "watched = 1 AND status = 'open' AND column_name IS NULL")
 
 
+def open_ranks(tx: Queryable) -> list[tuple[bytes, int, Rank, Rank]]:
+    """Return the ID, table number and both ranks of each open conflict, which is quicker than reading it."""
+    return list(tx.execute("SELECT id, table_no, ours, theirs FROM meshnode_conflicts WHERE status = 'open'"))
+
+
 def rows_against_deletes(tx: Queryable) -> list[tuple[int, bytes]]:
     """Return the table number and key of each row with a derived conflict between a write and a delete."""
     sql = "SELECT DISTINCT table_no, key FROM meshnode_conflicts WHERE derived = 1 AND column_name IS NULL"

@@ -1,15 +1,15 @@
 """Listing and resolving conflicts. `engine.conflicts` detects them.
 
-`conflict_queries` lists conflicts, `causes` groups them, and `cards` explains a group. `service` takes a decision,
-whose writes `plans` works out. `write_backs` merges the edits that a merge rule covers. `adoption` defines the terms
-for adopted files.
+`conflict_queries` lists conflicts, `causes` and `grouping` sort them into cards, and `cards` explains one. `service`
+takes a decision, whose writes `plans` works out. `write_backs` merges the edits that a merge rule covers. `adoption`
+defines the terms for adopted files.
 
 - Conflicts are stored in two *ledgers*. A `Conflict` is the engine's, between two events, and is `watched` until it is
   closed. A `FileConflict` is an adopted file's, and is `active` while its row is hidden or invalid.
 - An *origin* is the device that wrote a row, in a table whose key includes that (profile §5.11). Conflicts between
   origins are computed from the rows. A *content ID* is a row's key as text, without its origin.
 - A *card* presents a *group* of conflicts with one cause, and *settling* it resolves them all. The first, its *lead*,
-  determines the choices.
+  determines the choices. A *joint card* has several groups, which lie between the same transactions.
 - A choice *picks* a side or the user's own cells in some conflicts, and *dismisses* others without a write.
 - A side is `kept` if its value is at hand. Otherwise it must be read from the log, which may no longer have it.
 - The *workspace* gives access to the adopted file that shows the table, and is None if there is no usable one.

@@ -11,7 +11,7 @@ from msgspec import UNSET
 
 from meshnode.api.json_values import validate_values
 from meshnode.api.views.common import Value, Values
-from meshnode.api.views.conflicts import CardChoice, ConflictCard, SettleReceipt
+from meshnode.api.views.conflicts import CardChoice, CardSide, ConflictCard, SettleReceipt
 from meshnode.codec.digest import blake3_256
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts.conflict_store import Conflict
@@ -24,7 +24,7 @@ from meshnode.features.conflicts.plans import Pick, Plan, Scope, dismiss, shown_
 from meshnode.features.conflicts.sides import Candidate, candidates, card_sides, clashing_columns, is_gone
 from meshnode.features.conflicts.value_display import brief
 from meshnode.model.blobs import reference_in
-from meshnode.model.conflict import Status
+from meshnode.model.conflict import Side, Status
 from meshnode.model.formatting import key_text, pluralize, quoted
 from meshnode.model.tokens import without_internal
 from meshnode.store.tables import queries
@@ -48,7 +48,7 @@ _SUBJECTS: Final = {
 }
 
 
-class _Option(msgspec.Struct, frozen=True):
+class Option(msgspec.Struct, frozen=True):
     """A choice, with the decisions that it stands for."""
 
     name: str
@@ -58,6 +58,7 @@ class _Option(msgspec.Struct, frozen=True):
     dismisses: Sequence[Entry] = ()  # the conflicts that it closes without a write
     sites: Collection[bytes] = ()  # the devices whose side it takes
     is_current: bool = False  # it keeps what the application sees now
+    cascades: bool = False  # it also deletes the rows that cannot outlive those it deletes
     value: Value = None  # the initial text or number, if the user enters a value
 
 
@@ -105,7 +106,7 @@ class Card:
             title=self._title(),
             summary=" ".join(self._sentences()),
             status=(Status.OPEN if self._is_open() else status).value,
-            sides=card_sides(self._causes, group),
+            sides=self._sides(),
             choices=[self._preview(each) for each in self._options()],
         )
 
@@ -125,7 +126,10 @@ class Card:
     # --- What happened
 
     def _is_open(self) -> bool:
-        return any(each.record.status is Status.OPEN for each in self._group.entries)
+        return any(each.is_open for each in self._group.entries)
+
+    def _sides(self) -> list[CardSide]:
+        return card_sides(self._causes, self._group)
 
     @cached_property
     def _new_key(self) -> str:
@@ -183,7 +187,7 @@ class Card:
 
     # --- Plans
 
-    def _find_option(self, choice: str | bytes, value: Value) -> _Option:
+    def _find_option(self, choice: str | bytes, value: Value) -> Option:
         """Return the option for the user's own value, a site ID or a choice's name. Raises UsageError."""
         if not self._lead.is_undecided:
             raise UsageError("it is already settled")
@@ -192,7 +196,7 @@ class Card:
             # The user's value also ends the group's other conflicts about this cell.
             same_cell = self._group.entries[1:] if self._lead.kind is Kind.CELL else ()
             label = f"Use {brief(value) or 'your value'}"
-            return _Option(VALUE, label, effect="", picks=[Pick(self._lead, cells)], dismisses=same_cell)
+            return Option(VALUE, label, effect="", picks=[Pick(self._lead, cells)], dismisses=same_cell)
         options = list(self._options())
         if isinstance(choice, bytes):
             matching = [each for each in options if choice in each.sites]
@@ -204,18 +208,18 @@ class Card:
             raise UsageError(problem)
         return matching[0]
 
-    def _plan(self, option: _Option) -> Plan:
+    def _plan(self, option: Option) -> Plan:
         """Work out an option's writes without signing them. Raises UsageError if it cannot be carried out."""
         plan = Plan(self._scope, option.picks)
         plan.check_constraints()
-        if option.name == "delete":
+        if option.cascades:
             plan.delete_descendants()
         needs_write = plan.changes or option.name == VALUE  # a preview does not have the user's value yet
         if needs_write and not may_write(self._scope.context):
             raise UsageError("this device may not write to the mesh now")
         return plan
 
-    def _preview(self, option: _Option) -> CardChoice:
+    def _preview(self, option: Option) -> CardChoice:
         """Describe a choice by planning it without writing. If the plan is refused, say why it is unavailable."""
         try:
             effect, unavailable = " ".join([option.effect, *self._consequences(self._plan(option))]), ""
@@ -248,11 +252,17 @@ class Card:
 
     # --- The choices of each kind
 
-    def _options(self) -> Iterator[_Option]:
+    def _options(self) -> Iterator[Option]:
         """Yield the choices for the lead's kind, and "Dismiss" if there is a current state to keep."""
         if not self._lead.is_undecided:
             return
-        yield from {
+        yield from self._choices()
+        if self._is_open() and self._lead.kind is not Kind.ORIGIN:
+            effect = f"Changes no data, so {self._present_state()}. Stops listing the conflict, on this device only."
+            yield Option("dismiss", "Dismiss", effect, dismisses=self._group.entries, is_current=True)
+
+    def _choices(self) -> Iterator[Option]:
+        return {
             Kind.CELL: self._for_cell,
             Kind.DELETE: self._for_delete,
             Kind.ORPHAN: self._for_delete,
@@ -263,11 +273,8 @@ class Card:
             Kind.CYCLE: self._for_cycle,
             Kind.ORIGIN: self._for_whole_versions,
         }[self._lead.kind]()
-        if self._is_open() and self._lead.kind is not Kind.ORIGIN:
-            effect = f"Changes no data, so {self._present_state()}. Stops listing the conflict, on this device only."
-            yield _Option("dismiss", "Dismiss", effect, dismisses=self._group.entries, is_current=True)
 
-    def _for_cell(self) -> Iterator[_Option]:
+    def _for_cell(self) -> Iterator[Option]:
         """Offer each version of the cell, its current value if that is none of them, and the user's own value."""
         row, column, entries = self._group.row, self._lead.column or "", self._group.entries
         versions = candidates(self._causes, self._group)
@@ -286,12 +293,12 @@ class Card:
         now = self._causes.values(row).get(column)
         if not any(each.shown for each in versions):
             picks, effect = [Pick(self._lead, {column: now})], f"Leaves {column} as it is now, on every device."
-            yield _Option("keep", "Keep the later version", effect, picks, entries[1:], is_current=True)
+            yield Option("keep", "Keep the later version", effect, picks, entries[1:], is_current=True)
         start = next((each for each in (now, *(each.loaded.value for each in versions)) if each is not None), None)
         if column not in self._causes.parent_names(row, {column: start}):  # a user cannot type a foreign key
             yield from _value_option("Write another value", f"Sets {column} to what you enter, on every device.", start)
 
-    def _for_delete(self) -> Iterator[_Option]:
+    def _for_delete(self) -> Iterator[Option]:
         """Offer to keep the row with everything that depends on it, or to delete all that."""
         causes, entries, row = self._causes, self._group.entries, self._group.row
         # `gone` means that the application does not see the row. That also holds for a hidden orphan of an unknown
@@ -316,13 +323,13 @@ class Card:
 
         keep += f" on every device, with {affected}." if affected else " on every device."
         picks, sites = [Pick(each, each.write) for each in ordered], {each.write.site for each in entries}
-        yield _Option("keep", keep_label, keep, picks, sites=sites)
+        yield Option("keep", keep_label, keep, picks, sites=sites)
 
         delete += f" on every device, and discards {affected}." if affected else " on every device."
         picks, sites = [Pick(each, each.delete) for each in ordered], {each.delete.site for each in entries}
-        yield _Option("delete", delete_label, delete, picks, sites=sites, is_current=gone)
+        yield Option("delete", delete_label, delete, picks, sites=sites, is_current=gone, cascades=True)
 
-    def _for_unique(self) -> Iterator[_Option]:
+    def _for_unique(self) -> Iterator[Option]:
         """Offer to show both rows, by giving the hidden one another value, or only one of them."""
         lead, workspace, noun = self._lead, self._scope.workspace, self._noun
         hidden, shown = sorted(candidates(self._causes, self._group), key=lambda each: each.shown)
@@ -337,7 +344,7 @@ class Card:
             effect = (
                 f"Gives {loser} the {' and '.join(values)}, and shows it{children} beside {winner} on every device."
             )
-            yield _Option("both", "Keep both", effect, [Pick(lead, hidden.side if by_rule else cells)])
+            yield Option("both", "Keep both", effect, [Pick(lead, hidden.side if by_rule else cells)])
         # This keeps the present state, so it is pointless once the conflict is closed.
         if self._is_open():
             effect = f"Leaves {loser}{children} hidden on every device. {_RECOVERABLE}"
@@ -351,33 +358,31 @@ class Card:
             start = {**lead.detail.first.value, **(cells or {})}.get(column)
             yield from _value_option(f"Keep both, and choose the {column}", effect, start)
 
-    def _for_same_id(self) -> Iterator[_Option]:
+    def _for_same_id(self) -> Iterator[Option]:
         """Offer a new id for a row that is hidden because another device's row has the same one."""
         lead = self._lead
         effect = (
             f"Gives {self._phrase} a new id, and shows it{self._hidden_children()} on every device. "
             f"{self._causes.name(lead.rival)} keeps its id. Rows that refer to either stay with it."
         )
-        yield _Option(
-            "both", "Keep both", effect, [Pick(lead, lead.sides[0])], sites=[each.site for each in lead.sides]
-        )
+        yield Option("both", "Keep both", effect, [Pick(lead, lead.sides[0])], sites=[each.site for each in lead.sides])
 
-    def _for_invalid(self) -> Iterator[_Option]:
+    def _for_invalid(self) -> Iterator[Option]:
         """Offer to retry, revert, correct or delete a row that the application's database refuses."""
         lead, workspace = self._lead, self._scope.workspace
         refused, valid = lead.sides  # `valid` has no values if the row is hidden
         # A trigger refused the row, and only writing it again shows whether it still does.
         if workspace is not None and not file_resolution.fails_checks(workspace, lead.row):
             effect = "Writes the refused version to the database again. If it is still refused, nothing changes."
-            yield _Option("keep", "Try again", effect, [Pick(lead, refused)])
+            yield Option("keep", "Try again", effect, [Pick(lead, refused)])
             return
         if valid.is_write:  # the file still shows an earlier version
             effect = "Writes the last valid version on every device, and discards the refused values."
-            yield _Option("keep", "Keep the valid version", effect, [Pick(lead, valid)], is_current=True)
+            yield Option("keep", "Keep the valid version", effect, [Pick(lead, valid)], is_current=True)
         elif self._has_valid_version():
             effect = f"Shows {self._phrase} on every device as it was before the refused change."
             # For a row that fails its checks, picking the refused side restores its last valid version.
-            yield _Option("keep", "Restore the last valid version", effect, [Pick(lead, refused)])
+            yield Option("keep", "Restore the last valid version", effect, [Pick(lead, refused)])
         if workspace is not None and (column := _editable_column(lead)):
             effect = f"Sets {column} to what you enter, and shows the corrected {self._noun} on every device."
             start = lead.detail.first.value.get(column)
@@ -386,9 +391,9 @@ class Card:
             # The second side stands for a delete, both of the refused row and of each child that is hidden with it.
             picks = [Pick(each, each.sides[1]) for each in self._group.entries]
             effect = f"Deletes all of {self._phrase}{self._hidden_children()} on every device."
-            yield _Option("delete", f"Delete this {self._noun}", effect, picks)
+            yield Option("delete", f"Delete this {self._noun}", effect, picks, cascades=True)
 
-    def _for_cycle(self) -> Iterator[_Option]:
+    def _for_cycle(self) -> Iterator[Option]:
         """Offer to keep either of two moves that put rows inside each other, and to undo the other."""
         causes, found = self._causes, candidates(self._causes, self._group)
         for each, other in (found, found[::-1]):
@@ -398,7 +403,7 @@ class Card:
             )
             yield _version_option(each, f"Keep {each.owner} move", effect)
 
-    def _for_whole_versions(self) -> Iterator[_Option]:
+    def _for_whole_versions(self) -> Iterator[Option]:
         """Offer each device's version of a whole row: of two merged duplicates, or of content with several origins."""
         for each in candidates(self._causes, self._group):
             if self._lead.kind is Kind.ORIGIN:
@@ -437,18 +442,22 @@ class Card:
         return is_of_file and self._scope.workspace is None
 
 
-def _version_option(version: Candidate, label: str, effect: str, dismisses: Sequence[Entry] = ()) -> _Option:
-    """Return the choice of one version. Its name depends on the write, so an outdated card cannot pick another."""
+def _version_option(version: Candidate, label: str, effect: str, dismisses: Sequence[Entry] = ()) -> Option:
+    """Return the choice of one version."""
     side = version.side
     # A value that only a file had has no event ID, so its rank alone may not be unique.
-    unsigned = b"" if any(side.event_id) else version.entry.record.id
-    name = f"version-{blake3_256(side.rank + unsigned).hex()[:6]}"
-    return _Option(name, label, effect, [Pick(version.entry, side)], dismisses, [side.site], version.shown)
+    name = version_name(side, b"" if any(side.event_id) else version.entry.record.id)
+    return Option(name, label, effect, [Pick(version.entry, side)], dismisses, [side.site], version.shown)
 
 
-def _value_option(label: str, effect: str, start: Any) -> Iterator[_Option]:
+def version_name(side: Side, suffix: bytes = b"") -> str:
+    """Name the choice of a side. The name depends on the write, so an outdated card cannot pick another."""
+    return f"version-{blake3_256(side.rank + suffix).hex()[:6]}"
+
+
+def _value_option(label: str, effect: str, start: Any) -> Iterator[Option]:
     """Yield the choice of a value of the user's own, unless the value to start from cannot be typed."""
     # `reference_in` detects text that refers to an attachment.
     is_text = isinstance(start, str) and len(start) <= _EDITABLE and "\0" not in start and not reference_in(start)
     if is_text or isinstance(start, int | float):
-        yield _Option(VALUE, label, effect, value=start)
+        yield Option(VALUE, label, effect, value=start)

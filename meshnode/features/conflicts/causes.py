@@ -103,6 +103,10 @@ class Entry(msgspec.Struct, frozen=True):
         return self.detail.first.value is None and bool(self.detail.text)
 
     @property
+    def is_open(self) -> bool:
+        return self.record.status is Status.OPEN
+
+    @property
     def is_undecided(self) -> bool:
         """Whether a side can still be chosen.
 
@@ -112,6 +116,12 @@ class Entry(msgspec.Struct, frozen=True):
             # The engine watches a conflict until it is closed. Acknowledging it does not end that.
             return self.record.watched
         return self.record.status is not Status.RESOLVED or (self.record.active and self.kind is not Kind.DUPLICATE)
+
+
+def open_entries(tx: Tx, records: Iterable[Conflict | FileConflict]) -> list[Entry]:
+    """Return those of some conflicts that are listed as open."""
+    repeated = repeated_conflicts.all_repeated(tx)  # not listed, because another conflict stands for each
+    return [Entry.of(each) for each in records if each.status is Status.OPEN and each.id not in repeated]
 
 
 class Group(msgspec.Struct, frozen=True):
@@ -177,8 +187,7 @@ class Causes:
         if kinds - {Kind.CELL, Kind.ORIGIN, Kind.CYCLE}:
             found += conflict_store.open_deletes(tx)
             found += file_conflicts.page(tx, table_no=None, everything=False, limit=-1)
-        repeated = repeated_conflicts.all_repeated(tx)  # not listed, because another conflict stands for each
-        return [Entry.of(each) for each in found if each.status is Status.OPEN and each.id not in repeated]
+        return open_entries(tx, found)
 
     def _group(self, members: dict[bytes, Entry]) -> Group:
         """Order the conflicts of one cause, starting with those about its root row."""
@@ -227,6 +236,9 @@ class Causes:
 
     def device(self, side: Side) -> str:
         return self._devices.get(side.site) or short_text(side.site)
+
+    def schema(self, row: RowId) -> str:
+        return self._tables.numbered(self.tx, row[0]).schema
 
     def table(self, row: RowId) -> str:
         return self._tables.numbered(self.tx, row[0]).text

@@ -20,7 +20,7 @@ from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import CorruptStateError, EnvelopeError, NotFoundError
 from meshnode.features.adoption import file_conflicts, repeated_conflicts
 from meshnode.features.adoption.file_conflicts import FileConflict, Version
-from meshnode.features.conflicts import versions
+from meshnode.features.conflicts import grouping, versions
 from meshnode.features.conflicts.causes import Causes, Entry
 from meshnode.features.tables.change_feed import check_sequence_number
 from meshnode.features.whole_files import conflicts as whole_conflicts
@@ -182,10 +182,10 @@ def _views(tx: Tx, membership: Membership, found: list[Conflict | FileConflict])
         if isinstance(each, Conflict) and (ancestor := _ancestor(tx, sites, each)):
             side, left_out = _load_side(tx, sites, ancestor, each, budget)
             views[at] = replace(views[at], ancestor=_side_view(side, names, left_out=left_out))
-    causes = Causes(tx, membership)
+    causes, entries = Causes(tx, membership), [Entry.of(each) for each in found]
     return [
-        replace(view, row_name=causes.name(entry.row), summary=causes.summary(entry), group=causes.group_id(entry))
-        for view, entry in zip(views, map(Entry.of, found), strict=True)
+        replace(view, row_name=causes.name(entry.row), summary=causes.summary(entry), group=card_id)
+        for view, entry, card_id in zip(views, entries, grouping.card_ids(causes, entries), strict=True)
     ]
 
 

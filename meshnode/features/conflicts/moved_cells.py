@@ -5,17 +5,13 @@ The conflict stays under the old key, where the row counts as deleted. Restoring
 
 from __future__ import annotations
 
-from typing import Any
-
 from meshnode.api.views.common import Values
 from meshnode.engine.apply.local_changes import LocalChange
-from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.features.adoption.resolution import write_version
 from meshnode.features.adoption.sync import key_changes, store_rows
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.features.conflicts.causes import Causes, Entry, Kind
-from meshnode.features.conflicts.resolution import chosen_cells
-from meshnode.model.conflict import Side, same_value
+from meshnode.model.conflict import same_value
 from meshnode.store.tables import queries, row_states
 from meshnode.store.tables.pending_rows import RowId
 
@@ -36,15 +32,8 @@ def find_row(workspace: Workspace, causes: Causes, entry: Entry) -> RowId | None
     return (table.no, key) if any(side.kept and same_value(side.value, value) for side in entry.sides) else None
 
 
-def write_choice(workspace: Workspace, entry: Entry, choice: Side | Values, moved: RowId) -> list[LocalChange]:
-    """Return the changes that write the chosen cell to the row `moved`. Raises UsageError."""
-    assert entry.column is not None
-    cells: dict[str, Any] | None
-    # The engine's conflicts may have to read a value from the log. Those of adopted files store their values whole.
-    if isinstance(entry.record, Conflict):
-        cells = chosen_cells(workspace.context, workspace.tx, entry.record, choice)
-    else:
-        cells = {entry.column: choice.value} if isinstance(choice, Side) else choice
+def write_choice(workspace: Workspace, entry: Entry, cells: Values | None, moved: RowId) -> list[LocalChange]:
+    """Return the changes that write the chosen cells to the row `moved`. Raises UsageError."""
     # The decision must travel in an event of the old key, so that key is deleted again. `mark` pairs the delete with
     # the write, so that other devices still see a key change.
     delete = workspace.tables[moved[0]].change(queries.key_of(entry.row[1]), None)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from itertools import chain
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -109,6 +110,9 @@ class Plan:
         self._scope, self._tx, self._picks = scope, scope.causes.tx, picks
         self._ordered: list[LocalChange] = []  # the order of a key change has a meaning
         self._moved: dict[RowId, RowId] = {}  # the present key of each picked row that has got another
+        self._cell_picks = defaultdict[RowId, list[Pick]](list)  # those of one row make one write
+        for pick in (each for each in picks if each.entry.kind is Kind.CELL):
+            self._cell_picks[pick.entry.row].append(pick)
         skipped = scope.causes.family.skipped
         if scope.workspace is not None:
             self._add_moved_edits(scope.workspace, {each.entry.row for each in copies})
@@ -211,13 +215,13 @@ class Plan:
         """
         context, workspace, tx = self._scope.context, self._scope.workspace, self._tx
         settled_ids = defaultdict[RowId, set[bytes]](set)
-        confirmations = []
+        unchanged = defaultdict[RowId, list[str]](list)  # the rows to confirm, with their columns
         for entry, choice in self._picks:
             record = entry.record
             # A kept orphan is confirmed too, so that a concurrent decision to delete it conflicts with this one.
             needs_event = isinstance(record, Conflict) or entry.kind is Kind.ORPHAN
-            if needs_event and entry.row not in self.changes and not settled_ids[entry.row]:
-                confirmations += resolution.confirmation(context, tx, entry.row, entry.column)
+            if needs_event and not self._writes(entry):
+                unchanged[entry.row] += filter(None, [entry.column])
             if isinstance(record, Conflict):
                 if workspace is not None and isinstance(choice, Side):  # the file may have dropped a chosen column
                     cells = resolution.chosen_cells(context, tx, record, choice) or {}
@@ -231,7 +235,15 @@ class Plan:
                 settled_ids[entry.row] |= repeated_conflicts.repeated_by(tx, record)
                 # A hidden row is the first side, so any choice but the second side asks for it to be shown.
                 file_resolution.close(tx, record, wants_row=choice is not entry.sides[1])
-        return settled_ids, confirmations
+        confirmations = (resolution.confirmation(context, tx, row, columns) for row, columns in unchanged.items())
+        return settled_ids, list(chain.from_iterable(confirmations))
+
+    def _writes(self, entry: Entry) -> bool:
+        """Return whether the plan writes what a conflict is about, so that it needs no confirmation."""
+        changes = self.changes.get(entry.row, ())
+        if all(each.entry.column == entry.column for each in self._cell_picks[entry.row]):
+            return bool(changes)
+        return any(each.columns is None or entry.column in each.columns for each in changes)
 
     def _add_moved_edits(self, workspace: Workspace, duplicates: set[RowId]) -> None:
         """Add the changes for the picks between an edit and a key change. Those of one row are made together."""
@@ -256,20 +268,41 @@ class Plan:
             raise UsageError(f"conflict {record.id.hex()} is already closed")
         if workspace is None and needs_file(context, self._tx, entry, own_value=isinstance(choice, dict)):
             raise UsageError(file_problem or "the row has just changed: try again")
-        # If the row's key has changed since the conflict, write the choice under the new key.
-        if workspace is not None and (moved := moved_cells.find_row(workspace, self._scope.causes, entry)):
-            self._moved[entry.row] = moved
-            return moved_cells.write_choice(workspace, entry, choice, moved)
-        if isinstance(record, Conflict):
-            cells = resolution.chosen_cells(context, self._tx, record, choice)
-            if workspace is None:
-                return resolution.changes_for(context, self._tx, record, cells)
-            return file_resolution.write_version(workspace, entry.row, cells)
+        if entry.kind is Kind.CELL or isinstance(record, Conflict):
+            return self._write_cells(entry, self._chosen_cells(pick))
         if workspace is None or entry.kind is Kind.ORIGIN:
             return []
         if isinstance(choice, dict):  # the user's own value
             return file_resolution.write_version(workspace, entry.row, choice, record.detail.deleted_row)
         return file_resolution.changes_for(workspace, record, prefer_first=choice is entry.sides[0])
+
+    def _chosen_cells(self, pick: Pick) -> Values | None:
+        """Return the cells that the picks in this one's row ask for, or None for a delete."""
+        cells: Values = {}
+        for entry, choice in self._cell_picks[pick.entry.row] if pick.entry.kind is Kind.CELL else [pick]:
+            # The engine's conflicts may have to read a value from the log. Those of files store their values whole.
+            if isinstance(entry.record, Conflict):
+                chosen = resolution.chosen_cells(self._scope.context, self._tx, entry.record, choice)
+            else:
+                chosen = choice if isinstance(choice, dict) else {entry.column or "": choice.value}
+            if chosen is None:
+                return None
+            cells = chosen | cells
+        return cells
+
+    def _write_cells(self, entry: Entry, cells: Values | None) -> list[LocalChange]:
+        """Return the writes that give a conflict's row these cells, or that delete it."""
+        context, causes, workspace, _ = self._scope
+        record = entry.record
+        if workspace is None:
+            assert isinstance(record, Conflict)
+            return resolution.changes_for(context, self._tx, record, cells)
+        # If the row's key has changed since the conflict, write the choice under the new key.
+        if moved := moved_cells.find_row(workspace, causes, entry):
+            self._moved[entry.row] = moved
+            return moved_cells.write_choice(workspace, entry, cells, moved)
+        deleted_row = None if isinstance(record, Conflict) else record.detail.deleted_row
+        return file_resolution.write_version(workspace, entry.row, cells, deleted_row)
 
     def _check_version(self, pick: Pick) -> None:
         """Raise UsageError if the file must be migrated before it can take the chosen side."""

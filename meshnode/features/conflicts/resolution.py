@@ -7,7 +7,7 @@ values.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, TypeAlias
 
 from meshnode.codec import cbor
@@ -40,8 +40,8 @@ Choice: TypeAlias = Side | dict[str, Cell]
 """The preferred side, or the conflict's column with a value of the caller's own."""
 
 
-def confirmation(context: Context, tx: Tx, row: RowId, column: str | None) -> list[LocalChange]:
-    """Return a write without effect, which tells other devices of a decision to leave a cell or a row as it is.
+def confirmation(context: Context, tx: Tx, row: RowId, columns: Collection[str]) -> list[LocalChange]:
+    """Return a write without effect, which tells other devices of a decision to leave cells or a row as they are.
 
     A different decision elsewhere must conflict with this write. So for a cell, it carries the current value as `lost`,
     which never wins. For a row, it writes only the key, or repeats the delete.
@@ -53,7 +53,8 @@ def confirmation(context: Context, tx: Tx, row: RowId, column: str | None) -> li
     entry, key = context.tables.numbered(tx, row[0]), queries.key_of(row[1])
     state = row_states.get(tx, *row) or RowState()
     # Writing the winner again could beat a later edit, or change which of two rows an adopted file shows.
-    kept = None if column is None else _current_cells(context, tx, state, column)
+    cells = {name: value for each in columns for name, value in _current_cells(context, tx, state, each).items()}
+    kept = cells if columns else None
     return [LocalChange(entry.schema, entry.name, key, {} if state.exists else None, missing_ok=True, lost=kept)]
 
 

@@ -21,7 +21,7 @@ from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file_conflicts import FileConflict
 from meshnode.features.adoption.service import AdoptionService
 from meshnode.features.adoption.sync.workspace import Workspace
-from meshnode.features.conflicts import versions
+from meshnode.features.conflicts import grouping, versions
 from meshnode.features.conflicts.cards import VALUE, Card, own_cells
 from meshnode.features.conflicts.causes import Causes, Entry, Group, Kind
 from meshnode.features.conflicts.conflict_queries import (
@@ -30,6 +30,7 @@ from meshnode.features.conflicts.conflict_queries import (
     stored_conflicts,
     visible_side,
 )
+from meshnode.features.conflicts.joint_card import card_for
 from meshnode.features.conflicts.plans import Pick, Plan, Scope, choose_origin, needs_file
 from meshnode.features.conflicts.resolution import acknowledge
 from meshnode.features.whole_files import conflicts as whole_conflicts
@@ -115,7 +116,7 @@ class ConflictService:
             raise UsageError("a value can settle only one conflict at a time")
 
         def preferred_site(tx: Tx) -> bytes:
-            records = (each.record for group in groups for each in group.entries)
+            records = (each.record for card in groups for group in card for each in group.entries)
             return find_site(prefer or "", _sites(tx, self._runtime.membership(tx), *records))
 
         chosen = await self._runtime.storage.read(preferred_site) if choice is None else choice
@@ -150,29 +151,29 @@ class ConflictService:
         runtime = self._runtime
         return await runtime.storage.read(lambda tx: whole_conflicts.cards(tx, runtime.membership(tx), conflict_ids))
 
-    async def _groups(self, conflict_ids: Sequence[str], *, without: Container[str]) -> list[Group]:
-        """Look up conflicts by ID, and group them with the other open conflicts that have the same cause."""
+    async def _groups(self, conflict_ids: Sequence[str], *, without: Container[str]) -> list[list[Group]]:
+        """Look up conflicts by ID, and return the groups of each card that they are on."""
         if isinstance(conflict_ids, str) or len(conflict_ids) > CONFLICTS_PER_PAGE:
             raise UsageError(f"`conflict_ids` must be a list of at most {CONFLICTS_PER_PAGE:,} IDs")
 
-        def read(tx: Tx) -> list[Group]:
+        def read(tx: Tx) -> list[list[Group]]:
             computed = {each.id.hex(): each for each in versions.open_conflicts(tx)}  # once, because it scans tables
             ids = [each for each in conflict_ids if each not in without]
             named = [Entry.of(computed.get(each) or _find_by_any_id(tx, each)) for each in ids]
-            return Causes(tx, self._runtime.membership(tx)).groups(named)
+            return grouping.cards(Causes(tx, self._runtime.membership(tx)), named)
 
         return await self._runtime.storage.read(read)
 
-    async def _for_each_card(self, groups: Sequence[Group], job: Callable[[Card], T], *, writes: bool) -> list[T]:
-        """Run a job on each group's card, and return the results in their order."""
+    async def _for_each_card(self, cards: Sequence[list[Group]], job: Callable[[Card], T], *, writes: bool) -> list[T]:
+        """Run a job on each card, and return the results in their order."""
 
         def run(indexes: list[int], scope: Scope) -> dict[int, T]:
-            return {at: job(Card(scope, _reloaded(scope.causes.tx, groups[at]))) for at in indexes}
+            return {at: job(card_for(scope, _reloaded(scope.causes.tx, cards[at]))) for at in indexes}
 
         batches, results = defaultdict(list), dict[int, T]()
-        for at, group in enumerate(groups):
+        for at, (group, *others) in enumerate(cards):
             # A decision about whole rows must see the file as the previous one left it.
-            is_alone = writes and group.lead.kind not in (Kind.CELL, Kind.ORIGIN)
+            is_alone = writes and (bool(others) or group.lead.kind not in (Kind.CELL, Kind.ORIGIN))
             table_no, _ = group.row
             batch_no = at if is_alone else at // _CELLS_AT_ONCE
             batches[table_no, is_alone, batch_no].append(at)  # each batch is one transaction
@@ -208,16 +209,20 @@ def _scope(context: Context, tx: Tx, workspace: Workspace | None, *, writes: boo
     return Scope(context, Causes(tx, context.membership, thorough=writes), workspace)
 
 
-def _reloaded(tx: Tx, group: Group) -> Group:
-    """Read a group's conflicts again, and drop those that have been decided since, except the first.
+def _reloaded(tx: Tx, groups: Sequence[Group]) -> list[Group]:
+    """Read a card's conflicts again, and drop those that have been decided since, except the first.
 
     An open conflict between origins is computed and not stored, so it keeps its earlier record.
     """
-    lead, *rest = (
-        Entry.of(conflict_store.get(tx, each.record.id) or file_conflicts.get(tx, each.record.id) or each.record)
-        for each in group.entries
-    )
-    return Group(group.row, [lead, *(each for each in rest if each.is_undecided)])
+    found = []
+    for group in groups:
+        lead, *rest = (
+            Entry.of(conflict_store.get(tx, each.record.id) or file_conflicts.get(tx, each.record.id) or each.record)
+            for each in group.entries
+        )
+        found.append(Group(group.row, [lead, *(each for each in rest if each.is_undecided)]))
+    # A value of the user's own is meant for the first group, so no other may take its place.
+    return [each for each in found if each.lead.is_undecided] if found[0].lead.is_undecided else found[:1]
 
 
 def _resolve(scope: Scope, conflict_id: bytes, choice: bytes | Values) -> Event | None:

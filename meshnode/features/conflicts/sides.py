@@ -118,6 +118,28 @@ def card_sides(causes: Causes, group: Group) -> list[CardSide]:
     return sides
 
 
+def transaction_side(causes: Causes, groups: Sequence[Group], author: Side) -> CardSide:
+    """Format what one device did in several groups, with a field for each of the first few."""
+    fields, shown = list[CardField](), list[bool]()
+    has_one_row = len({each.row for each in groups}) == 1
+    for group in groups[:_COLUMNS]:
+        name = causes.name(group.row)
+        if group.lead.kind is Kind.CELL:
+            versions = zip(candidates(causes, group), card_sides(causes, group), strict=False)
+            side = [each for version, each in versions if version.side.site == author.site][-1]
+            column = group.lead.column or ""
+            (field,) = side.fields or [CardField(column=column, note=side.note)]
+            fields.append(field if has_one_row else replace(field, column=f"{column} of {name}"))
+            shown.append(side.shown)
+        else:
+            deletes = any(each.delete.site == author.site for each in group.entries)
+            fields.append(CardField(column=name, note="deleted" if deletes else "changed", clashes=True))
+            shown.append(deletes is is_gone(causes, group))
+    more = f"And {len(groups) - _COLUMNS:,} more." if len(groups) > _COLUMNS else ""
+    heading = f"{causes.device(author)}'s changes"
+    return CardSide(heading=heading, written_ms=_time(author), shown=all(shown), fields=fields, note=more)
+
+
 def _format_version(causes: Causes, version: Candidate, other: Candidate) -> CardSide:
     """Format one version for a card, marking where it differs from `other`."""
     entry, cells = version.entry, _cells(version)

@@ -43,8 +43,24 @@ class _LogEntry(NamedTuple):
     @property
     def run(self) -> object:
         """A value that the events of one transaction have in common."""
-        mark = mark_of(self.site, self.hlc)
-        return (self.hlc.physical, self.table_no) if mark is None else mark.changeset
+        return run_key(self.site, self.hlc, self.table_no)
+
+
+def run_key(site: bytes, hlc: Hlc, table_no: int) -> object:
+    """Return a value that the events of one transaction have in common. Others rarely share it."""
+    mark = mark_of(site, hlc)
+    return (site, hlc.physical, table_no) if mark is None else mark.changeset
+
+
+def lasts(tx: Tx, site: bytes, run: object, start: Hlc, end: Hlc) -> bool:
+    """Return whether the transaction of an event at `start` includes the later event of the same run at `end`."""
+    following = takewhile(lambda each: each.run == run, _walk(tx, site, start, backward=False))
+    while end.physical - start.physical > _PAUSE_MS:
+        entry = next(following, None)
+        if entry is None or entry.hlc.physical - start.physical > _PAUSE_MS:
+            return False
+        start = entry.hlc
+    return True
 
 
 class LoggedTransaction:

@@ -124,7 +124,9 @@ def work_apart(visit):
     desk, lap = visit.desk, visit.lap
     on_desk, on_lap = zip(*CLASHES.values(), strict=True)
     lap.do(lap.node.set_online(False))
-    execute(visit.files[0], *on_desk)
+    for statement in on_desk:
+        execute(visit.files[0], statement)
+        desk.do(desk.node.wait(timeout_s=0))  # each is a transaction of its own, and so gets its own card
     desk.do(desk.node.put("recipes", {"id": 50}, {"title": "Stew", "servings": 0}))  # SQL would fail the CHECK
     execute(visit.files[1], *on_lap)
     lap.do(lap.node.set_online(True))

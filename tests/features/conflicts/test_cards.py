@@ -1,10 +1,9 @@
 """Conflict cards: each choice says what it will do, and does it on every device."""
 
 import asyncio
-from contextlib import asynccontextmanager
 
 import pytest
-from support.cookbook import CLASHES, ROWS, SCHEMA, column, execute
+from support.cookbook import CLASHES, Kitchen, column, execute, kitchen
 
 from meshnode import UsageError
 from meshnode.runtime.storage import wall_ms
@@ -16,64 +15,6 @@ pytestmark = pytest.mark.slow
 INGREDIENTS = "SELECT title || ': ' || name FROM ingredients JOIN recipes ON recipes.id = recipe_id"
 FOLDERS = "SELECT a.name || coalesce(' in ' || b.name, '') FROM folders a LEFT JOIN folders b ON b.id = a.parent_id"
 TAGS = "SELECT name || ' ' || color FROM tags"
-
-
-class Kitchen:
-    """Devices with one adopted file each. The second one, lap, decides."""
-
-    def __init__(self, mesh, paths):
-        self.mesh, self.paths = mesh, paths
-        self.desk, self.lap, *_ = mesh
-
-    async def apart(self, *clashes, order=1):
-        await self.mesh.partition()
-        for path, statements in list(zip(self.paths, zip(*clashes, strict=True), strict=True))[::order]:
-            execute(path, *statements)
-            await asyncio.sleep(0.003)  # for a later millisecond
-        await self.mesh.wait_synced()
-        await self.mesh.heal()
-        await self.sync()
-
-    async def sync(self):
-        for _ in range(2):  # a repair is a write too
-            await self.mesh.wait_synced()
-
-    async def ids(self):
-        return [each.id for each in await self.lap.conflicts()]
-
-    async def card(self, name):
-        (card,) = (each for each in await self.lap.explain_conflicts(await self.ids()) if name in each.title)
-        assert "meshnode-" not in repr(card)
-        assert len({each.label for each in card.choices}) == len(card.choices)
-        return card
-
-    async def choose(self, name, label, **value):
-        card = await self.card(name)
-        (choice,) = (each for each in card.choices if each.label == label)
-        assert not choice.unavailable
-        (receipt,) = await self.lap.settle_conflicts(card.conflicts[-1:], choice=choice.name, **value)
-        assert receipt.settled, receipt.text
-        return choice.effect
-
-    async def assert_settled(self):
-        await self.sync()
-        assert [each.summary for node in self.mesh for each in await node.conflicts()] == []
-
-    def agreed(self, sql):
-        first, *others = (column(path, sql) for path in self.paths)
-        assert others == [first] * len(others)
-        return first
-
-
-@asynccontextmanager
-async def kitchen(folder, schema=SCHEMA, rows=ROWS, names=("desk", "lap")):
-    async with LocalMesh(*names) as mesh:
-        paths = [folder / f"{name}.db" for name in names]
-        for node, path in zip(mesh, paths, strict=True):
-            execute(path, schema, rows if path is paths[0] else "")
-            await node.adopt_file(path)
-            await mesh.wait_synced()
-        yield Kitchen(mesh, paths)
 
 
 @pytest.mark.parametrize("order", [1, -1], ids=["deleted first", "edited first"])
@@ -168,7 +109,7 @@ async def test_both_rows_of_a_unique_clash_are_kept_with_their_children(tmp_path
 
 async def test_three_values_of_one_cell_are_one_card(tmp_path):
     async with kitchen(tmp_path, names=("desk", "lap", "nas")) as k:
-        await k.apart([f"UPDATE recipes SET servings = {number} WHERE id IN (1, 2)" for number in (5, 6, 7)])
+        await k.apart(*([f"UPDATE recipes SET servings = {n} WHERE id = {row}" for n in (5, 6, 7)] for row in (1, 2)))
         sides = (await k.card("Soup")).sides
         assert [(each.fields[0].parts[0].text, each.shown) for each in sides] == [("5", 0), ("6", 0), ("7", 1)]
         await k.choose("Soup", "Use lap's version")

@@ -1,11 +1,11 @@
 """List and resolve conflicts: changes by two devices that could not be combined.
 
 One side is shown on every device, and the other is kept until you decide. An adopted file also has a conflict for each
-row that it hides to keep its constraints. Conflicts with one cause are listed under one ID, which can be shortened to
-eight digits. The time is that of the later write.
+row that it hides to keep its constraints. Conflicts with one cause, or between the same transactions, are listed under
+one ID, which can be shortened to eight digits. The time is that of the later write.
 
 `conflicts show ID` marks the clashing column with * and differing text as {+this+}, and says what each choice does.
-`conflicts resolve ID --choose CHOICE` makes that choice for every conflict of the cause. `--prefer DEVICE` takes that
+`conflicts resolve ID --choose CHOICE` makes that choice for every conflict under the ID. `--prefer DEVICE` takes that
 device's side in the one conflict, and `--value JSON` writes a value of your own. With `--every` in place of the ID,
 it decides all open conflicts. `conflicts acknowledge ID` changes no data, and dismisses the conflict on this device.
 
@@ -20,7 +20,7 @@ import sys
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
-from meshnode.api.interface import CONFLICTS_PER_PAGE
+from meshnode.api.interface import CONFLICTS_PER_PAGE, Operations
 from meshnode.api.json_values import parse_value
 from meshnode.api.views.conflicts import (
     CardChoice,
@@ -36,7 +36,7 @@ from meshnode.cli.global_options import add_global_options
 from meshnode.cli.output import print_many, print_one, print_result, printable
 from meshnode.cli.progress import progress
 from meshnode.errors import UsageError
-from meshnode.model.formatting import key_text, time_text
+from meshnode.model.formatting import key_text, pluralize, time_text
 
 _SHORT = 8  # digits of a conflict id in table output
 _CARDS_PER_CALL = 50  # cards that are settled between two updates of the progress bar
@@ -111,8 +111,19 @@ async def _resolve_or_acknowledge(options: argparse.Namespace) -> ConflictReceip
         if options.action == "resolve" and options.value is not None:
             return await operations.resolve_conflict(options.id, value=_parse_user_value(options.value))
         if options.action == "resolve":
-            return await operations.resolve_conflict(options.id, prefer=options.prefer)
+            return await _prefer(operations, options)
         return await operations.acknowledge_conflict(options.id)
+
+
+async def _prefer(operations: Operations, options: argparse.Namespace) -> ConflictReceipt:
+    """Resolve one conflict, and warn if that leaves part of its transactions undecided."""
+    before = await operations.conflicts() if options.output not in ("json", "jsonl") else []
+    receipt = await operations.resolve_conflict(options.id, prefer=options.prefer)
+    card = {each.id for group in _by_cause(before) if receipt.id in (one.id for one in group) for each in group}
+    if len(card) > 1 and (rest := [each.id[:_SHORT] for each in await operations.conflicts() if each.id in card]):
+        text = f"Its card still has {pluralize(len(rest), 'open conflict')}: see `meshnode conflicts show {rest[0]}`."
+        print(with_app(text, options.app), file=sys.stderr)
+    return receipt
 
 
 async def _explain(options: argparse.Namespace) -> ConflictCard:
@@ -164,12 +175,10 @@ def _print_list(options: argparse.Namespace) -> None:
     for first, *rest in _by_cause(conflicts):
         when = time_text(max(first.ours.hlc, first.theirs.hlc)[0])
         print(printable(f"{first.id[:_SHORT]}  {first.table} {first.row_name or key_text(first.key)}  {when}"))
-        for conflict in (first, *rest):
-            print(
-                printable(
-                    f"  {conflict.summary or conflict.detail or conflict.column or conflict.kind}{_state(conflict)}"
-                )
-            )
+        cells = {(each.table, each.content_id, each.column) for each in (first, *rest) if each.column}
+        for each in (first, *rest):
+            subject = f"{each.id[:_SHORT]} {each.row_name}: " if len(cells) > 1 else ""
+            print(printable(f"  {subject}{each.summary or each.detail or each.column or each.kind}{_state(each)}"))
     if conflicts:
         print(with_app("\nTo compare the versions and see the choices: `meshnode conflicts show ID`", options.app))
     elif options.limit:  # with --limit 0, an empty list proves nothing

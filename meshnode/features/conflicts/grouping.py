@@ -1,0 +1,111 @@
+"""Decide which conflicts share a card: those with one cause, and the causes that lie between the same transactions.
+
+This module does not load the engine.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from meshnode.engine.conflicts import conflict_store
+from meshnode.features.adoption import file_conflicts
+from meshnode.features.conflicts.causes import Causes, Entry, Group, Kind, open_entries
+from meshnode.features.history import transactions
+from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import pending_rows
+
+_JOINED_KINDS: Final = (Kind.CELL, Kind.DELETE, Kind.ORPHAN)  # each side of these is what one transaction did
+
+
+def card_ids(causes: Causes, entries: Sequence[Entry]) -> list[str]:
+    """Return a text for each conflict, which is equal for those that share a card."""
+    cause_ids, by_cause = [causes.group_id(each) for each in entries], defaultdict(list)
+    for cause_id, entry in zip(cause_ids, entries, strict=True):
+        by_cause[cause_id].append(entry)
+    joined = _join(causes, by_cause)
+    return [joined[each] for each in cause_ids]
+
+
+def cards(causes: Causes, named: Sequence[Entry]) -> list[list[Group]]:
+    """Return the groups of each card that has one of these conflicts, in their order."""
+    groups = causes.groups(named)
+    wanted = [causes.group_id(each.lead) for each in groups]
+    if others := _in_same_runs(causes.tx, groups):
+        groups = causes.groups([*named, *others])
+    by_cause = {causes.group_id(each.lead): each for each in groups}
+    joined = _join(causes, {cause_id: each.entries for cause_id, each in by_cause.items()})
+    found: dict[str, list[Group]] = {joined[each]: [] for each in wanted}
+    for cause_id, group in by_cause.items():
+        found.get(joined[cause_id], []).append(group)
+    return list(found.values())
+
+
+def _in_same_runs(tx: Tx, groups: Iterable[Group]) -> list[Entry]:
+    """Return the other open conflicts that may lie between the transactions of these groups."""
+    entries = [each for group in groups if all(map(_can_join, group.entries)) for each in group.entries]
+    if not entries:
+        return []
+    runs = {_run(side.rank, each.row[0]) for each in entries for side in each.sides}
+    known = {each.record.id for each in entries}
+    records = [
+        conflict_store.get(tx, conflict_id)
+        for conflict_id, table_no, *ranks in conflict_store.open_ranks(tx)
+        if conflict_id not in known and all(_run(each, table_no) in runs for each in ranks)
+    ]
+    of_files = file_conflicts.page(tx, table_no=None, everything=False, limit=-1)
+    return [
+        each
+        for each in open_entries(tx, [*filter(None, records), *of_files])
+        if each.record.id not in known and all(_run(side.rank, each.row[0]) in runs for side in each.sides)
+    ]
+
+
+def _join(causes: Causes, by_cause: dict[str, list[Entry]]) -> dict[str, str]:
+    """Map each cause to the lowest one whose conflicts are between the same transactions."""
+    # A plan writes one version of a row, so it cannot decide a delete of the row and one of its cells.
+    deleted = {each.row for entries in by_cause.values() for each in entries if each.kind is Kind.DELETE}
+    joinable = {
+        cause_id: entries
+        for cause_id, entries in sorted(by_cause.items())
+        if all(_can_join(each) and not (each.kind is Kind.CELL and each.row in deleted) for each in entries)
+    }
+    transaction_of = _transactions(causes.tx, (each for entries in joinable.values() for each in entries))
+    adopted, first = pending_rows.adopted_tables(causes.tx), dict[object, str]()
+    joined = {each: each for each in by_cause}
+    for cause_id, entries in joinable.items():
+        row = entries[0].row
+        place = causes.schema(row) if row[0] in adopted else None  # a decision is carried out in one file
+        between = frozenset(transaction_of[side.rank] for each in entries for side in each.sides)
+        joined[cause_id] = first.setdefault((place, between), cause_id)
+    return joined
+
+
+def _can_join(entry: Entry) -> bool:
+    """Return whether a conflict is open, and between the signed writes of two devices."""
+    first, second = entry.sides
+    is_signed = any(first.event_id) and any(second.event_id)
+    return entry.is_open and entry.kind in _JOINED_KINDS and is_signed and first.site != second.site
+
+
+def _transactions(tx: Tx, entries: Iterable[Entry]) -> dict[Rank, Rank]:
+    """Map each side of these conflicts to the earliest side in the same transaction."""
+    runs = defaultdict[object, set[Rank]](set)
+    for entry in entries:
+        for side in entry.sides:
+            runs[_run(side.rank, entry.row[0])].add(side.rank)
+    found = {}
+    for run, ranks in runs.items():
+        first = previous = min(ranks)
+        for rank in sorted(ranks):
+            if not transactions.lasts(tx, rank[SITE_OF_RANK], run, hlc_of_rank(previous), hlc_of_rank(rank)):
+                first = rank
+            found[rank], previous = first, rank
+    return found
+
+
+def _run(rank: Rank, table_no: int) -> object:
+    return transactions.run_key(rank[SITE_OF_RANK], hlc_of_rank(rank), table_no)
