@@ -19,9 +19,10 @@ from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.views import FileView
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.blobs import LargeValue
+from meshnode.model.changeset import mark_of
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
-from meshnode.model.hlc import U64_MAX, Rank
+from meshnode.model.hlc import U64_MAX, Rank, hlc_of_rank
 from meshnode.model.tokens import lost_name
 from meshnode.store.log import event_log
 from meshnode.store.tables import file_rows, row_states, whole_rows
@@ -39,10 +40,11 @@ def keep_first_results(workspace: Workspace) -> None:
             continue
         for (table_no, column), ranks in _overwritten(workspace, site, other, own).items():
             table, changes = workspace.tables[table_no], []
-            updated = [key for key, rank in ranks.items() if _updated_in_turn(workspace, table, key, column, rank)]
-            # A single changed row is more likely a user's edit, unless the table has no other.
-            if len(updated) >= min(2, file_rows.count_shown(workspace.tx, table_no)):
-                changes = [each for key in updated for each in _keep(workspace, table, key, column, ranks[key])]
+            updated = {
+                key: rank for key, rank in ranks.items() if _updated_in_turn(workspace, table, key, column, rank)
+            }
+            if _is_bulk_update(workspace, table, column, updated):
+                changes = [each for key, rank in updated.items() for each in _keep(workspace, table, key, column, rank)]
             if changes:
                 write_captured(workspace.context, workspace.tx, ((workspace.now_ms, each) for each in changes))
 
@@ -114,6 +116,21 @@ def _updated_in_turn(workspace: Workspace, table: BoundTable, key: bytes, column
     if any(lost in cells and same_value(cells[lost], first_result) for cells in later):
         return False  # its conflict is recorded already
     return first_rank == rank and not same_value(first_result, second_result)
+
+
+def _is_bulk_update(workspace: Workspace, table: BoundTable, column: str, firsts: dict[bytes, Rank]) -> bool:
+    """Return whether both devices changed these rows as a migration would: most of the table, or several at once.
+
+    Users, too, take turns to edit a few rows before they upgrade, and that must not give conflicts.
+    """
+    states = row_states.load(workspace.tx, table.no, list(firsts))
+    changesets = {(_changeset(rank), _changeset(states[key][0].columns[column])) for key, rank in firsts.items()}
+    return len(changesets) < len(firsts) or 2 * len(firsts) > file_rows.count_shown(workspace.tx, table.no)
+
+
+def _changeset(rank: Rank) -> bytes:
+    mark = mark_of(rank[SITE_OF_RANK], hlc_of_rank(rank))
+    return rank if mark is None else mark.changeset
 
 
 def _keep(workspace: Workspace, table: BoundTable, key: bytes, column: str, rank: Rank) -> list[LocalChange]:
