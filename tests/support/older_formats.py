@@ -1,6 +1,14 @@
-"""Statements that turn a current database into one of format 11."""
+"""Statements that turn a current database into one of an earlier format."""
 
+BACK_TO_FORMAT_13 = (
+    "ALTER TABLE meshnode_log_rows RENAME TO meshnode_ordered_rows",
+    "CREATE TABLE meshnode_log_rows (range_no INTEGER NOT NULL, row_hash INTEGER NOT NULL, position INTEGER NOT NULL,"
+    " PRIMARY KEY (range_no, row_hash, position)) WITHOUT ROWID",
+    "INSERT INTO meshnode_log_rows SELECT range_no, row_hash, position FROM meshnode_ordered_rows",
+    "DROP TABLE meshnode_ordered_rows",
+)
 BACK_TO_FORMAT_11 = (
+    *BACK_TO_FORMAT_13,
     "DROP TABLE meshnode_heads",
     "DROP TABLE meshnode_merges",
     "DROP TABLE meshnode_old_members",

@@ -16,14 +16,16 @@ from meshnode.features.history.merged_cells import MergedCells
 from meshnode.features.history.table_history import TableHistory, usable_tables
 from meshnode.features.history.transactions import LoggedTransaction
 from meshnode.features.whole_files.history import version_views
-from meshnode.merge.rows import merge_events
+from meshnode.merge.rows import RowMerge
 from meshnode.model.conflict import same_value
+from meshnode.model.hlc import Rank
 from meshnode.model.membership import Membership
 from meshnode.model.row_names import row_name
 from meshnode.model.site import site_text
 from meshnode.model.tokens import is_internal, without_internal
 from meshnode.runtime.site_lookup import named_sites
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.queries import key_of
 
 _ROWS_LISTED: Final = 5
@@ -51,7 +53,7 @@ def activity(tx: Tx, membership: Membership, table: str | None, before: str | No
 
 
 class _Describer:
-    """Describes transactions for the activity list, reading each table and row only once."""
+    """Describes transactions for the activity list, newest first."""
 
     def __init__(self, tx: Tx, membership: Membership) -> None:
         self._tx = tx
@@ -59,7 +61,7 @@ class _Describer:
         self._names = {each.site: each.name for each in named_sites(tx, membership.members())}
         self._history = cache(lambda table_no: TableHistory(tx, self._tables[table_no], membership))
         self._merged = cache(lambda table_no: MergedCells(self._history(table_no)))
-        self._events = cache(lambda table_no, key: [event for _, event in self._history(table_no).events(key)])
+        self._earliest: dict[RowId, tuple[Rank, RowMerge]] = {}  # the last result of `_row_before`, with its rank
 
     def view(self, transaction: LoggedTransaction) -> TransactionView | None:
         """Describe a transaction, unless it is held or revoked, or wrote only internal cells or merge results."""
@@ -81,13 +83,15 @@ class _Describer:
 
     def _changed_row(self, transaction: LoggedTransaction, table_no: int, key: bytes) -> Iterator[ChangedRow]:
         """Yield what a transaction did to a row, or nothing if it wrote only merge results or internal cells."""
-        history, events = self._history(table_no), self._events(table_no, key)
-        in_transaction = [event for event in events if transaction.includes(event)]
+        history = self._history(table_no)
+        in_transaction = history.events_in(key, transaction)
         if all(self._merged(table_no).written_back([event]) for event in in_transaction):
             return
-        earlier_writes = [(event.rank, history.cells(event)) for event in events if event.rank < in_transaction[0].rank]
-        before = merge_events(None, earlier_writes)
-        after = merge_events(None, [*earlier_writes, *((each.rank, history.cells(each)) for each in in_transaction)])
+        before = self._row_before(history, key, in_transaction[0].rank)
+        after = RowMerge(before.state.copy())
+        after.values.update(before.values)
+        history.replay(after, in_transaction)
+        last_delete = before.state.tombstone
         columns = [name for name in history.table.columns if not is_internal(name)]
         written = [name for name in columns if before.state.columns.get(name) != after.state.columns.get(name)]
         changed = [name for name in written if not same_value(before.values.get(name), after.values.get(name))]
@@ -96,14 +100,15 @@ class _Describer:
             action = "delete"
         elif not before.state.exists and not history.whole_rows.is_incomplete(key, after.state):
             # Without the earlier events, the first one that is left of a row looks like its insert.
-            is_known_start = earlier_writes or history.completeness.is_gap_free(-1, in_transaction[0].hlc.physical)
+            is_known_start = last_delete or history.completeness.is_gap_free(-1, in_transaction[0].hlc.physical)
             action = "insert" if is_known_start else "update"
         elif written:
             action = "update"
         else:
             return  # only internal cells were written
         # The label uses earlier values too, so that a deleted row still has a name.
-        known = {name: value for _, cells in earlier_writes for name, value in (cells or {}).items()} | after.values
+        deleted = history.row_before(key, last_delete, columns).values if last_delete and not before.values else {}
+        known = deleted | before.values | after.values
         plain_key = without_internal(key_of(key))
         yield ChangedRow(
             table=history.table.text,
@@ -113,3 +118,22 @@ class _Describer:
             # An update that only rewrote the same values lists those columns instead.
             columns=(changed or written) if action == "update" else [],
         )
+
+    def _row_before(self, history: TableHistory, key: bytes, rank: Rank) -> RowMerge:
+        """Return a whole row as it was before an event. Only the cells that changed since are looked up in the log."""
+        row_id = history.table.no, key
+        later_rank, later = self._earliest.get(row_id, (b"", None))
+        if later is None or later_rank < rank:
+            later = RowMerge(history.state(key))
+            if history.table.resolves(key_of(key)):
+                later.values.update(history.current(key_of(key), later.state))
+        ranks = later.state.columns
+        unchanged = {name: value for name, value in later.values.items() if ranks[name] < rank}
+        was_deleted_since = (later.state.tombstone or b"") >= rank
+        row = history.row_before(key, rank, (history.table.columns if was_deleted_since else ranks).keys() - unchanged)
+        if later.state.tombstone is not None and not was_deleted_since:
+            row.delete(later.state.tombstone)
+        for name, value in unchanged.items():
+            row.upsert(ranks[name], {name: value})
+        self._earliest[row_id] = rank, row
+        return row

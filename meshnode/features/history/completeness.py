@@ -61,7 +61,10 @@ class Completeness:
         `next_ms` is the time of the row's next logged event. A dropped event was superseded by a logged one, so a gap
         that ends before `next_ms` has not affected the row.
         """
-        is_synced = max(written_ms, at_ms) >= self._not_synced.exact_from_ms
+        latest_ms = max(written_ms, at_ms)
+        # A definition usually decides this, which saves the search for the table's first event.
+        is_defined = any(each.issued.physical <= latest_ms for each in self._definitions)
+        is_synced = is_defined or latest_ms >= self._not_synced.exact_from_ms
         return is_synced and self.is_gap_free(written_ms, max(at_ms + 1, next_ms))
 
     def is_gap_free(self, written_ms: int, event_ms: int) -> bool:

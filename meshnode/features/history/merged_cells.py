@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import cached_property
+from itertools import takewhile
 
 from meshnode.features.history.table_history import Cutoff, PastRow, TableHistory, time_of
 from meshnode.merge.heads import Write
@@ -36,8 +37,9 @@ class MergedCells:
         # A cutoff without a site reverts the edits of all devices, so nothing has to be separated.
         if cutoff.site is None or not self._columns:
             return False
-        last_delete = past.state.tombstone or b""
-        writes = [self._reader.write_of(event) for _, event in past.events if event.rank > last_delete]
+        events = self._history.events(past.key_bytes)
+        since_delete = takewhile(lambda event: event.columns is not None or cutoff.excludes(event.rank), events)
+        writes = [self._reader.write_of(event) for event in since_delete][::-1]
         return any(_is_inseparable([w for w in writes if name in w.cells], name, cutoff) for name in self._columns)
 
     @cached_property

@@ -18,9 +18,9 @@ have its values. Values decide rather than events, so that transactions can be u
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from functools import cached_property
-from itertools import groupby
+from itertools import groupby, takewhile
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -38,7 +38,6 @@ from meshnode.features.history.transactions import LoggedTransaction
 from meshnode.features.history.unwritten import UnwrittenCells
 from meshnode.merge.rows import RowState, merge_events
 from meshnode.model.conflict import same_value
-from meshnode.model.event import Event
 from meshnode.model.origin_keys import may_sign
 from meshnode.model.row_names import row_name
 from meshnode.model.schema_records import MergeRule
@@ -104,7 +103,7 @@ class RevertPlan:
         `key` selects one row. If it is None, the whole table is covered, resuming after the encoded key `after`.
         """
         if key is None:
-            yield from self._grouped_steps(self.history.states(after))
+            yield from self._grouped_steps(self.history.states_changed_after(self.cutoff.at_ms, after))
             return
         states = self.history.states_of(self.history.key_columns(key))
         # If several rows have this id, the user means the one that the adopted file shows.
@@ -179,7 +178,8 @@ class RevertPlan:
     def _values_in_missing_columns(self, past: PastRow) -> Values:
         """Return a row's current values in the columns that only other devices have. A delete removes those too."""
         table = self.history.table
-        values = merge_events(None, ((event.rank, event.columns) for _, event in past.events)).values
+        events = self.history.events_from(past.key_bytes, past.state.tombstone or b"")
+        values = merge_events(None, ((event.rank, event.columns) for event in events)).values
         known = {*table.columns, *table.aliases, *table.key_names}
         missing = {name: value for name, value in values.items() if name not in known}
         return large_values.load_available(self.history.tx, missing)
@@ -222,20 +222,20 @@ class RevertPlan:
         """Return the past values of the cells that have since been written with another value."""
         # A cell that had no event then goes back to what SQL showed for it, such as its default.
         wanted = {**self._unwritten.shown(past.values), **past.values}
-        event_by_rank = {event.rank: event for _, event in past.events}
         cells = {}
         for name in self.history.table.columns:
             rank = state.columns.get(name)
             if name in wanted and rank != past.state.columns.get(name):
                 # The column's affinity may have converted the value that was written.
-                as_written = (self.history.cells(event_by_rank[rank]) or {}) if rank in event_by_rank else current
+                winner = past.undone_winners.get(rank or b"")
+                as_written = current if winner is None else self.history.cells(winner) or {}
                 if not (_same(wanted[name], current.get(name)) or _same(wanted[name], as_written.get(name))):
                     cells[name] = wanted[name]
         return cells
 
     def _obstacle(self, key_bytes: bytes, past: PastRow, cells: Values | None) -> str:
         """Return why a row must not be written, or an empty string."""
-        if self._previewed is not None and any(position > self._previewed for position, _ in past.events):
+        if self._previewed is not None and past.last_position > self._previewed:
             return CHANGED_SINCE
         # The adopted file cannot be read until its application closes it, so it may have later writes.
         if self._is_in_use:
@@ -263,14 +263,16 @@ class RevertPlan:
 
     def _lacks_its_insert(self, past: PastRow) -> bool:
         """Return whether the row's insert is being undone, so that only other devices' edits would remain of it."""
-        last_delete = past.state.tombstone or b""
-        # An event without `columns` is a delete.
-        writes = (event for _, event in past.events if event.rank > last_delete and event.columns is not None)
-        first = next(writes, None)
+        if time_of(_oldest_rank(past.state)) <= self.cutoff.at_ms:
+            return False  # the row is older, even if its insert has left the log
+        first = None
+        for event in self.history.events_from(past.key_bytes, past.state.tombstone or b""):
+            if event.columns is not None:  # not a delete
+                first = event
+                if event.hlc.physical <= self.cutoff.at_ms:
+                    break
         if first is None or not self.cutoff.excludes(first.rank):
             return False
-        if time_of(_oldest_rank(past.state)) <= self.cutoff.at_ms:
-            return False  # the row is older, so its real insert has merely left the log
         inserted_columns = (self.history.cells(first) or {}).keys()
         return not inserted_columns <= past.values.keys()  # others may have overwritten them all
 
@@ -293,7 +295,7 @@ class UndoPlan(RevertPlan):
 
     def _cutoff_of(self, key_bytes: bytes) -> Cutoff | None:
         """Select the row's events from the transaction's first write to it onward."""
-        own = self._events_in_transaction(self.history.events(key_bytes))  # none if they were revoked
+        own = self.history.events_in(key_bytes, self._transaction)  # none if they were revoked
         return Cutoff(own[0].hlc.physical - 1, first=own[0].rank) if own else None
 
     def _plan_write(self, key_bytes: bytes, state: RowState, current: Values, past: PastRow) -> _Write | None:
@@ -325,7 +327,8 @@ class UndoPlan(RevertPlan):
             name for name in self._changed_cells(past, after.state, after.values) if name in full_revert.cells
         ]
         if edited_later.intersection(changed_by_it):
-            merged = self._merged.written_back(event for _, event in past.events if event.hlc > self._transaction.end)
+            later = takewhile(lambda event: event.hlc > self._transaction.end, self.history.events(key_bytes))
+            merged = self._merged.written_back(later)
             return full_revert._replace(obstacle=_MERGED) if merged.intersection(changed_by_it) else refused
         cells = {name: full_revert.cells[name] for name in changed_by_it if name not in changed_later}
         return self._update_across_renames(cells, current) if cells else None
@@ -333,12 +336,9 @@ class UndoPlan(RevertPlan):
     def _row_after_transaction(self, before: PastRow) -> PastRow:
         """Return a row as the transaction left it."""
         cells = [(rank, {name: before.values.get(name)}) for name, rank in before.state.columns.items()]
-        written = [(event.rank, self.history.cells(event)) for event in self._events_in_transaction(before.events)]
-        row = merge_events(None, [*cells, *written])
+        written = self.history.events_in(before.key_bytes, self._transaction)
+        row = self.history.replay(merge_events(None, cells), written)
         return before._replace(state=row.state, values=large_values.load_available(self.history.tx, row.values))
-
-    def _events_in_transaction(self, events: Sequence[tuple[int, Event]]) -> list[Event]:
-        return [event for _, event in events if self._transaction.includes(event)]
 
 
 def _oldest_rank(state: RowState) -> bytes | None:

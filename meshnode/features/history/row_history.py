@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from itertools import zip_longest
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from heapq import merge
+from itertools import islice
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -18,15 +20,17 @@ from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
 from meshnode.model.formatting import quoted
-from meshnode.model.hlc import Rank
+from meshnode.model.hlc import LAST, Hlc
 from meshnode.model.site import site_text
 from meshnode.model.tokens import is_internal
 from meshnode.runtime.site_lookup import named_sites
 from meshnode.store.blobs import large_values
+from meshnode.store.sqlite import row_hashes
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.queries import presentable
 
 _NO_CONTENT: Final = "changes to column {} are left out where this device lacks the content of a large value"
+_UNKNOWN_BEFORE: Final = "`before` must be an event in this row's history, not {}"
 
 
 def row_history(history: TableHistory, key: Key, before: str | None, limit: int) -> RowHistory:
@@ -37,18 +41,17 @@ def row_history(history: TableHistory, key: Key, before: str | None, limit: int)
     key = history.key_columns(key)
     names = {each.site: each.name for each in named_sites(history.tx, history.membership.members())}
     # An adopted table can reuse an id, so one key may stand for several rows.
-    rows = [[event for _, event in history.events(key_bytes)] for key_bytes, _ in history.states_of(key)]
-    ranked = [each for number, events in enumerate(rows, 1) for each in _entries(history, events, names, number)]
+    rows = [key_bytes for key_bytes, _ in history.states_of(key)]
+    up_to = LAST if before is None else _clock_of(history, rows, before)
+    # One more entry than the page holds tells whether more follow.
+    streams = (_entries(history, row, up_to, limit + 1, names, number) for number, row in enumerate(rows, 1))
+    entries = merge(*streams, key=lambda each: each[0].rank, reverse=True)
+    if before is not None and not any(entry.event == before for _, entry in entries):  # skips to that entry
+        raise UsageError(_UNKNOWN_BEFORE.format(quoted(before)))
     # A doubt is a warning that earlier events may be missing, or "" if there is none.
-    doubts = {history.completeness.doubt_about(event, event.hlc.physical) for events in rows for event in events}
-    entries = [entry for _, entry in sorted(ranked, key=lambda each: each[0], reverse=True)]
-    if before is not None:
-        ids = [entry.event for entry in entries]
-        if before not in ids:
-            raise UsageError(f"`before` must be an event in this row's history, not {quoted(before)}")
-        entries = entries[ids.index(before) + 1 :]
-    page, room = [], PAGE_BYTES
-    for entry in entries[:limit]:
+    page, room, doubts = [], PAGE_BYTES, set()
+    for event, entry in islice(entries, limit):
+        doubts.add(history.completeness.doubt_about(event, event.hlc.physical))
         page.append(_with_large_values(history.tx, entry, doubts))
         room -= changes_size(page[-1].changes)
         if room <= 0:
@@ -57,9 +60,18 @@ def row_history(history: TableHistory, key: Key, before: str | None, limit: int)
         table=history.table.text,
         key=key,
         entries=page,
-        more=len(page) < len(entries),
+        more=next(entries, None) is not None,
         warnings=[*history.completeness.warnings(), *sorted(doubts - {""}), *history.completeness.old_peer_warnings()],
     )
+
+
+def _clock_of(history: TableHistory, rows: Sequence[bytes], event_id: str) -> Hlc:
+    """Return the clock of an event of one of these rows. Raises UsageError if there is none."""
+    with suppress(TypeError, ValueError):  # not hexadecimal
+        for row in rows:
+            if hlc := row_hashes.clock_of(history.tx, history.table.no, row, bytes.fromhex(event_id)):
+                return hlc
+    raise UsageError(_UNKNOWN_BEFORE.format(quoted(event_id)))
 
 
 def _with_large_values(tx: Tx, entry: HistoryEntry, doubts: set[str]) -> HistoryEntry:
@@ -89,41 +101,67 @@ def changes_size(changes: Sequence[CellChange]) -> int:
 
 
 def _entries(
-    history: TableHistory, events: Sequence[Event], names: Mapping[bytes, str], incarnation: int
-) -> Iterator[tuple[Rank, HistoryEntry]]:
-    """Replay one row's events, oldest first, and describe each with the values that it replaced.
+    history: TableHistory, key: bytes, up_to: Hlc, at_once: int, names: Mapping[bytes, str], incarnation: int
+) -> Iterator[tuple[Event, HistoryEntry]]:
+    """Describe one row's events, newest first. They are read `at_once` at a time, and each batch is replayed forwards.
 
     An adopted table can reuse an id. `incarnation` numbers the rows that have had it, from 1.
     """
-    row = RowMerge(None)
-    state, columns = row.state, history.table.columns
-    for event, following in zip_longest(events, events[1:]):
-        cells, time_ms = history.cells(event), event.hlc.physical
-        # `cells` is None for a delete, which replaces every column.
-        shown = [name for name in columns if name in (row.values if cells is None else cells)]
-        replaced = [state.upsert, *map(state.columns.get, columns if cells is None else cells)]
-        # The old values are certain only if no event can be missing since the oldest of them was written.
-        oldest_ms = min(time_of(each or state.tombstone) for each in replaced)
-        is_complete = history.completeness.is_gap_free(oldest_ms, time_ms)
-        entry = HistoryEntry(
-            event=event.event_id.hex(),
-            time_ms=time_ms,
-            site=site_text(event.site),
-            name=names.get(event.site, ""),
-            action="delete" if cells is None else "insert" if _is_insert(history, row, event, cells) else "update",
-            changes=cell_changes(shown, row.values, cells or {}),
-            certain=is_complete and not history.completeness.doubt_about(event, time_ms),
-            incarnation=incarnation,
-        )
-        # A device signs a delete before it inserts a key again, which the user did not ask for.
-        precedes_own_write = following is not None and following.site == event.site and following.columns is not None
-        is_automatic_delete = cells is None and not state.exists and precedes_own_write and entry.certain
-        if not is_automatic_delete:
-            yield event.rank, entry
-        if cells is None:
-            row.delete(event.rank)
-        else:
-            row.upsert(event.rank, cells)
+    following = None
+    for batch in _batches(history.events(key, up_to), at_once):
+        written = {name for event in batch for name in _replaced_columns(history, event)}
+        row = history.row_before(key, batch[-1].rank, written)
+        described = []
+        for event in reversed(batch):
+            entry = _entry(history, row, event, names.get(event.site, ""), incarnation)
+            described.append((event, entry, row.state.exists))
+            history.replay(row, [event])
+        for event, entry, existed in reversed(described):
+            # A device signs a delete before it inserts a key again, which the user did not ask for.
+            precedes_own_write = following and following.site == event.site and following.columns is not None
+            is_automatic_delete = event.columns is None and not existed and precedes_own_write and entry.certain
+            if not is_automatic_delete:
+                yield event, entry
+            following = event
+
+
+def _batches(events: Iterator[Event], most: int) -> Iterator[list[Event]]:
+    """Split events into lists of at most `most` events and about `PAGE_BYTES`."""
+    batch, size = [], 0
+    for event in events:
+        batch.append(event)
+        size += len(event.data)
+        if len(batch) == most or size >= PAGE_BYTES:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch
+
+
+def _replaced_columns(history: TableHistory, event: Event) -> Collection[str]:
+    """Return the columns that an event writes. A delete replaces all of them."""
+    cells = history.cells(event)
+    return history.table.columns if cells is None else cells
+
+
+def _entry(history: TableHistory, row: RowMerge, event: Event, name: str, incarnation: int) -> HistoryEntry:
+    """Describe an event with the values that it replaces in `row`. `name` is that of its author."""
+    state, cells, time_ms = row.state, history.cells(event), event.hlc.physical
+    shown = [column for column in history.table.columns if column in (row.values if cells is None else cells)]
+    replaced = [state.upsert, *map(state.columns.get, _replaced_columns(history, event))]
+    # The old values are certain only if no event can be missing since the oldest of them was written.
+    oldest_ms = min(time_of(each or state.tombstone) for each in replaced)
+    is_complete = history.completeness.is_gap_free(oldest_ms, time_ms)
+    return HistoryEntry(
+        event=event.event_id.hex(),
+        time_ms=time_ms,
+        site=site_text(event.site),
+        name=name,
+        action="delete" if cells is None else "insert" if _is_insert(history, row, event, cells) else "update",
+        changes=cell_changes(shown, row.values, cells or {}),
+        certain=is_complete and not history.completeness.doubt_about(event, time_ms),
+        incarnation=incarnation,
+    )
 
 
 def _is_insert(history: TableHistory, row: RowMerge, event: Event, cells: Mapping[str, Any]) -> bool:

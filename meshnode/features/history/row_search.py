@@ -134,7 +134,7 @@ def _fill_copy(copy: Tx, history: TableHistory, cutoff: Cutoff) -> int:
             continue
         # Replay the row if it has changed since, or if the table lacks events that wait for a large value.
         if cutoff.affects(state) or key_bytes in history.waiting:
-            state, values, certain, _ = history.past(key_bytes, state, history.current(key, state), cutoff)
+            state, values, certain, *_ = history.past(key_bytes, state, history.current(key, state), cutoff)
         elif (row := history.rows.get(key)) is not None:  # unchanged since then
             values = row.columns
         else:

@@ -1,13 +1,16 @@
 """Work out a table's past rows from their merge states and the log.
 
-A cell that has not changed since is taken from the table, so only changed cells depend on retained history.
+A cell that has not changed since is taken from the table, so only changed cells depend on retained history. Events are
+read newest first, and only as far back as the answer needs.
+
 The events of a row that waits for content are part of its history, so the states here include them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from heapq import merge
+from itertools import takewhile
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
@@ -16,12 +19,13 @@ from meshnode.api.views.common import Key, Values, parse_table
 from meshnode.codec import cbor
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.history.completeness import Completeness
+from meshnode.features.history.transactions import LoggedTransaction
 from meshnode.features.tables.keys import named_key, stored_key
-from meshnode.merge.rows import RowState, merge_events
+from meshnode.merge.rows import RowMerge, RowState, merge_events
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
 from meshnode.model.formatting import key_text
-from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.model.hlc import LAST, Hlc, Rank, hlc_of_rank
 from meshnode.model.membership import Membership
 from meshnode.model.origin_keys import is_forged
 from meshnode.model.tokens import without_internal
@@ -31,6 +35,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries, row_states, skipped_versions, token_keys, whole_files
 from meshnode.store.tables.whole_rows import WholeRows
 
+_RECENT_EVENTS: Final = 10_000  # with more events after a cutoff, a scan of the rows' states is likely to be quicker
 _SKIPPED: Final = (
     "history may be incomplete: the application wrote a row again before the node had seen its version of that time"
 )
@@ -54,7 +59,7 @@ class Cutoff(NamedTuple):
 
     def affects(self, state: RowState) -> bool:
         """Return whether a row would be in another state without these events."""
-        return any(map(self.excludes, _ranks(state)))
+        return any(map(self.excludes, state.ranks()))
 
 
 class PastRow(NamedTuple):
@@ -63,12 +68,19 @@ class PastRow(NamedTuple):
     state: RowState
     values: Values  # of the written cells
     certain: bool  # no missing event can make a difference
-    events: list[tuple[int, Event]]  # all of the row's events, with their log positions
+    key_bytes: bytes
+    undone_winners: dict[Rank, Event]  # the excluded events that the current row consists of
+    last_position: int  # in the log, of the events that were examined
 
 
 def time_of(rank: Rank | None) -> int:
     """Return the time of an event, or -1 for none."""
     return -1 if rank is None else hlc_of_rank(rank).physical
+
+
+def is_settled(row: RowMerge, rank: Rank, columns: Collection[str]) -> bool:
+    """Return whether no event below `rank` can change these columns of a row that is being merged newest first."""
+    return rank <= (row.state.tombstone or b"") or all(row.state.columns.get(name, b"") >= rank for name in columns)
 
 
 def checked_time(name: str, value: int | None) -> int:
@@ -107,6 +119,13 @@ class TableHistory:
         waiting = ((key, self.state(key)) for key in sorted(self.waiting) if key > after)
         return merge(stored, waiting, key=itemgetter(0))
 
+    def states_changed_after(self, at_ms: int, after: bytes) -> Iterator[tuple[bytes, RowState]]:
+        """Yield `states`, leaving out the rows that are known not to have been written after a time."""
+        keys = None
+        if self.completeness.is_gap_free(at_ms, at_ms):  # otherwise a row may have a later write that the log lacks
+            keys = event_log.rows_written_after(self.tx, self.table.no, at_ms, _RECENT_EVENTS)
+        return self.states(after) if keys is None else ((key, self.state(key)) for key in sorted(keys) if key > after)
+
     def key_columns(self, key: Key) -> Values:
         """Convert a key as typed tables take it. Raises UsageError."""
         return named_key(self.table, stored_key(self.table.text, key))
@@ -137,20 +156,49 @@ class TableHistory:
     def state(self, key: bytes) -> RowState:
         """Return a row's merge state, with its waiting events."""
         ranks = self._waiting_ranks(key)
-        waiting = (
-            [(event.rank, self.cells(event)) for _, event in self.events(key) if event.rank in ranks] if ranks else []
-        )
+        recent = self.events_from(key, min(ranks)) if ranks else ()
+        waiting = ((event.rank, self.cells(event)) for event in recent if event.rank in ranks)
         return merge_events(row_states.get(self.tx, self.table.no, key), waiting).state
 
     def _waiting_ranks(self, key: bytes) -> set[Rank]:
         """Return the ranks of a row's events that are logged but not merged, because a large value has not arrived."""
         return set(waiting_rows.ranks(self.tx, self.table.no, key)) if key in self.waiting else set()
 
-    def events(self, key: bytes) -> list[tuple[int, Event]]:
-        """Return a row's events with their positions, oldest first, without the revoked and forged ones."""
-        found = event_log.of_row(self.tx, self.table.no, key)
+    def events(self, key: bytes, up_to: Hlc = LAST) -> Iterator[Event]:
+        """Yield a row's events up to a clock, newest first, without the revoked and forged ones."""
+        return (event for _, event in self._logged(key, up_to))
+
+    def events_from(self, key: bytes, oldest: Rank, up_to: Hlc = LAST) -> Iterator[Event]:
+        """Yield `events` down to a rank, inclusive."""
+        return takewhile(lambda event: event.rank >= oldest, self.events(key, up_to))
+
+    def events_in(self, key: bytes, transaction: LoggedTransaction) -> list[Event]:
+        """Return a row's events that belong to a transaction, oldest first."""
+        during = takewhile(lambda event: event.hlc >= transaction.start, self.events(key, transaction.end))
+        return list(filter(transaction.includes, during))[::-1]
+
+    def _logged(self, key: bytes, up_to: Hlc = LAST) -> Iterator[tuple[int, Event]]:
+        found = event_log.newest_of_row(self.tx, self.table.no, key, up_to=up_to)
         judge = self.membership.judge
-        return [(at, event) for at, event in found if judge(event.site, event.hlc) is None and not is_forged(event)]
+        return ((at, event) for at, event in found if judge(event.site, event.hlc) is None and not is_forged(event))
+
+    def row_before(self, key: bytes, rank: Rank, columns: Collection[str]) -> RowMerge:
+        """Return a row as it was just before an event. Only these columns are certain to be filled in."""
+        row = RowMerge(None)
+        for event in (each for each in self.events(key, hlc_of_rank(rank)) if each.rank < rank):
+            self.replay(row, [event])
+            if is_settled(row, event.rank, columns):
+                break
+        return row
+
+    def replay(self, row: RowMerge, events: Iterable[Event]) -> RowMerge:
+        """Merge events into a row, in any order, and return the row."""
+        for event in events:
+            if (cells := self.cells(event)) is None:
+                row.delete(event.rank)
+            else:
+                row.upsert(event.rank, cells)
+        return row
 
     def cells(self, event: Event) -> Mapping[str, Any] | None:
         """Return the values that an event writes, under the columns' current names, or None for a delete.
@@ -168,18 +216,34 @@ class TableHistory:
 
     def past(self, key: bytes, state: RowState, current: Values, cutoff: Cutoff) -> PastRow:
         """Replay a row without the events that the cutoff excludes, and judge whether the result is certain."""
-        events = self.events(key)
-        kept = [(event.rank, self.cells(event)) for _, event in events if not cutoff.excludes(event.rank)]
         unchanged = {name: rank for name, rank in state.columns.items() if not cutoff.excludes(rank)}
         # The events of unchanged cells may have been evicted, so the current row stands in for them.
         # Each item is a rank with the cells that it wrote, or with None for a delete.
         known: list[tuple[Rank | None, Mapping[str, Any] | None]] = [(state.tombstone, None), (state.upsert, {})]
         known += [(rank, {name: current[name]}) for name, rank in unchanged.items() if name in current]
-        past = merge_events(None, [(rank, cells) for rank, cells in known if rank and not cutoff.excludes(rank)] + kept)
-        values = large_values.load_available(self.tx, past.values)
+        past = merge_events(None, [(rank, cells) for rank, cells in known if rank and not cutoff.excludes(rank)])
+        if cutoff.excludes(state.tombstone):  # it cleared every column that was not written again
+            changed = self.table.columns.keys() - unchanged.keys()
+        else:
+            changed = (state.columns.keys() & self.table.columns.keys()) - unchanged.keys()
+        needed = changed | ((unchanged.keys() & self.table.columns.keys()) - current.keys())
 
-        undone = [event for _, event in events if cutoff.excludes(event.rank)]
-        first_undone_ms = undone[0].hlc.physical if undone else 0
+        to_undo = set(filter(cutoff.excludes, state.ranks()))
+        undone_winners, doubts = {}, self._skipped_version_doubts(key, cutoff)
+        first_undone_ms = last_position = 0
+        for position, event in self._logged(key):
+            rank, last_position = event.rank, max(last_position, position)
+            if cutoff.excludes(rank):
+                first_undone_ms = event.hlc.physical
+                doubts.update(filter(None, [self.completeness.doubt_about(event, cutoff.at_ms)]))
+                if rank in to_undo:
+                    undone_winners[rank] = event
+                continue
+            self.replay(past, [event])
+            # Above the cutoff, another site's event may be followed by more excluded ones.
+            if not cutoff._replace(site=None).excludes(rank) and is_settled(past, rank, needed):
+                break
+        values = large_values.load_available(self.tx, past.values)
 
         def is_last_before_cutoff(rank: Rank | None) -> bool:
             """Return whether no missing event can lie between this write and the time that the row is replayed to.
@@ -189,15 +253,9 @@ class TableHistory:
             """
             return self.completeness.is_last_write(time_of(rank or past.state.tombstone), cutoff.at_ms, first_undone_ms)
 
-        if cutoff.excludes(state.tombstone):  # it cleared every column that was not written again
-            changed = self.table.columns.keys() - unchanged.keys()
-        else:
-            changed = (state.columns.keys() & self.table.columns.keys()) - unchanged.keys()
-        doubts = self._doubts_about(key, undone, cutoff)
-        logged = {event.rank for event in undone}
         certain = (
             # The winners that are being undone are still in the log.
-            all(rank in logged for rank in _ranks(state) if cutoff.excludes(rank))
+            undone_winners.keys() == to_undo
             and not doubts
             # No missing event can have created or deleted the row, or written a changed cell, before the cutoff.
             and (bool(unchanged) or is_last_before_cutoff(past.state.upsert))
@@ -211,17 +269,16 @@ class TableHistory:
             self._doubts.add("this device lacks the content of an earlier large value")
         elif not certain:
             self._doubts.update(doubts or self.completeness.warnings(cutoff.at_ms))
-        return PastRow(past.state, values, certain, events)
+        return PastRow(past.state, values, certain, key, undone_winners, last_position)
 
-    def _doubts_about(self, key: bytes, undone: list[Event], cutoff: Cutoff) -> set[str]:
-        """Return the reasons why a row's version at the cutoff may never have reached the log."""
-        doubts = {self.completeness.doubt_about(event, cutoff.at_ms) for event in undone} - {""}
+    def _skipped_version_doubts(self, key: bytes, cutoff: Cutoff) -> set[str]:
+        """Return a warning if a row's version at the cutoff may never have reached the log."""
         # The node can miss a version that the application overwrote quickly. That matters only when going back to a
         # time: going back to just before an event (`first`) always leads to a logged version.
         may_be_skipped = self._has_skipped_versions and cutoff.first is None
         if may_be_skipped and skipped_versions.includes(self.tx, (self.table.no, key), cutoff.at_ms):
-            doubts.add(_SKIPPED)
-        return doubts
+            return {_SKIPPED}
+        return set()
 
     def warnings(self, at_ms: int) -> list[str]:
         """Say why the past rows read so far, of this time, may be wrong."""
@@ -233,8 +290,3 @@ class TableHistory:
         if not self.table.has_token or cutoff.site is not None:
             return False
         return token_keys.born_ms(queries.key_of(key)[self.table.key[-1].name]) > cutoff.at_ms
-
-
-def _ranks(state: RowState) -> set[Rank | None]:
-    """Return the ranks of a row's last delete and winning writes, with None for one that it lacks."""
-    return {state.tombstone, state.upsert, *state.columns.values()}

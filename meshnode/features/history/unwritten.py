@@ -66,7 +66,7 @@ class UnwrittenCells:
         defaulted = cells.keys() - past.values.keys() - self.renamed(past.values).keys()
         if not (defaulted and self._file_columns):
             return False
-        for _, event in past.events:
+        for event in self._history.events(past.key_bytes):
             written = self._history.cells(event) or {}
             differs = any(not same_value(written[name], cells[name]) for name in defaulted & written.keys())
             # A period is a device's time on one schema version. The writes that it starts with are the migration's.

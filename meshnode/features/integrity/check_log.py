@@ -67,7 +67,7 @@ def check_log(tx: Tx, findings: Findings, key_of: KeyLookup, applied: RowEvents)
         event, fault = _check_labels(row, opened) if isinstance(opened, Event) else check_log_row(row, mesh_id, key_of)
         if state == event_log.APPLIED and (readable := event or _parse_unverified(row.data)):
             applied.add(table_no, readable.key_bytes, position)
-        if event and not fault and not row_hashes.has(tx, row_hashes.entry(position, table_no, event.key_bytes)):
+        if event and not fault and not row_hashes.has(tx, row_hashes.entry(position, table_no, event.key_bytes, hlc)):
             fault = _UNINDEXED
         # Events from before a clock recovery may be ahead of the clock, which was set back on purpose.
         if event is not None and position >= rewound_at:

@@ -4,12 +4,21 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import groupby
+from operator import itemgetter
 from typing import Any, Final, NamedTuple, NoReturn, TypeAlias
 
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.model.blobs import REFERENCE_SUFFIX
-from meshnode.model.event import ANCESTRY_CELL, Event, ancestry_untrusted, parse_event_untrusted, split_event_untrusted
+from meshnode.model.event import (
+    ANCESTRY_CELL,
+    Event,
+    ancestry_untrusted,
+    key_bytes_untrusted,
+    parse_event_untrusted,
+    split_event_untrusted,
+)
 from meshnode.model.hlc import LAST, RANK_BYTES, ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.store.blobs import references
 from meshnode.store.log import changes, event_counts
@@ -68,7 +77,8 @@ def append(tx: Tx, events: Sequence[NewEvent]) -> None:
     """Append a batch of applied or held events."""
     bulk.insert(tx, "INSERT INTO meshnode_log", [_row(*each) for each in events])
     event_counts.add(tx, [each[:3] for each in events])
-    row_hashes.add(tx, [row_hashes.entry(at, table_no, event.key_bytes) for at, _, table_no, _, event in events])
+    entries = [row_hashes.entry(at, table_no, event.key_bytes, event.hlc) for at, _, table_no, _, event in events]
+    row_hashes.add(tx, entries)
     for position, site_no, table_no, _, event in events:
         if event.referring:
             references.add(tx, position, site_no, table_no, event)
@@ -100,6 +110,35 @@ def of_row(tx: Tx, table_no: int, key_bytes: bytes, *, annotations: bool = False
     return sorted(wanted, key=lambda each: each[1].rank)
 
 
+def newest_of_row(
+    tx: Tx, table_no: int, key_bytes: bytes, *, up_to: Hlc = LAST, annotations: bool = False
+) -> Iterator[tuple[int, Event]]:
+    """Yield the events of `of_row` up to a clock, highest rank first. Each is read only when it is reached."""
+    for _, same_clock in groupby(row_hashes.newest_first(tx, table_no, key_bytes, up_to), itemgetter(0)):
+        found = ((at, parse(data)) for _, at in same_clock if (data := _read_of_table(tx, table_no, at)) is not None)
+        for position, event in sorted(found, key=lambda each: each[1].rank, reverse=True):
+            if event.key_bytes == key_bytes and (annotations or not event.is_annotation):
+                yield position, event
+
+
+def _read_of_table(tx: Tx, table_no: int, position: int) -> bytes | None:
+    sql = "SELECT CAST(event AS BLOB) FROM meshnode_log WHERE position = ? AND table_no = ?"
+    row = tx.execute(sql, (position, table_no)).fetchone()
+    return None if row is None else unpack(bytes(row[0]))
+
+
+def rows_written_after(tx: Tx, table_no: int, after_ms: int, most: int) -> set[bytes] | None:
+    """Return the keys of a table's events that are dated after a time, or None if there are over `most` such events."""
+    found = tx.execute(
+        "SELECT position FROM meshnode_sites CROSS JOIN meshnode_log INDEXED BY meshnode_log_clock ON site_no = no"
+        " WHERE physical > ? AND table_no = ? LIMIT ?",
+        (to_sql(min(after_ms, LAST.physical)), table_no, most + 1),
+    ).fetchall()
+    if len(found) > most:
+        return None
+    return {key_bytes_untrusted(data) for (position,) in found if (data := read_at(tx, position))}
+
+
 def of_site_from(tx: Tx, site_no: int, first: int) -> list[tuple[int, int, Event]]:
     """Return the position, table number and event of each of a site's events, from a position near the log's end on."""
     sql = "SELECT position, table_no, event FROM meshnode_log NOT INDEXED WHERE position >= ? AND site_no = ?"
@@ -109,12 +148,13 @@ def of_site_from(tx: Tx, site_no: int, first: int) -> list[tuple[int, int, Event
 
 def later_of_row(tx: Tx, table_no: int, key_bytes: bytes, rank: Rank, before: int) -> Iterator[tuple[int, Event]]:
     """Yield the position and event of a row's events that rank above `rank` but precede a log position."""
-    from_ms = to_sql(hlc_of_rank(rank).physical)
-    # Candidates are found by a hash of the key and by physical time, so both need an exact check.
-    for position, data in row_hashes.candidates_within(tx, table_no, key_bytes, from_ms, before):
-        event = parse(data)
-        if event.key_bytes == key_bytes and event.rank > rank:
-            yield position, event
+    for hlc, position in row_hashes.newest_first(tx, table_no, key_bytes, LAST):
+        if hlc < hlc_of_rank(rank):
+            return
+        if position < before and (data := _read_of_table(tx, table_no, position)) is not None:
+            event = parse(data)
+            if event.key_bytes == key_bytes and event.rank > rank:  # the index has only hashes and clocks
+                yield position, event
 
 
 def find(tx: Tx, site_no: int, hlc: Hlc, event_id: bytes) -> list[tuple[int, bytes]]:
@@ -353,7 +393,7 @@ def restore_columns(tx: Tx, position: int, site_no: int, table_no: int, event: E
         " WHERE position = ?",
         (site_no, *map(to_sql, event.hlc), id_prefix(event.event_id), table_no, position),
     )
-    row_hashes.add(tx, [row_hashes.entry(position, table_no, event.key_bytes)])
+    row_hashes.repair(tx, row_hashes.entry(position, table_no, event.key_bytes, event.hlc))
 
 
 def scan(tx: Tx, table_no: int, state: int, after: int, limit: int) -> Iterator[tuple[int, bytes | None]]:

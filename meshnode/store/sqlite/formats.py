@@ -693,6 +693,23 @@ _FORMAT_13 = """
 ALTER TABLE meshnode_invites ADD COLUMN role TEXT NOT NULL DEFAULT 'member';
 """
 
+_FORMAT_14 = """
+-- A row's entries are ordered by clock, so that its history can be read newest first (row_hashes.py).
+CREATE TEMP TABLE meshnode_indexed AS SELECT range_no, row_hash, physical, logical, position
+    FROM meshnode_log_rows CROSS JOIN meshnode_log USING (position);
+DROP TABLE meshnode_log_rows;
+CREATE TABLE meshnode_log_rows (
+    range_no INTEGER NOT NULL,
+    row_hash INTEGER NOT NULL,
+    physical NOT NULL,
+    logical NOT NULL,
+    position INTEGER NOT NULL,
+    PRIMARY KEY (range_no, row_hash, physical, logical, position)
+) WITHOUT ROWID;
+INSERT OR IGNORE INTO meshnode_log_rows SELECT * FROM temp.meshnode_indexed;
+DROP TABLE temp.meshnode_indexed;
+"""
+
 MIGRATIONS: Final = (
     _FORMAT_1,
     _FORMAT_2,
@@ -707,4 +724,5 @@ MIGRATIONS: Final = (
     _FORMAT_11,
     _FORMAT_12,
     _FORMAT_13,
+    _FORMAT_14,
 )
