@@ -110,6 +110,7 @@ if TYPE_CHECKING:
         StagedView,
         SyncRequest,
         SyncStateView,
+        SyncStatus,
     )
     from meshnode.api.views.schema import MismatchView, RemovedTableView
     from meshnode.api.views.settings import BeforeAfter, ConfigReceipt, ConfigView, ReloadView, SettingView
@@ -156,6 +157,8 @@ if TYPE_CHECKING:
     from meshnode.node.blocking_attached import BlockingAttached
     from meshnode.node.blocking_table import BlockingTable
     from meshnode.node.callbacks import CallQueue, Subscription
+    from meshnode.node.database.blocking import BlockingDatabase
+    from meshnode.node.database.database import Database
     from meshnode.node.node import Node
     from meshnode.node.open_options import Settings
     from meshnode.node.threaded import BlockingIterator
@@ -178,6 +181,7 @@ __all__ = [
     "BehindView",
     "BlobsView",
     "BlockingAttached",
+    "BlockingDatabase",
     "BlockingIterator",
     "BlockingNode",
     "BlockingTable",
@@ -212,6 +216,7 @@ __all__ = [
     "ConflictReceipt",
     "ConflictView",
     "DamagedError",
+    "Database",
     "DialView",
     "DifferenceView",
     "DiscoverView",
@@ -293,6 +298,7 @@ __all__ = [
     "SuspectView",
     "SyncRequest",
     "SyncStateView",
+    "SyncStatus",
     "Table",
     "TableClass",
     "TableDetails",
@@ -363,6 +369,8 @@ _MODULES = {
     "api.views.clock": "ClockRepair ClockStatus",
     "api.views.members": "LeaveView MemberView RecordView",
     "api.views.metrics": "MetricView Sample",
+    "node.database.blocking": "BlockingDatabase",
+    "node.database.database": "Database",
     "node.node": "Node",
     "node.open_options": "Settings",
     "api.views.pairing": "CandidateView InviteView InvitedView JoinStatus JoinView NearbyView OpenInviteView",
@@ -370,7 +378,7 @@ _MODULES = {
     "features.tables.table": "Table",
     "node.threaded": "BlockingIterator",
     "features.tables.transaction": "Transaction WritableTable",
-    "api.views.replication": "AskedView FrontierView RequestView StagedView SyncRequest SyncStateView",
+    "api.views.replication": "AskedView FrontierView RequestView StagedView SyncRequest SyncStateView SyncStatus",
     "api.views.reconcile": "ComparedEvent ComparedRowView ComparedTableView VerifyProgress VerifyReport",
     "api.views.schema": "MismatchView RemovedTableView",
     "features.tables.where": "Where",

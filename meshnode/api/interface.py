@@ -66,7 +66,7 @@ from meshnode.api.views.pairing import (
     OpenInviteView,
 )
 from meshnode.api.views.reconcile import VerifyProgress, VerifyReport
-from meshnode.api.views.replication import FrontierView, SyncRequest, SyncStateView
+from meshnode.api.views.replication import FrontierView, SyncRequest, SyncStateView, SyncStatus
 from meshnode.api.views.schema import RemovedTableView
 from meshnode.api.views.settings import ConfigReceipt, ConfigView, PolicyName, PolicyValue, ReloadView
 from meshnode.api.views.table_files import ExportChunk, ImportOptions, TableExport, TableImport
@@ -130,6 +130,10 @@ class Operations:
     @operation("status", reads=True)
     async def status(self) -> Status:
         """Return the node's identity, network state and summary counts."""
+
+    @operation("status", reads=True)
+    def follow_status(self) -> AsyncIterator[SyncStatus]:
+        """Yield the state of sync in brief, for an indicator: now and whenever it changes, until the node closes."""
 
     @operation("status", reads=True)
     async def metrics(self) -> list[MetricView]:
@@ -239,6 +243,16 @@ class Operations:
 
         `add_table` brings it back and fetches the changes made meanwhile. Raises RegistrationError for an adopted
         table.
+        """
+
+    @operation("app_queries", raises=(NotFoundError, RegistrationError))
+    async def set_indexes(
+        self, table: str, *, indexes: Sequence[Sequence[str]] | None = None, search: Sequence[str] | None = None
+    ) -> None:
+        """Declare a table's indexes on this device. Each argument replaces its earlier declaration, unless omitted.
+
+        `indexes` has the columns of each index. `search` has those of a full-text index, which queries read as the FTS5
+        table `NAME_search`. Raises RegistrationError for an adopted table.
         """
 
     @operation("tables", raises=(NotFoundError,))
@@ -425,6 +439,15 @@ class Operations:
         """Run one SELECT on the tables of this device, with `params` as the values of its `?` placeholders.
 
         Raises UsageError for any other statement, after `timeout_s` seconds, and beyond 100,000 rows or 64 MiB.
+        """
+
+    @operation("app_queries", waits=True)
+    def follow_query(
+        self, sql: str, params: Sequence[Value] = (), *, timeout_s: float = QUERY_S
+    ) -> AsyncIterator[QueryResult]:
+        """Run a live query: yield the result of `run_query` now and whenever it changes, until the node closes.
+
+        Writes in quick succession produce one result. `timeout_s` limits each run.
         """
 
     @operation("history_queries", raises=(NotFoundError, BusyError), waits=True)
@@ -896,7 +919,11 @@ class Operations:
 
     @operation("apps", raises=_WRITING)
     async def write_schema(self, schema: str, writes: Sequence[RowWrite]) -> WrittenView:
-        """Write a batch of rows to one schema atomically. Raises UsageError if the batch is too large."""
+        """Write up to 10,000 rows to any tables of one schema, such as `main`, in one transaction.
+
+        For example, `writes` may be `[{"table": "entries", "intent": "put", "key": {"id": "e1"}, "columns": {"memo":
+        "Rent"}}, {"table": "drafts", "intent": "delete", "key": {"id": "d1"}}]`. If one write fails, none is made.
+        """
 
 
 OPERATIONS: Final = declared_in(Operations)

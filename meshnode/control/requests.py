@@ -35,7 +35,6 @@ _FIELD_TYPES: Final[Mapping[str, Any]] = {
 
 # The published /v1 schemas depart from the signatures in these places. A new operation needs no entry.
 _FIELD_NAMES: Final = {"invite_id": "id", "conflict_id": "id"}
-_REQUIRED: Final = {"invite": "ttl_ms", "nearby_open": "ttl_ms", "leave": "timeout_s"}
 _STRUCT_NAMES: Final = {
     **dict.fromkeys(["get", "explain", "remove"], "RowKey"),
     **dict.fromkeys(["compact", "digest"], "SomeTable"),
@@ -69,8 +68,7 @@ def request_struct(operation: Operation) -> type[Arguments]:
     for name, parameter in inspect.signature(operation.declaration).parameters.items():
         if name == "self" or any(get_origin(part) is Callable for part in get_args(hints[name])):
             continue
-        # The published /v1 schemas require a few arguments that have a default in Python.
-        required = parameter.default is parameter.empty or _REQUIRED.get(operation.name) == name
+        required = parameter.default is parameter.empty
         # In JSON, a row's key always names its columns.
         replacement = Values if (name, hints[name]) == ("key", Any) else _FIELD_TYPES.get(name)
         kind: Any = replacement or _json_type(hints[name])

@@ -13,14 +13,16 @@ from meshnode.api.views.common import (
     NoticeView,
 )
 from meshnode.api.views.conflicts import ConflictView
+from meshnode.api.views.replication import SyncStatus
 from meshnode.errors import ClosedError
 from meshnode.home.directory import Home
 from meshnode.home.lock import LOCK_WAIT_S
 from meshnode.node.blocking_queries import BlockingTables
-from meshnode.node.callbacks import Deliver, Subscription
+from meshnode.node.callbacks import Deliver, ErrorCallback, Subscription
+from meshnode.node.database.blocking import BlockingDatabase
 from meshnode.node.node import Node
 from meshnode.node.open_options import Settings
-from meshnode.node.threaded import BlockingIterator, ErrorCallback, blocking, blocking_stream
+from meshnode.node.threaded import BlockingIterator, blocking, blocking_stream
 from meshnode.runtime.storage import Storage
 from meshnode.util.loop_thread import LoopThread
 
@@ -114,6 +116,18 @@ class BlockingNode(BlockingTables[Node]):
         since = self.beginning(since)
         return self.subscribe(lambda node: node.changes(since=since, table=table), callback, failed)
 
+    def database(
+        self, file: str | os.PathLike[str], *, profile: str | os.PathLike[str] | None = None
+    ) -> BlockingDatabase:
+        """Create or adopt the application's own SQLite file, as `Node.database` does."""
+        return BlockingDatabase(self, self.run(lambda node: node.database(file, profile=profile)))
+
+    def on_status(
+        self, callback: Callable[[SyncStatus], object], *, failed: ErrorCallback | None = None
+    ) -> Subscription[SyncStatus]:
+        """Call `callback` with the state of sync, now and whenever it changes."""
+        return self.subscribe(lambda node: node.follow_status(), callback, failed)
+
     def on_notices(
         self, callback: Callable[[NoticeView], object], *, kind: str | None = None, failed: ErrorCallback | None = None
     ) -> Subscription[NoticeView]:
@@ -166,6 +180,8 @@ class BlockingNode(BlockingTables[Node]):
     fetch_attachment = blocking_stream(Node.fetch_attachment)
     find_rows = blocking_stream(Node.find_rows)
     follow_notices = blocking_stream(Node.follow_notices)
+    follow_query = blocking_stream(Node.follow_query)
+    follow_status = blocking_stream(Node.follow_status)
     forget = blocking(Node.forget)
     frontier = blocking(Node.frontier)
     get = blocking(Node.get)
@@ -210,6 +226,7 @@ class BlockingNode(BlockingTables[Node]):
     rows = blocking(Node.rows)
     run_query = blocking(Node.run_query)
     set_config = blocking(Node.set_config)
+    set_indexes = blocking(Node.set_indexes)
     set_online = blocking(Node.set_online)
     set_policy = blocking(Node.set_policy)
     set_role = blocking(Node.set_role)

@@ -1,16 +1,19 @@
-"""Delivering a blocking node's callbacks, one at a time, on a thread that the application chooses."""
+"""Delivering a node's callbacks, one at a time, on a thread that the application chooses."""
 
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 import queue
+import sys
 from collections.abc import AsyncIterator, Callable
-from concurrent.futures import Executor
+from concurrent.futures import Executor, Future
 from contextlib import suppress
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any, Final, Generic, TypeAlias, TypeVar
 
-from meshnode.errors import MeshError
+from meshnode.errors import MeshError, UsageError
+from meshnode.model.formatting import quoted
 from meshnode.util.log_events import LogEvent, log_event
 
 T = TypeVar("T")
@@ -20,6 +23,10 @@ logger = logging.getLogger("meshnode.callbacks")
 Call: TypeAlias = Callable[[], object]
 Deliver: TypeAlias = Callable[[Call], object] | Executor
 """Schedules callbacks on the application's thread: an executor, or a function such as `CallQueue.put`."""
+ErrorCallback: TypeAlias = Callable[[MeshError], object]
+"""Called with the error that ended a subscription."""
+
+_RUNNING: Final[set[asyncio.Task[None]]] = set()  # an event loop holds only weak references to its tasks
 
 
 class CallQueue:
@@ -48,16 +55,25 @@ class CallQueue:
 
 
 class Subscription(Generic[T]):
-    """A registered callback. The next item is fetched only after it returns, so a slow one builds no backlog."""
+    """A registered callback. The next item is fetched only after it returns, so a slow one builds no backlog.
+
+    A callback that raises stays registered. Its exception is logged, or printed if the program has not set up logging.
+    """
 
     def __init__(
-        self, deliver: Callable[[Call], object], callback: Callable[[T], object], failed: Callable[[MeshError], object]
+        self, deliver: Callable[[Call], object], callback: Callable[[T], object], failed: ErrorCallback | None
     ) -> None:
+        if not callable(callback):
+            raise UsageError(
+                f"the callback must be callable, not {quoted(str(callback))}; check the order of the arguments"
+            )
+        if inspect.iscoroutinefunction(callback):
+            raise UsageError("the callback must not be `async`, because nothing would await it; use `async for`")
         self.error: MeshError | None = None
         """The error that ended the subscription, such as a missing table, or None."""
         self._deliver = deliver
         self._callback = callback
-        self._failed = failed
+        self._failed = failed or (lambda error: _report(error, f"a subscription ended: {error}"))
         self._cancelled = False
         self._task: asyncio.Task[Any] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -82,17 +98,19 @@ class Subscription(Generic[T]):
         except MeshError as error:
             self.error = error
             await self._dispatch(self._loop, lambda error=error: self._failed(error))  # type: ignore[misc]
-        except Exception:
-            log_event(logger, logging.ERROR, LogEvent.FAULT, work="a subscription", trace=True)
+        except Exception as error:  # as from a `misfit` handler
+            _report(error, "a subscription")
         finally:
             with suppress(AttributeError):  # only generators have `aclose`
                 await items.aclose()  # type: ignore[attr-defined]
 
     async def _dispatch(self, loop: asyncio.AbstractEventLoop, call: Callable[[], object]) -> None:
         """Run a call on the application's thread, and wait until it has returned."""
-        done = asyncio.Event()
+        done, started = asyncio.Event(), False
 
         def run() -> None:
+            nonlocal started
+            started = True
             try:
                 if not self._cancelled:
                     call()
@@ -102,26 +120,51 @@ class Subscription(Generic[T]):
 
         try:
             self._deliver(run)
-        except Exception:  # the GUI has exited or the executor was shut down
-            log_event(logger, logging.WARNING, LogEvent.FAULT, work="delivering a callback", trace=True)
-            self._cancelled = True
-            return
+        except Exception as error:
+            if not started:  # the GUI has exited or the executor was shut down
+                log_event(logger, logging.WARNING, LogEvent.FAULT, work="delivering a callback", trace=True)
+                self._cancelled = True
+                return
+            _report(error, "an application callback")  # `deliver` has run it at once
         await done.wait()
 
 
 def make_dispatcher(deliver: Deliver) -> Callable[[Call], object]:
-    """Return `deliver` as a function. Exceptions that an executor would swallow are logged."""
-    if not isinstance(deliver, Executor):
-        return deliver
-    return lambda call: deliver.submit(_logged, call)
+    """Return `deliver` as a function. An exception that would stay unseen in a future is reported."""
+    schedule = deliver.submit if isinstance(deliver, Executor) else deliver
+
+    def dispatch(call: Call) -> None:
+        if isinstance(future := schedule(call), Future):
+            future.add_done_callback(_report_failed)
+
+    return dispatch
 
 
-def log_failure(error: MeshError) -> None:
-    log_event(logger, logging.ERROR, LogEvent.FAULT, work=f"a subscription ended: {error}")
+def subscribe_on_loop(
+    items: AsyncIterator[T], callback: Callable[[T], object], failed: ErrorCallback | None
+) -> Subscription[T]:
+    """Call `callback` for each item, on the running event loop."""
+    subscription = Subscription(lambda call: call(), callback, failed)
+    task = asyncio.create_task(subscription.run(items), name="meshnode-subscription")
+    _RUNNING.add(task)
+    task.add_done_callback(_RUNNING.discard)
+    return subscription
 
 
-def _logged(call: Call) -> None:
-    try:
-        call()
-    except Exception:
-        log_event(logger, logging.ERROR, LogEvent.FAULT, work="an application callback", trace=True)
+def _report_failed(future: Future[object]) -> None:
+    if not future.cancelled() and (error := future.exception()) is not None:
+        _report(error, "an application callback")
+
+
+def _report(error: BaseException, work: str) -> None:
+    """Log an error or, if no handler would get it, treat it as an uncaught exception, which Python prints."""
+    log_event(logger, logging.ERROR, LogEvent.FAULT, work=work, trace=error)
+    if not (logger.isEnabledFor(logging.ERROR) and _has_handler(logger)):
+        sys.excepthook(type(error), error, error.__traceback__)
+
+
+def _has_handler(source: logging.Logger) -> bool:
+    """Do what `Logger.hasHandlers` does, without counting the package's `NullHandler`."""
+    if not all(isinstance(handler, logging.NullHandler) for handler in source.handlers):
+        return True
+    return source.propagate and source.parent is not None and _has_handler(source.parent)

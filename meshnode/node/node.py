@@ -6,7 +6,7 @@ import asyncio
 import gc
 import os
 import platform
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from types import TracebackType
@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from meshnode.api.operation import Operation
 from meshnode.api.views.backup import BackupView, Progress
 from meshnode.api.views.common import IDENTITY_CHOICE_HINT, CheckReport
+from meshnode.api.views.replication import SyncStatus
 from meshnode.engine.core import ancestry_periods
 from meshnode.engine.core.publish_guard import may_publish
 from meshnode.errors import CloseCode, ClosedError, UsageError
@@ -39,6 +40,7 @@ from meshnode.home.lock import EMBEDDED, LOCK_WAIT_S, HomeLock, acquire_lock, ho
 from meshnode.home.move_marker import check_not_moved
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.model.site import SiteKey
+from meshnode.node.callbacks import ErrorCallback, Subscription, subscribe_on_loop
 from meshnode.node.control_socket import serve_control
 from meshnode.node.local import LocalNode, open_storage
 from meshnode.node.open_options import OpenOptions, Settings, use_database
@@ -51,6 +53,7 @@ from meshnode.util.tasks import cancel_and_wait, run_in_thread_shielded
 
 if TYPE_CHECKING:
     from meshnode.features.folder.service import FolderSync
+    from meshnode.node.database.database import Database
 
 
 class Node(LocalNode):
@@ -177,6 +180,29 @@ class Node(LocalNode):
                 await self._connect()
             elif not online:
                 await self._disconnect()
+        self.storage.changed.notify()  # wakes the subscribers to the status
+
+    async def database(
+        self, file: str | os.PathLike[str], *, profile: str | os.PathLike[str] | None = None
+    ) -> Database:
+        """Create or adopt the application's own SQLite file, and return a handle to it. Call this at every start.
+
+        The application creates the tables, and all of them sync. `profile` is as for `adopt_file`, which has the other
+        options. It is applied when it differs from the last one that this device passed, so that an older version of
+        the application does not undo a newer one's.
+        """
+        self.refuse_ended()
+        await self._services.load("files")
+        from meshnode.node.database.database import open_own_database  # loads adoption
+
+        return await open_own_database(self, self._services.adoption, path_of(file, "file").absolute(), profile)
+
+    def on_status(
+        self, callback: Callable[[SyncStatus], object], *, failed: ErrorCallback | None = None
+    ) -> Subscription[SyncStatus]:
+        """Call `callback` on the event loop with the state of sync, now and whenever it changes."""
+        self.refuse_ended()
+        return subscribe_on_loop(self.follow_status(), callback, failed)
 
     async def check(self, *, repair: bool = False) -> CheckReport:
         """Check the database against its log, and report the differences. This reads the whole database.

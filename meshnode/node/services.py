@@ -11,14 +11,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 from meshnode.api.interface import OPERATIONS, Operations
 from meshnode.api.operation import Operation
+from meshnode.features.adoption.shown_changes import ShownChanges
 from meshnode.features.replication.mesh import Mesh
-from meshnode.features.tables.change_feed import ChangeFeed
 from meshnode.features.tables.transaction_scope import TransactionScope
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.tables import adopted_files, whole_files
 
 if TYPE_CHECKING:
     from meshnode.features.adoption.service import AdoptionService
+    from meshnode.features.apps.queries import AppQueries
     from meshnode.features.apps.service import AppService
     from meshnode.features.blobs.service import AttachmentService
     from meshnode.features.bundles.service import BundleService
@@ -83,7 +84,7 @@ class Services:
         self._adoption_built = asyncio.Event()
         self.mesh = Mesh(runtime)
         self.transactions = TransactionScope()
-        self.change_feed = ChangeFeed(lambda: runtime.storage, lambda: runtime.closed, runtime.poll_s)
+        self.change_feed = ShownChanges(runtime)
 
     def handler(self, operation: Operation) -> Any:
         """Return the service method that implements an operation."""
@@ -348,6 +349,12 @@ class Services:
         from meshnode.features.apps.service import AppService
 
         return AppService(self._runtime)
+
+    @cached_property
+    def app_queries(self) -> AppQueries:
+        from meshnode.features.apps.queries import AppQueries
+
+        return AppQueries(self._runtime, self._node, self.tables.set_indexes)
 
     @cached_property
     def status(self) -> StatusService:

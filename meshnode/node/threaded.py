@@ -9,23 +9,20 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import wraps
 from types import TracebackType
-from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeAlias, TypeVar
+from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeVar
 
 from meshnode.api.views.common import Receipt
 from meshnode.errors import ClosedError, MeshError, UsageError
 from meshnode.features.tables.row_writes import RequestedWrite
 from meshnode.features.tables.table_access import AccessHost
 from meshnode.features.tables.transaction import Transaction
-from meshnode.model.formatting import quoted
-from meshnode.node.callbacks import Deliver, Subscription, log_failure, make_dispatcher
+from meshnode.node.callbacks import Deliver, Subscription, make_dispatcher
+from meshnode.node.callbacks import ErrorCallback as ErrorCallback
 from meshnode.store.tables import queries
 from meshnode.util.loop_thread import LoopThread
 
 T = TypeVar("T")
 N = TypeVar("N", bound=AccessHost)
-
-ErrorCallback: TypeAlias = Callable[[MeshError], object]
-"""Called with the error that ended a subscription."""
 P = ParamSpec("P")
 
 # These would bypass the calling thread's transaction, which the node's own check, by task, cannot see.
@@ -94,15 +91,11 @@ class Threaded(Generic[N]):
     ) -> Subscription[T]:
         """Call `callback` for each item of one of the node's async iterators.
 
-        An error that ends the iterator is passed to `failed`, or logged. Raises UsageError if `callback` is not
+        An error that ends the iterator is passed to `failed`, or reported. Raises UsageError if `callback` is not
         callable.
         """
-        if not callable(callback):
-            raise UsageError(
-                f"the callback must be callable, not {quoted(str(callback))}; check the order of the arguments"
-            )
         node = self._node
-        subscription = Subscription(self._deliver, callback, failed or log_failure)
+        subscription = Subscription(self._deliver, callback, failed)
 
         async def work() -> None:
             await subscription.run(items(node))

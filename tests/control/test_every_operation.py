@@ -91,6 +91,7 @@ async def test_every_operation_answers_as_documented(tmp_path: Path) -> None:
         ):
             await ask(name)
         await ask("doctor", checks=["disk", "clock"])
+        await ask("follow-status", lines=1)
         await ask("discover", seconds=0)
         await ask("sync-state", peer="b")
         await _rows(ask)
@@ -120,6 +121,8 @@ async def _rows(ask: Asker) -> None:
     await ask("import-rows", table=table, rows=rows)
     assert len(await ask("rows", table=table, limit=2, after={"id": {"$bytes": ""}})) == 2
     await ask("digest", table=table)
+    await ask("set-indexes", table=table, indexes=[["n"]])
+    await ask("follow-query", sql="SELECT 1", lines=1)
     await ask("remove", table=table, key=rows[0]["key"])
     await ask("changes", since=0, table=table, lines=3)
     (first,) = await ask("project", schema="s", lines=1)

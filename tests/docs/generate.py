@@ -33,7 +33,7 @@ INTERNAL = {
     *(f"Home.refuse_{name}" for name in ("empty", "founded", "joining")),
     *(f"Home.write_{name}" for name in ("config", "incarnation", "port", "recovery_key", "renewed_key", "site_key")),
     *(f"{name}.__init__" for name in ("Attached", "BlockingIterator", "Change", "Subscription", "Transaction")),
-    *(f"{name}.__init__" for name in ("Table", "BlockingTable", "WritableTable")),
+    *(f"{name}.__init__" for name in ("Table", "BlockingTable", "WritableTable", "Database", "BlockingDatabase")),
 }
 
 

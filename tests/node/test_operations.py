@@ -7,12 +7,13 @@ import threading
 from pathlib import Path
 from types import MappingProxyType
 
+import msgspec
 import pytest
 from support.nodes import free_port
 
 from meshnode import BlockingNode, ClosedError, Node, RowChange, UsageError
 from meshnode.api.interface import OPERATIONS, Operations
-from meshnode.control.requests import request_body
+from meshnode.control.requests import request_body, request_struct
 
 
 @pytest.fixture
@@ -79,3 +80,10 @@ def test_blocking_wait_closed_returns_when_another_thread_closes(node):
     with pytest.raises(ClosedError):
         node.refuse_ended()
     closer.join()
+
+
+def test_a_request_may_omit_every_argument_that_python_may():
+    for operation in OPERATIONS:
+        parameters = inspect.signature(operation.declaration).parameters
+        required = {field.name for field in msgspec.structs.fields(request_struct(operation)) if field.required}
+        assert all(parameters[name].default is inspect.Parameter.empty for name in required), operation.name

@@ -1,4 +1,4 @@
-"""Result types of `sync-state`, `frontier` and `sync-request` (NEOTH, operator commands)."""
+"""Result types of `sync-state`, `frontier` and `sync-request` (NEOTH, operator commands), and of `follow-status`."""
 
 from __future__ import annotations
 
@@ -76,3 +76,13 @@ class SyncRequest(Struct, frozen=True, kw_only=True):
     """The receipt for a sync request, which persists until each peer has answered."""
 
     asked: list[AskedView]
+
+
+class SyncStatus(Struct, frozen=True, kw_only=True):
+    """The state of sync in brief, for an application's window. `status` has the details."""
+
+    state: str  # "up to date", "syncing" or "needs attention"
+    text: str  # a short line in English, which names no command
+    connected: list[str] = []  # the names of the other devices that are connected
+    offline: list[str] = []  # and of those that are not
+    conflicts: int = 0  # unresolved

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager
 from functools import partial
@@ -117,14 +118,15 @@ class LoopHost:
 
 
 class Follower:
-    """One adopted file of an open node."""
+    """One adopted file of an open node. It adds the tables that each round has changed to `written`."""
 
-    def __init__(self, runtime: Runtime, file_no: int, path: Path, host: LoopHost) -> None:
+    def __init__(self, runtime: Runtime, file_no: int, path: Path, host: LoopHost, written: Counter[str]) -> None:
         self.path = path
         self.host = host
         self.copy = WorkingCopy(file_no, path, host)
         self.lock = asyncio.Lock()  # held while the file's thread runs
         self._runtime = runtime
+        self._written = written
         self.last_step = Step()
         self._synced_version: tuple[int, ...] | None = None  # the store's version, if the last round left no work
         self._closed = False
@@ -142,6 +144,10 @@ class Follower:
             work = partial(self.copy.step, store_unchanged=version == synced_version and not thorough)
             step = Step() if self._closed else await self.host.run(work)
             self._synced_version = version if step == Step() else None  # an empty result: no work or problem is left
+            if self.copy.written:
+                self._written.update(self.copy.written)
+                self.copy.written.clear()
+                self._runtime.storage.changed.notify()
         # A routine problem ends with ordinary use, such as a wait for a peer or for the file to be closed.
         if step.problem and step.problem != self.last_step.problem and not step.is_routine:
             log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work=f"syncing {self.path}", reason=step.problem)

@@ -93,6 +93,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     check_versions: bool | None = None
     profile: Profile | None = None
     roots: Mapping[str, str] | None = None
+    creates_tables: bool = False  # the application does, so an empty file must not get the members'
 
 
 class Proposal(msgspec.Struct, frozen=True):
@@ -412,7 +413,7 @@ def _with_tables(options: FileOptions, request: Request, names: Sequence[str], l
         whole=True,  # tables that the application adds sync too
         nullable_keys=True,  # a UNIQUE index that allows nulls can be a key
         # A file without tables gets those of the other members' files.
-        was_empty=options.was_empty or not (names or local),
+        was_empty=not request.creates_tables and (options.was_empty or not (names or local)),
         table_class=request.table_class or options.table_class,
     )
 

@@ -31,7 +31,14 @@ from meshnode.features.adoption.migrations.migration import Migration
 from meshnode.features.adoption.migrations.seeds import Seeds
 from meshnode.features.adoption.root_rows import RootRows
 from meshnode.features.adoption.session import Session
-from meshnode.features.adoption.sync import base_rows, bindings, key_changes, missed_deletes, path_spellings
+from meshnode.features.adoption.sync import (
+    base_rows,
+    bindings,
+    former_births,
+    key_changes,
+    missed_deletes,
+    path_spellings,
+)
 from meshnode.features.adoption.sync.bindings import BoundTable, Scan
 from meshnode.features.adoption.sync.capture import Capture, VersionChanged
 from meshnode.features.adoption.sync.matching import Matcher
@@ -93,6 +100,8 @@ class FileReader:
                 if state.existing in (Existing.MERGE, Existing.NEW):
                     # This file had none of the mesh's rows to delete.
                     state.gap = None
+                for table_no in scans:
+                    former_births.remove(workspace.tx, table_no)
                 state.existing, state.awaits_peer, state.pristine = Existing.COPY, False, False
                 state.note_before_match = state.released_position = None
                 state.was_ahead = False

@@ -7,6 +7,7 @@ import math
 import os
 import stat
 import time
+from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -66,6 +67,8 @@ class AdoptionService:
         self._tasks: dict[int, asyncio.Task[None]] | None = None  # None while nothing runs in the background
         self._adopting: dict[Path, LoopHost] = {}
         self._changing = asyncio.Lock()
+        self.written: defaultdict[int, Counter[str]] = defaultdict(Counter)
+        """By file number and table name, a count of the captures and checkouts that have changed the table."""
 
     # --- Operations
 
@@ -87,8 +90,9 @@ class AdoptionService:
         profile: str | Path | None = None,
         roots: Mapping[str, str] | None = None,
         dry_run: bool = False,
+        creates_tables: bool = False,
     ) -> AdoptedView:
-        """Check the arguments, which `Operations.adopt_file` describes, and adopt the file."""
+        """Check the arguments, which `Operations.adopt_file` and `Request` describe, and adopt the file."""
         self._runtime.check_open()
         if existing is not None and existing not in _ANSWERS:
             raise UsageError(f"`existing` must be replace, copy, merge or edited, not {quoted(existing)}")
@@ -111,6 +115,7 @@ class AdoptionService:
             check_versions=check_versions,
             profile=wanted,
             roots={name: absolute_as_written(folder, "roots") for name, folder in (roots or {}).items()},
+            creates_tables=creates_tables,
         )
         path = path_of(file, "file").absolute()
         if self._runtime.storage.file.key is not None:
@@ -232,6 +237,10 @@ class AdoptionService:
         finally:
             self._tasks = None
             await cancel_and_wait(*tasks.values())
+
+    def follower_of(self, file_no: int) -> Follower | None:
+        """Return a file's follower, or None if the file is not being synced. Any thread may call this."""
+        return self._followers.get(file_no)
 
     @property
     def sessions(self) -> list[Session]:
@@ -380,9 +389,8 @@ class AdoptionService:
     def _follower(self, file: AdoptedFile) -> Follower:
         """Return a file's follower, creating it on first use."""
         if file.no not in self._followers:
-            self._followers[file.no] = Follower(
-                self._runtime, file.no, self._runtime.home.path / file.path, self._host()
-            )
+            path = self._runtime.home.path / file.path
+            self._followers[file.no] = Follower(self._runtime, file.no, path, self._host(), self.written[file.no])
         return self._followers[file.no]
 
     async def _stop_following(self, file_no: int) -> None:

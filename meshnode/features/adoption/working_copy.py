@@ -51,6 +51,7 @@ from meshnode.features.adoption.migrations.runtime_tables import RuntimeTables
 from meshnode.features.adoption.preparation import Preparation
 from meshnode.features.adoption.questions import QuestionError
 from meshnode.features.adoption.reading import FileReader
+from meshnode.features.adoption.recent_commits import RecentCommits
 from meshnode.features.adoption.root_changes import RootChanges
 from meshnode.features.adoption.session import FileChangedError, Host, Session
 from meshnode.features.adoption.sync import checkout, signing
@@ -128,6 +129,8 @@ class WorkingCopy:
 
     def __init__(self, file_no: int, path: Path, host: Host) -> None:
         self.signed = 0  # events created so far
+        self.written: set[str] = set()  # the tables that captures and checkouts have changed; the caller clears it
+        self.commits = RecentCommits()
         self._path = path
         self.session = Session(file_no, path, host)
         self._preparation = Preparation(self.session)
@@ -291,13 +294,16 @@ class WorkingCopy:
         if self._question is not None and self._question[0] == question_inputs:
             raise self._question[1].with_traceback(None)
         self._check_index_order(db)
-        reader = FileReader(session, db)
+        reader, is_ordinary = FileReader(session, db), session.is_announced and not session.scans
         try:
             captured = reader.capture(newest)
         except QuestionError as question:
             self._question = (question_inputs, question)
             raise
         self._may_have_unsigned |= captured
+        self.written.update(table.app.name for table in reader.changed)
+        if reader.changed:
+            self.commits.captured(is_ordinary=is_ordinary)
         return reader.changed if captured else None
 
     def _check_index_order(self, db: sqlite3.Connection) -> None:
@@ -334,12 +340,15 @@ class WorkingCopy:
         clock, signed = workspace.context.clock, signing.sign(workspace)
         if signed.events and not signed.more:
             self.session.signed.append((clock, workspace.context.env.wall_ms()))
+            return signed._replace(span=(clock, workspace.context.clock))
         return signed
 
     def _count_signed(self, signed: Signed) -> None:
         """Update the counters and the progress report once a page of signed rows has committed."""
         self._may_have_unsigned = signed.more
         self.signed += signed.events
+        if signed.span is not None:
+            self.commits.signed(signed.span)
         self.session.host.progress("signing", signed.rows, None)
 
     def _sign_all(self) -> None:
@@ -372,6 +381,7 @@ class WorkingCopy:
             if not self._write(db, plan, largest):
                 db.rollback()
                 return Plan(more=True)
+        self.written.update(edit.table.name for edit in plan.edits)
         session.resolve_plan(committed=True)
         self._rejected.clear()
         return plan

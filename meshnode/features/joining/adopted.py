@@ -9,18 +9,20 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import Final
 
+from meshnode.codec import cbor
 from meshnode.engine.apply.rebuild import ROWS_LOOKED_AT, key_values
 from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError
 from meshnode.features.adoption.file import app_file
 from meshnode.features.adoption.file.undeclared import Suspects
 from meshnode.features.adoption.session import Session
-from meshnode.features.adoption.sync import bindings
+from meshnode.features.adoption.sync import bindings, former_births
 from meshnode.features.adoption.sync.bindings import Scan
+from meshnode.features.adoption.sync.workspace import mesh_schema
 from meshnode.model.tokens import plain_name
 from meshnode.store.log import changes
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import adopted_files, row_states
+from meshnode.store.tables import adopted_files, row_states, token_keys
 from meshnode.store.tables.adopted_files import Existing
 from meshnode.store.tables.definition import ReplicatedTable, quote
 
@@ -71,6 +73,7 @@ def start_over(context: Context, tx: Tx, table_nos: Collection[int]) -> None:
             # Forget how the file's rows correspond to the store's, so that the next scan matches them again.
             bindings.clear_base(tx, number)
             bindings.set_scan(tx, file.no, Scan.MATCH, only=number)
+            former_births.save(tx, number, _later_inserts(context, tx, number))
             _empty_table(context, tx, number)
         if numbers:
             state = file.state
@@ -78,6 +81,22 @@ def start_over(context: Context, tx: Tx, table_nos: Collection[int]) -> None:
             state.awaits_peer = True
             state.modified_ms = context.env.wall_ms()  # the latest time at which its rows can have been written
             adopted_files.save_state(tx, file.no, state)
+
+
+def _later_inserts(context: Context, tx: Tx, number: int) -> dict[int, int]:
+    """Return when each row of a numbered table was inserted, by id, unless it predates adoption or was seeded."""
+    entry = context.tables.numbered(tx, number)
+    table = context.destination(tx, entry)
+    if table is None or not table.has_token or len(table.key) != 2:
+        return {}
+    defined = mesh_schema(context, tx).table(entry.schema, entry.name)
+    id_column, token_column = (column.name for column in table.key)
+    sql = f"SELECT {quote(id_column)}, {quote(token_column)} FROM {table.quoted} WHERE {quote(token_column)} > 0"  # noqa: S608
+    return {
+        row_id: token_keys.born_ms(token)
+        for row_id, token in tx.execute(sql).fetchall()
+        if not former_births.is_seeded(tx, defined, number, cbor.encode({id_column: row_id, token_column: token}))
+    }
 
 
 def _empty_table(context: Context, tx: Tx, number: int) -> None:

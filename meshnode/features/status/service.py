@@ -2,23 +2,31 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
-from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from meshnode.api.views.common import Status
 from meshnode.api.views.metrics import MetricView
+from meshnode.api.views.replication import SyncStatus
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.status.metrics import RuntimeMetrics, collect_metrics, link_metrics, read_stored_metrics
 from meshnode.features.status.overview import read_status
-from meshnode.features.status.summary import with_states
+from meshnode.features.status.summary import in_brief, with_states
 from meshnode.home.lock import unreachable_node
 from meshnode.runtime.runtime import Runtime
 
 if TYPE_CHECKING:
     from meshnode.features.settings.effective_config import EffectiveConfig
+
+_REST_S: Final = 0.1  # the shortest pause between two readings for a subscriber
+_REST_FACTOR: Final = 20  # a longer one keeps a subscriber to a twentieth of the reader's time
+_LONGEST_REST_S: Final = 2.0
+_IDLE_S: Final = 30.0  # time alone can change the status, as when a join request expires
 
 
 class StatusService:
@@ -29,6 +37,17 @@ class StatusService:
 
     async def status(self) -> Status:
         return with_states(await self._read_status())
+
+    async def follow_status(self) -> AsyncIterator[SyncStatus]:
+        runtime, last = self._runtime, None
+        while not runtime.closed:
+            changed, began = runtime.storage.changed.listen(), time.monotonic()
+            current = in_brief(await self.status())
+            rest_s = max(_REST_S, _REST_FACTOR * (time.monotonic() - began))
+            if current != last:
+                yield (last := current)
+            await asyncio.sleep(min(rest_s, _LONGEST_REST_S))
+            await runtime.storage.changed.wait(changed, runtime.poll_s or _IDLE_S)
 
     async def _read_status(self) -> Status:
         """Read the status from the store, and add the live fields if the node runs. `network` is None while offline."""

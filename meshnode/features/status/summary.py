@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from meshnode.api import states
 from meshnode.api.views.common import AdoptedFileView, PeerView, Status
+from meshnode.api.views.replication import SyncStatus
 from meshnode.api.views.schema import MismatchView
 from meshnode.home.config import DISABLED, ENABLE_HINT
 from meshnode.model.formatting import pluralize
@@ -23,6 +24,13 @@ class Problem(NamedTuple):
     is_severe: bool = False
 
 
+class _Work(NamedTuple):
+    """Something that has yet to be synced."""
+
+    text: str
+    reason: str = ""  # a file's own words, which may name a command
+
+
 def with_states(status: Status) -> Status:
     """Fill in the state of each peer and of the node."""
     peers = with_peer_states(status.peers, status.unusable, status.waiting, status.mismatches, retired=status.retired)
@@ -31,12 +39,31 @@ def with_states(status: Status) -> Status:
     status = replace(status, files=[_with_advice(file, status) if file.whole else file for file in status.files])
     if problem := next(problems(status), None):
         return replace(status, state=states.NEEDS_ATTENTION, summary=problem.text)
-    if work := next(_unfinished_work(status), ""):
-        return replace(status, state=states.SYNCING, summary=f"Syncing: {work}.")
+    if work := next(_unfinished_work(status), None):
+        reason = f" ({work.reason})" if work.reason else ""
+        return replace(status, state=states.SYNCING, summary=f"Syncing: {work.text}{reason}.")
     # An unreachable node runs in an application without a control socket, so its connections are unknown.
     offline = [peer for peer in peers if peer.state == states.OFFLINE and status.reachable]
     caveat = f", apart from any new changes on {_names(offline)} (offline)" if offline else ""
     return replace(status, state=states.UP_TO_DATE, summary=f"Up to date{caveat}.")
+
+
+def in_brief(status: Status) -> SyncStatus:
+    """Reduce the result of `with_states` to what an application's window shows."""
+    peers = [peer for peer in status.peers if not peer.retired]
+    if problem := next(problems(status), None):
+        text = problem.label[0].upper() + problem.label[1:]
+    elif work := next(_unfinished_work(status), None):
+        text = f"Syncing: {work.text}"
+    else:
+        text = status.summary.removesuffix(".") if peers else "Only on this device"
+    return SyncStatus(
+        state=status.state,
+        text=text,
+        connected=sorted(peer.name or peer.short for peer in peers if peer.linked),
+        offline=sorted(peer.name or peer.short for peer in peers if not peer.linked),
+        conflicts=status.conflicts.certain + status.conflicts.possible,
+    )
 
 
 def with_peer_states(
@@ -149,28 +176,29 @@ def download_text(status: Status) -> str:
     return f"{pluralize(status.blobs.missing_bytes, 'byte')} of large values or attachments to download"
 
 
-def _unfinished_work(status: Status) -> Iterator[str]:
-    """Yield a phrase for each reason why the node is still syncing, most important first."""
+def _unfinished_work(status: Status) -> Iterator[_Work]:
+    """Yield each reason why the node is still syncing, most important first."""
     if syncing := [peer for peer in status.peers if peer.state == states.SYNCING]:
-        yield f"exchanging changes with {_names(syncing)}"
+        yield _Work(f"exchanging changes with {_names(syncing)}")
     if unread := [peer for peer in status.peers if peer.site in status.folder_unread and not peer.linked]:
-        yield f"changes from {_names(unread)} are arriving through the sync folder"
+        yield _Work(f"changes from {_names(unread)} are arriving through the sync folder")
     for file in status.files:
+        name = PurePath(file.database).name
         if file.state == states.VERSIONS_DIFFER:
-            yield f"{PurePath(file.database).name} (changes wait until the application is upgraded on another device)"
+            yield _Work(f"{name} (changes wait until the application is upgraded on another device)")
         elif status.role == "reader" and file.unsigned and not file.problem:
-            yield f"{PurePath(file.database).name} (local changes stay on this device while it is a reader)"
+            yield _Work(f"{name} (local changes stay on this device while it is a reader)")
         elif file.state != states.UP_TO_DATE:
-            yield f"{PurePath(file.database).name} ({file.problem or 'changes are being signed or written'})"
+            yield _Work(name, file.problem or "changes are being signed or written")
     if status.blobs.missing:
-        yield download_text(status)
+        yield _Work(download_text(status))
     if away := [peer for peer in status.peers if peer.state == states.OFFLINE and not states.is_delivered(peer)]:
         if all(peer.in_folder for peer in away):
-            yield f"changes were {states.LEFT_IN_FOLDER} for {_names(away)}"
+            yield _Work(f"changes were {states.LEFT_IN_FOLDER} for {_names(away)}")
         else:
-            yield f"waiting for {_names(away)}" + (" (offline)" if status.reachable else "")
+            yield _Work(f"waiting for {_names(away)}" + (" (offline)" if status.reachable else ""))
     if differing := [peer for peer in status.peers if peer.state == states.TABLES_DIFFER]:
-        yield f"some changes wait, because the tables here and on {_names(differing)} differ"
+        yield _Work(f"some changes wait, because the tables here and on {_names(differing)} differ")
 
 
 def _table_problem(

@@ -24,7 +24,7 @@ from itertools import dropwhile
 from typing import Any, Final
 
 from meshnode.errors import BusyError, StoreError
-from meshnode.features.adoption.file import roots, sql_text
+from meshnode.features.adoption.file import roots, schema, sql_text
 from meshnode.features.adoption.file.app_file import (
     DELETED,
     INSERTED,
@@ -141,6 +141,21 @@ def install(
                 at = sql_text.autoincrement_offset(table.sql)
                 sql = table.sql[:at] + AUTOINCREMENT + table.sql[at:]
                 db.execute("UPDATE sqlite_master SET sql = ? WHERE type = 'table' AND name = ?", (sql, table.name))
+
+
+def unwatched_tables(db: sqlite3.Connection) -> set[str]:
+    """Return the application's tables that have no capture triggers. Unlike `is_watched`, this parses no SQL."""
+    sql = "SELECT tbl_name FROM main.sqlite_master WHERE type = 'trigger' AND name GLOB 'meshnode_capture_*_insert'"
+    watched = {name for (name,) in db.execute(sql)}
+    return {name for name in schema.application_tables(db) if isinstance(name, str) and name not in watched}
+
+
+def watch(db: sqlite3.Connection, tables: Sequence[AppTable]) -> None:
+    """Start noting the writes to new tables, ahead of the `install` that a round does. Needs the write lock."""
+    create_own_tables(db, max((len(table.key) for table in tables), default=1))
+    for name, sql in (each for table in tables for each in _triggers(table).items()):
+        db.execute(f"DROP TRIGGER IF EXISTS main.{name}")
+        db.execute(sql)
 
 
 def remove_autoincrement(db: sqlite3.Connection, table: AppTable) -> None:

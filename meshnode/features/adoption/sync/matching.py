@@ -41,6 +41,7 @@ from meshnode.features.adoption.file.tables import Rule, Unique, Values, differi
 from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.sync import (
     base_rows,
+    former_births,
     key_changes,
     limits,
     missed_deletes,
@@ -102,6 +103,7 @@ class Matcher:
         self._inserted: set[bytes] = set()  # the rows that the application may have created itself
         self._indexes: list[Unique] = []
         self._store_is_empty = False  # the store has no row of the table, so there is nothing to look up
+        self._births: dict[int, int] | None = None  # see `former_births`
         self._unsaved: list[tuple[RowId, BaseRow, Queue, int]] = []
 
     def read(self, workspace: Workspace, rows: Iterable[FileRow]) -> None:
@@ -432,6 +434,10 @@ class Matcher:
         row_id = own[id_column]
         content_token = _content_token(own)
         inserted_ms = note and note.inserted_ms
+        if existing is Existing.MERGE:
+            if self._births is None:
+                self._births = former_births.load(workspace.tx, table.no)
+            inserted_ms = self._births.get(row_id, inserted_ms)
         new_token = self._new_token(workspace, {id_column: row_id}, content_token, inserted_ms)
         if self._store_is_empty:
             return {id_column: row_id, token_column: new_token}
@@ -441,7 +447,8 @@ class Matcher:
             key = {id_column: row_id, token_column: token}
             if found := self._load_unmatched(workspace, key):
                 stored, _ = found
-                if self._is_certain_match(own, content_token, stored):
+                is_certain = self._is_certain_match(own, content_token, stored)
+                if is_certain and not self._were_inserted_apart(workspace, key, inserted_ms):
                     return key
                 unmatched.append(key)
         if existing is Existing.MERGE:  # the ids of a separate database mean nothing, but its unique values do
@@ -478,6 +485,17 @@ class Matcher:
         must_ask_if_edited = self._state.existing is Existing.ASK and stored.whole
         is_root = own[id_column] == self._root_id and stored.whole
         return (began_equal and not must_ask_if_edited) or is_root or self._is_equal(own, stored)
+
+    def _were_inserted_apart(self, workspace: Workspace, key: Values, inserted_ms: int | None) -> bool:
+        """Return whether a row of a separate database and the store's row `key` are from two users' inserts."""
+        table = self._table
+        row_id, token = (key[name] for name in table.key_names)
+        if self._state.existing is not Existing.MERGE or not inserted_ms or row_id == self._root_id:
+            return False
+        if token_keys.born_ms(token) in (0, inserted_ms):  # it predates adoption, or both come from one former mesh
+            return False
+        defined = workspace.mesh.table(table.schema, table.name)
+        return not former_births.is_seeded(workspace.tx, defined, table.no, table.encode_key(key))
 
     def _likely_match(
         self, workspace: Workspace, own: Values, keys: list[Values], inserted_ms: int | None

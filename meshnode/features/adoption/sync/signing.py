@@ -52,6 +52,7 @@ from meshnode.features.adoption.sync.store_rows import StoreRow, has_edited_drop
 from meshnode.features.adoption.sync.views import FileView
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import MIB
+from meshnode.model.hlc import Hlc
 from meshnode.model.schema_records import MergeRule
 from meshnode.store.log import held
 from meshnode.store.tables import pending_rows
@@ -74,6 +75,7 @@ class Signed(NamedTuple):
     rows: int
     events: int
     more: bool  # rows may remain
+    span: tuple[Hlc, Hlc] | None = None  # the clock before and after a changeset of captured writes
 
 
 def sign(workspace: Workspace) -> Signed:

@@ -1,0 +1,68 @@
+"""`BlockingDatabase`: the handle to an application's own file, for `BlockingNode`."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from meshnode.api.views.history import RevertReport
+from meshnode.features.tables.live_query import Params
+from meshnode.node.callbacks import ErrorCallback, Subscription
+from meshnode.node.threaded import BlockingIterator, Threaded
+
+if TYPE_CHECKING:  # it loads adoption
+    from meshnode.node.database.database import Database
+
+
+class BlockingDatabase:
+    """An application's own SQLite file, for code without asyncio. See `Database` for details and errors."""
+
+    def __init__(self, node: Threaded[Any], database: Database) -> None:
+        self._node = node
+        self._database = database
+
+    @property
+    def path(self) -> Path:
+        """The file's absolute path."""
+        return self._database.path
+
+    def connect(self) -> sqlite3.Connection:
+        """Open a connection with foreign keys on and a busy timeout. Any thread may use it."""
+        return self._database.connect()
+
+    def changes(self) -> BlockingIterator[frozenset[str]]:
+        """Iterate over the names of the tables that change from now on, once the file has the rows."""
+        return self._node.follow(lambda _: self._database.changes())
+
+    def on_changes(
+        self, callback: Callable[[frozenset[str]], object], *, failed: ErrorCallback | None = None
+    ) -> Subscription[frozenset[str]]:
+        """Call `callback` with the names of the tables that have changed, once the file has the rows."""
+        changes = self._database.changes()  # now, so that no write is missed while the subscription starts
+        return self._node.subscribe(lambda _: changes, callback, failed)
+
+    def query(self, sql: str, params: Params = (), *, row: type[Any] = dict) -> list[Any]:
+        """Run a SELECT on the file and return its rows."""
+        return self._node.run(lambda _: self._database.query(sql, params, row=row))
+
+    def live(self, sql: str, params: Params = (), *, row: type[Any] = dict) -> BlockingIterator[list[Any]]:
+        """Iterate over the results of a SELECT on the file: the current one, then a new one whenever it changes."""
+        return self._node.follow(lambda _: self._database.live(sql, params, row=row))
+
+    def on_live(
+        self,
+        callback: Callable[[list[Any]], object],
+        sql: str,
+        params: Params = (),
+        *,
+        row: type[Any] = dict,
+        failed: ErrorCallback | None = None,
+    ) -> Subscription[list[Any]]:
+        """Call `callback` with the result of a SELECT on the file, now and whenever it changes."""
+        return self._node.subscribe(lambda _: self._database.live(sql, params, row=row), callback, failed)
+
+    def undo(self) -> RevertReport:
+        """Revert the last commit to the file's synced tables that is not undone yet."""
+        return self._node.run(lambda _: self._database.undo())

@@ -1,0 +1,176 @@
+"""`node.database`: opening, connections, callbacks, live queries and undo."""
+
+import asyncio
+import queue
+import sqlite3
+import time
+from contextlib import closing
+
+import pytest
+from support.nodes import PATIENCE_S
+from support.own_database import ENTRIES, insert, ledger, memos, sql
+
+from meshnode import NotFoundError, UsageError
+from meshnode.testing import LocalMesh
+
+pytestmark = pytest.mark.slow
+
+
+def test_connections_enforce_references_and_survive_a_restart(mesh, desk, tmp_path):
+    db = ledger(desk, tmp_path / "a.db")
+    with pytest.raises(sqlite3.IntegrityError):
+        sql(db, "INSERT INTO legs (entry) VALUES (99)")
+    sql(db, insert("Bus"))
+    desk = mesh.restart(desk)
+    sql(db, insert("Old handle"))
+    db = ledger(desk, tmp_path / "a.db")
+    assert [row["memo"] for row in db.query("SELECT memo FROM entries")] == ["Bus", "Old handle"]
+    assert desk.table("entries").count() == 2
+
+
+def test_a_file_that_syncs_whole_is_refused(desk, tmp_path):
+    with closing(sqlite3.connect(tmp_path / "a.db")) as connection:
+        connection.execute(ENTRIES)
+    desk.adopt_file(tmp_path / "a.db", whole=True)
+    with pytest.raises(UsageError, match="whole"):
+        desk.database(tmp_path / "a.db")
+
+
+def test_the_application_creates_its_tables_with_their_constraints(mesh, desk, tmp_path):
+    sql(ledger(desk, tmp_path / "a.db"), insert("Bus"))
+    lap = mesh.add("lap")
+    mesh.wait_synced()
+    there = lap.database(tmp_path / "b.db")
+    assert sql(there, "SELECT name FROM sqlite_master WHERE name = 'entries'") == []
+    ledger(lap, tmp_path / "b.db")
+    mesh.wait_synced()
+    assert memos(there) == ["Bus"]
+    with pytest.raises(sqlite3.IntegrityError):
+        sql(there, insert(""))
+
+
+def test_an_older_profile_is_not_applied_again_at_each_start(desk, tmp_path):
+    for name in "old", "new":
+        (tmp_path / f"{name}.toml").write_text(f'name = "{name}"\n[tables.entries.merge]\nmemo = "text"\n')
+    sql(desk.database(tmp_path / "a.db", profile=tmp_path / "old.toml"), ENTRIES, insert("Bus"))
+    assert desk.adopted_files()[0].profile == "old"
+    desk.adopt_file(tmp_path / "a.db", profile=tmp_path / "new.toml")  # as a newer version on another device does
+    desk.database(tmp_path / "a.db", profile=tmp_path / "old.toml")
+    assert desk.adopted_files()[0].profile == "new"
+    desk.database(tmp_path / "a.db", profile="none")
+    assert desk.adopted_files()[0].profile == ""
+
+
+def test_callbacks_wait_until_a_locked_file_has_the_row(mesh, desk, tmp_path):
+    lap = mesh.add("lap")
+    here, there = ledger(desk, tmp_path / "a.db"), ledger(lap, tmp_path / "b.db")
+    mesh.wait_synced()
+    seen = queue.Queue()
+    there.on_changes(lambda tables: seen.put((",".join(tables), memos(there))))
+    lap.table("entries").on_changes(lambda _: seen.put(("table", memos(there))))
+    lap.on_changes(lambda _: seen.put(("node", memos(there))))
+    results = there.live("SELECT memo FROM entries")
+    assert next(results) == []
+    with closing(there.connect()) as writer:
+        writer.execute("BEGIN IMMEDIATE")
+        sql(here, insert("Bus"))
+        while not lap.status().rows:
+            time.sleep(0.02)
+        with pytest.raises(queue.Empty):
+            seen.get(timeout=1.2)  # longer than one attempt at the lock
+    assert sorted(seen.get(timeout=PATIENCE_S) for _ in range(3)) == [
+        (source, ["Bus"]) for source in ("entries", "node", "table")
+    ]
+    assert next(results) == [{"memo": "Bus"}]
+    sql(there, insert("Tea"))
+    assert next(results) == [{"memo": "Bus"}, {"memo": "Tea"}]
+
+
+def test_undo_takes_back_one_commit_at_a_time_and_only_this_device_s(mesh, desk, tmp_path):
+    lap = mesh.add("lap")
+    here, there = ledger(desk, tmp_path / "a.db"), ledger(lap, tmp_path / "b.db")
+    mesh.wait_synced()
+    with closing(here.connect()) as connection:
+        for statements in (
+            [insert("Rent"), "INSERT INTO legs (entry, cents) VALUES (last_insert_rowid(), 5)"],
+            ["UPDATE legs SET cents = 6"],
+            ["DELETE FROM entries"],
+        ):
+            with connection:
+                for each in statements:
+                    connection.execute(each)
+    sql(there, insert("Theirs"))
+    mesh.wait_synced()
+    legs = "SELECT memo, cents FROM legs JOIN entries ON entry = entries.id"
+
+    assert here.undo().restored == 2
+    assert sql(here, legs) == [("Rent", 6)]
+    here.undo()
+    assert sql(here, legs) == [("Rent", 5)]
+    here.undo()
+    with pytest.raises(NotFoundError, match="no commit"):
+        here.undo()
+    mesh.wait_synced()
+    assert memos(here) == memos(there) == ["Theirs"]
+
+
+def test_undo_takes_back_all_of_a_slow_commit(desk, tmp_path):
+    db = ledger(desk, tmp_path / "a.db")
+    with closing(db.connect()) as connection, connection:
+        connection.execute(insert("First"))
+        time.sleep(1.1)
+        connection.execute(insert("Second"))
+    assert db.undo().deleted == 2
+    assert memos(db) == []
+
+
+def test_undo_reaches_neither_existing_rows_nor_a_migration(desk, tmp_path):
+    with closing(sqlite3.connect(tmp_path / "a.db")) as connection:
+        connection.executescript(f"{ENTRIES}; {insert('Existing')}")
+    db = desk.database(tmp_path / "a.db")
+    with pytest.raises(NotFoundError):
+        db.undo()
+    sql(db, insert("Bus"))
+    sql(db, "BEGIN", "ALTER TABLE entries ADD COLUMN day", "UPDATE entries SET day = 1")
+    with pytest.raises(NotFoundError):
+        db.undo()
+    assert memos(db) == ["Bus", "Existing"]
+
+
+def test_a_table_rebuild_is_not_captured_halfway(desk, tmp_path):
+    db = ledger(desk, tmp_path / "a.db")
+    sql(db, insert("Bus"))
+    sql(
+        db,
+        "CREATE TABLE rebuilt (id INTEGER PRIMARY KEY, memo TEXT NOT NULL)",
+        "INSERT INTO rebuilt (id, memo) SELECT id, memo FROM entries",
+        "DROP TABLE entries",
+        "ALTER TABLE rebuilt RENAME TO entries",
+    )
+    assert db.query("SELECT memo FROM entries") == [{"memo": "Bus"}]
+    assert [(each.table, each.rows) for each in desk.tables()] == [("entries", 1), ("legs", 0)]
+
+
+async def test_an_async_node_keeps_rows_that_are_written_on_its_event_loop(tmp_path):
+    async with LocalMesh("desk") as mesh:
+        (desk,) = mesh
+        lap = await mesh.add("lap", paired=False)
+        here, there = await desk.database(tmp_path / "a.db"), await lap.database(tmp_path / "b.db")
+        for db in here, there:
+            sql(db, ENTRIES, insert("Bus"))
+        await desk.wait_synced()
+        await lap.join((await desk.invite()).invite)
+        for node in lap, desk, lap:
+            await node.wait_synced()
+        assert memos(here) == memos(there) == ["Bus", "Bus"]
+
+        changed = asyncio.Queue()
+        there.on_changes(changed.put_nowait)
+        await asyncio.to_thread(sql, here, insert("Tea"))
+        assert await changed.get() == {"entries"}
+        assert (await here.undo()).deleted == 1
+
+        sql(here, insert("One"))
+        sql(here, insert("Two"))  # the node has had no chance to capture the first
+        with pytest.raises(NotFoundError):
+            await here.undo()

@@ -1,0 +1,29 @@
+"""Helpers for the tests of `node.database`."""
+
+from contextlib import closing
+
+ENTRIES = "CREATE TABLE IF NOT EXISTS entries (id INTEGER PRIMARY KEY, memo TEXT CHECK (memo <> ''))"
+LEGS = (
+    "CREATE TABLE IF NOT EXISTS legs"
+    " (id INTEGER PRIMARY KEY, entry INTEGER REFERENCES entries ON DELETE CASCADE, cents INTEGER)"
+)
+
+
+def sql(db, *statements):
+    """Run statements on a new connection, commit, and return the rows of the last."""
+    with closing(db.connect()) as connection, connection:
+        return [connection.execute(each).fetchall() for each in statements][-1]
+
+
+def insert(memo):
+    return f"INSERT INTO entries (memo) VALUES ('{memo}')"
+
+
+def memos(db):
+    return [memo for (memo,) in sql(db, "SELECT memo FROM entries ORDER BY memo")]
+
+
+def ledger(node, file):
+    db = node.database(file)
+    sql(db, ENTRIES, LEGS)
+    return db
