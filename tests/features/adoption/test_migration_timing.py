@@ -172,6 +172,9 @@ def test_a_version_that_is_recorded_late_keeps_the_values_that_were_converted_on
     assert contested(pair) == {100, 200, 300, 10_000, 20_000, 30_000}
 
 
+@pytest.mark.parametrize(
+    "pair", ["ancestry"], indirect=True
+)  # without it, these devices cannot tell what each had seen
 @pytest.mark.parametrize(("batches", "kept"), [(["1", "2"], set()), (["1, 2"], {11, 12, 111, 112})])
 def test_single_edits_in_turn_before_an_upgrade_are_not_taken_for_a_late_migration(pair, batches, kept):
     pair[0].do("INSERT INTO t VALUES (4, 4), (5, 5)")
@@ -180,6 +183,7 @@ def test_single_edits_in_turn_before_an_upgrade_are_not_taken_for_a_late_migrati
         for ids in batches:
             device.do(f"UPDATE t SET price = price + {step} WHERE id IN ({ids})")
             sync(*pair)
+    assert contested(pair) == set()
     for device in pair:
         device.time.now_ms += 60_000
         device.do("PRAGMA user_version = 1")
