@@ -112,6 +112,11 @@ class Identities:
     def may_be(self, one: Row, other: Row) -> bool:
         return not self._labels_of(one).isdisjoint(self._labels_of(other))
 
+    def share_a_moved_row(self, one: Row, other: Row) -> bool:
+        """Return whether one row has had both text keys. Its children follow it, whichever insert they had seen."""
+        has_text_key = one.table == other.table and self._schema.has_text_key(one.table)
+        return has_text_key and not self._tags[self._key(one)].isdisjoint(self._tags[self._key(other)])
+
     def _labels_of(self, row: Row) -> frozenset[object]:
         if row not in self._labels:
             key = self._key(row)

@@ -43,6 +43,7 @@ class Write:
     file: Snapshot  # in which the user saw that
     synced: int  # every device had received the writes with lower numbers
     rejected: bool = False  # a user chose the other side of its conflict, although the file may still have shown it
+    may_only_hide: bool = False  # a command took the row out of the file, perhaps for a constraint
     put_back: bool = False  # an old copy of a file had it, after it was replaced
     at_risk: bool = False  # a device was lost that may have had the only copy, or the only record of its replacement
 
@@ -157,6 +158,7 @@ class History:
         if now is None:
             for cell in old_cells:
                 self._record_cell(device, cell._replace(value=Missing.ROW), Kind.IMPLIED, cell.value, old_file)
+                self.writes[-1].may_only_hide = kind is Kind.IMPLIED
             return
         seen = {cell.column: cell.value for cell in old_cells}
         changed = {name: value for name, value in now.items() if not was or repr(value) != repr(was.get(name, ...))}
@@ -228,7 +230,9 @@ class History:
         ]
 
     def _agree(self, one: Any, other: Any) -> bool:
-        return self.identities.may_be(one, other) if isinstance(one, Row) and isinstance(other, Row) else one == other
+        if isinstance(one, Row) and isinstance(other, Row):
+            return self.identities.may_be(one, other) or self.identities.share_a_moved_row(one, other)
+        return one == other
 
     def shown(self, rows: Rows) -> set[Write]:
         file = self.snapshot(rows)
@@ -280,7 +284,7 @@ class History:
             for each in earlier:
                 found.possible[each].append(write)
                 had_it = each.device == write.device or each.number < write.synced
-                if authors == [each] or (had_it and self._is_exactly(each.cell, seen)):
+                if not write.may_only_hide and (authors == [each] or (had_it and self._is_exactly(each.cell, seen))):
                     found.certain[each].append(write)
         return found
 
