@@ -1,5 +1,6 @@
 """Compaction and eviction shrink the files and change nothing else."""
 
+import random
 import shutil
 import sqlite3
 from contextlib import closing
@@ -20,10 +21,15 @@ WRITES = 40
 VALUE_BYTES = 50_000
 
 
+def title(number):
+    """Return a value that resembles no other, so that it is not stored as a delta."""
+    return random.Random(number).randbytes(VALUE_BYTES // 2).hex()
+
+
 async def overwrite(node):
     await add_notes(node)
     for number in range(WRITES):
-        await node.put(TABLE, KEY, {"title": str(number).ljust(VALUE_BYTES)})
+        await node.put(TABLE, KEY, {"title": title(number)})
 
 
 def size(node):
@@ -66,7 +72,7 @@ async def test_subscribers_resume_or_get_the_current_rows(node):
     await node.compact()
     assert [each.seq for each in await take(node.changes(since=WRITES - 2), 2)] == [WRITES - 1, WRITES]
     (current,) = await take(node.changes(since=0), 1)
-    assert current.columns["title"].strip() == str(WRITES - 1)
+    assert current.columns["title"] == title(WRITES - 1)
 
 
 async def test_an_eviction_that_drops_nothing_keeps_the_change_feed(node):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -36,12 +37,13 @@ def open_node(folder: Path, days: int) -> Node:
     return Node(folder, config=msgspec.structs.replace(loopback(), history_days=days))
 
 
-async def write_days(node, clock, days, rows=ROWS, padding=""):
+async def write_days(node, clock, days, rows=ROWS, padding=0):
     """Overwrite every row once a day. Return a time shortly after each day's writes."""
     times = []
     for day in days:
         clock.ms += DAY_MS
-        await node.import_rows(TABLE, [note(number, f"day {day}{padding}") for number in range(rows)])
+        noise = random.Random(day).randbytes(padding // 2).hex()  # differs each day, so that no delta is stored
+        await node.import_rows(TABLE, [note(number, f"day {day}{noise}") for number in range(rows)])
         times.append(clock.ms + 1000)
     return times
 
@@ -74,10 +76,10 @@ async def test_a_steady_load_levels_off_and_the_first_pass_returns_the_space(tmp
 
     async with open_node(tmp_path, 2) as node:
         await add_notes(node)
-        await write_days(node, clock, range(20), padding="x" * 2000)
+        await write_days(node, clock, range(20), padding=2000)
         unbounded, sizes = await size(), []
         for day in range(20, 40):
-            await write_days(node, clock, [day], padding="x" * 2000)
+            await write_days(node, clock, [day], padding=2000)
             assert await compact(node, clock)
             sizes.append(await size())
         assert sizes[0] < unbounded / 2
