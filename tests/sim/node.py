@@ -11,7 +11,7 @@ from support.records import site_key
 
 from meshnode.model.scope import Scope
 from meshnode.model.site import SiteKey
-from meshnode.store.sqlite.stored_events import unpack
+from meshnode.store.sqlite.stored_events import load
 from sim import tables
 from sim.chance import Chance
 from sim.disk import Copy, Disk
@@ -146,7 +146,7 @@ class Node:
     def log_after(self, position: int) -> list[tuple[int, bytes]]:
         """Return the logged events after a position."""
         sql = "SELECT position, event FROM meshnode_log WHERE position > ? ORDER BY position"
-        return [(at, unpack(stored)) for at, stored in self.query(sql, position)]
+        return [(at, load(self, stored)) for at, stored in self.query(sql, position)]
 
     def gain_column(self, table: str, column: str) -> None:
         """Add a column through a separate connection, as an application would. The node must detect it."""

@@ -1,6 +1,8 @@
 """Statements that turn a current database into one of an earlier format."""
 
 BACK_TO_FORMAT_13 = (
+    "DROP TRIGGER meshnode_log_untracked",
+    "DROP TABLE meshnode_large_events",
     "ALTER TABLE meshnode_log_rows RENAME TO meshnode_ordered_rows",
     "CREATE TABLE meshnode_log_rows (range_no INTEGER NOT NULL, row_hash INTEGER NOT NULL, position INTEGER NOT NULL,"
     " PRIMARY KEY (range_no, row_hash, position)) WITHOUT ROWID",

@@ -30,7 +30,7 @@ from meshnode.model.site import SiteKey
 from meshnode.model.verdict import ValidationResult
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Database, Tx
-from meshnode.store.sqlite.stored_events import unpack
+from meshnode.store.sqlite.stored_events import load
 from meshnode.sync.effects import (
     Close,
     Effect,
@@ -234,7 +234,8 @@ class Node:
 
     def events(self) -> set[bytes]:
         """Return every event in the log."""
-        return {unpack(row[0]) for row in self.query("SELECT event FROM meshnode_log")}
+        with self.context.transaction() as tx:
+            return {load(tx, stored) for (stored,) in tx.execute("SELECT event FROM meshnode_log")}
 
     def query(self, sql: str, *values: object) -> list[tuple[object, ...]]:
         """Run a query on this node's database."""

@@ -25,7 +25,7 @@ from meshnode.store.delivery import ack_history
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import event_log, schema_records
 from meshnode.store.sqlite.database import Tx, no_fault
-from meshnode.store.sqlite.stored_events import unpack
+from meshnode.store.sqlite.stored_events import load
 from meshnode.store.tables import adopted_files
 from meshnode.wire.stream_state import PATH
 from support.engines import Bench
@@ -148,8 +148,8 @@ class Device:
     def own_log(self, after=0):
         """Return the positions and events that this device has signed."""
         sql = "SELECT position, event FROM meshnode_log WHERE position > ? ORDER BY 1"
-        found = self._read(lambda tx: tx.execute(sql, (after,)).fetchall())
-        events = ((position, event_log.parse(unpack(data))) for position, data in found)
+        found = self._read(lambda tx: [(at, load(tx, stored)) for at, stored in tx.execute(sql, (after,))])
+        events = ((position, event_log.parse(data)) for position, data in found)
         return [(position, event) for position, event in events if event.site == self.bench.key.site]
 
     def signed(self, skip=0):

@@ -21,6 +21,7 @@ from collections import Counter
 from collections.abc import Sequence
 from itertools import groupby
 
+from meshnode.engine.apply import old_versions
 from meshnode.engine.apply.materialize import Materializer
 from meshnode.engine.apply.validation import APPLIED, EventValidator
 from meshnode.engine.apply.watermark_tracker import Signer, Target, WatermarkTracker
@@ -266,11 +267,12 @@ class IngestBatch:
     def _write(self) -> None:
         """Store everything that the batch has collected in memory."""
         self._context.clock = self._clock
+        large_events = 0
         if self._log:
             # Publish the idle spans that these writes end, by which members recognize events lost in a restore.
             if self._is_newly_signed:
                 own_pauses.note_signed(self._context, self._tx, sorted([each[-1].hlc for each in self._log]))
-            event_log.append(self._tx, self._log)
+            large_events = event_log.append(self._tx, self._log)
         if self._held:
             held.add_held(self._tx, {group: (n, self._held_bytes[group]) for group, n in self._held.items()})
         if self._receipts:
@@ -279,6 +281,8 @@ class IngestBatch:
             # If the peer sent back this device's own events, conflict detection must not treat them as new writes.
             self._validator.record_own_returned()
         self.rows.write(self._validator.now_ms, self._log)
+        if large_events:
+            old_versions.shrink(self._context, self._tx, large_events)
         self._watermarks.write()
         self._validator.finish()  # caches each author's newest clock for later batches
 

@@ -23,7 +23,7 @@ from meshnode.model.formatting import clock_text, key_text
 from meshnode.model.hlc import ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.model.membership import Membership
 from meshnode.store.blobs import references
-from meshnode.store.log import event_log, gaps, pending_evictions
+from meshnode.store.log import event_log, gaps, large_events, pending_evictions
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states, shapes
@@ -152,6 +152,8 @@ class Rebuild:
         # A selected row may have lost one side of a conflict without any change to its state.
         states = {each.key_bytes: each.after for each in updates if not self._selects_all or each.after != each.before}
         Derivation(self._context, tx, self._entry, self._destination).rebuild(states)
+        # Old versions can become current again.
+        large_events.expand(tx, event_log.positions_of(tx, {rank for each in states.values() for rank in each.ranks()}))
         self.after = page[-1][0]
         return True
 

@@ -122,8 +122,8 @@ def _batches(tx: Tx) -> Iterator[list[tuple[Any, ...]]]:
             "SELECT position, site_no, physical, logical, id_prefix, table_no, state, CAST(event AS BLOB)"
             " FROM meshnode_log ORDER BY position"
         ):
-            batch.append((*labels, stored_events.unpack(bytes(stored))))
-            size += len(stored)
+            batch.append((*labels, stored_events.load(tx, bytes(stored))))
+            size += len(batch[-1][-1])
             if size >= _BATCH_BYTES:
                 yield batch
                 batch, size = [], 0

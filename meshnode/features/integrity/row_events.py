@@ -73,4 +73,4 @@ class RowEvents:
         """Return an event's bytes. In a damaged file, a lookup can miss an event that a scan found."""
         sql = "SELECT CAST(event AS BLOB) FROM meshnode_log WHERE position = ?"
         found = self._tx.execute(sql, (position,)).fetchone()
-        return None if found is None else stored_events.unpack(bytes(found[0]))
+        return None if found is None else stored_events.load(self._tx, bytes(found[0]))

@@ -43,7 +43,7 @@ class LogSalvage:
 
     def run(self) -> LogTally:
         """Fill the log and the row clocks."""
-        self._tx.execute("CREATE TEMP TABLE meshnode_salvaged (rank BLOB PRIMARY KEY, event BLOB)")
+        self._tx.execute("CREATE TEMP TABLE meshnode_salvaged (rank BLOB PRIMARY KEY, event BLOB, position)")
         self._read_events()
         self._reconstruct_own()
         self._replay()
@@ -67,22 +67,36 @@ class LogSalvage:
 
     def _read_events(self) -> None:
         """Queue each event of the damaged log for the replay, if its signature is valid."""
-        context = self._context
+        tx = self._tx
+        tx.execute("CREATE TEMP TABLE meshnode_salvaged_deltas (base, delta BLOB)")
         # `verified` also yields rows from orphaned pages, since the signature check rejects any that do not belong.
-        for row in self._source.rows(self._tx, "meshnode_log", verified=True):
-            data = stored_events.unpack(bytes(row["event"])) if isinstance(row.get("event"), bytes) else b""
-            try:
-                event = open_event_untrusted(data, mesh_id=context.mesh_id, key_of=context.membership.key_of)
-            except EnvelopeError:
-                self._source.damaged.add("meshnode_log")
-                continue
-            self._tally.read += self._stage(event)
-            self._progress(self._tally.read)
+        for row in self._source.rows(tx, "meshnode_log", verified=True):
+            stored = bytes(row["event"]) if isinstance(row.get("event"), bytes) else b""
+            if base := stored_events.base_of(stored):  # its base may not have been read yet
+                tx.execute("INSERT INTO meshnode_salvaged_deltas VALUES (?, ?)", (base, stored))
+            else:
+                self._stage_if_valid(stored_events.unpack(stored), row.get("position"))
+        tx.execute("CREATE INDEX temp.meshnode_salvaged_position ON meshnode_salvaged (position)")
+        for delta, base_bytes in tx.execute(
+            "SELECT delta, (SELECT event FROM meshnode_salvaged WHERE position = base) FROM meshnode_salvaged_deltas"
+        ):
+            self._stage_if_valid(stored_events.unpack(delta, base_bytes or b""))
+        tx.execute("DROP TABLE temp.meshnode_salvaged_deltas")
 
-    def _stage(self, event: Event) -> bool:
-        """Queue an event for the replay. Return False if it is queued already."""
-        sql = "INSERT OR IGNORE INTO meshnode_salvaged VALUES (?, ?)"
-        return bool(self._tx.execute(sql, (event.rank, event.data)).rowcount)
+    def _stage_if_valid(self, data: bytes, position: int | None = None) -> None:
+        context = self._context
+        try:
+            event = open_event_untrusted(data, mesh_id=context.mesh_id, key_of=context.membership.key_of)
+        except EnvelopeError:
+            self._source.damaged.add("meshnode_log")
+            return
+        self._tally.read += self._stage(event, position)
+        self._progress(self._tally.read)
+
+    def _stage(self, event: Event, position: int | None = None) -> bool:
+        """Queue an event for the replay, with its position in the damaged log. Return False if it is queued already."""
+        sql = "INSERT OR IGNORE INTO meshnode_salvaged VALUES (?, ?, ?)"
+        return bool(self._tx.execute(sql, (event.rank, event.data, position)).rowcount)
 
     def _rows(self) -> Iterator[tuple[SurvivingRow, row_states.StoredRow]]:
         """Yield each readable, plausible row state of the damaged file: decoded with its values, and as stored."""

@@ -92,7 +92,7 @@ def _logged_events(tx: Tx, site: bytes, advance: Callable[[int], None]) -> Itera
     # An UNRESOLVED event has a key that does not fit its table, so it decides no row.
     sql = "SELECT position, table_no, state, event, id_prefix FROM meshnode_log WHERE state <> ?"
     for position, table_no, state, data, prefix in tx.execute(sql, (event_log.UNRESOLVED,)):
-        event = event_log.parse(event_log.checked_bytes(position, data, prefix))
+        event = event_log.parse(event_log.checked_bytes(tx, position, data, prefix))
         advance(1)
         if ORIGIN in (event.key or ()) and (event.site != site or is_forged(event)):
             continue  # only its origin may sign it (profile §5.11)

@@ -67,7 +67,7 @@ class ItemLookup:
         if found is None:
             return None
         site_no, table_no, physical, logical, stored = found
-        data = stored_events.unpack(stored) if type(stored) is bytes else b""
+        data = stored_events.load(self._tx, stored) if type(stored) is bytes else b""
         try:
             event = event_log.parse(data)
         except EnvelopeError:

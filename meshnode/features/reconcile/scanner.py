@@ -169,7 +169,7 @@ class SnapshotScan:
         cursor = scan_queries.scan_log(tx, 1, self._last_position)
         while page := cursor.fetchmany(SLICE):
             rows, tables = event_filter.select(page)
-            items = items_of(key, map(bytes_of, rows))
+            items = items_of(key, (bytes_of(tx, row) for row in rows))
             if len(set(tables)) == 1:  # fast path
                 sums.add(tables[0], items)
             else:
@@ -190,7 +190,7 @@ class SnapshotScan:
             )
             for row in scan_queries.scan_log(tx, self._slice_positions[slice_no], last_position):
                 table = event_filter.table_of(row)
-                item = item_of(self.agreement.key, bytes_of(row))
+                item = item_of(self.agreement.key, bytes_of(tx, row))
                 if table is not None and leaves[leaf_of(item)]:
                     yield item, ItemLocation(EVENTS, table, row[0])
 
@@ -302,9 +302,9 @@ class EventFilter:
         return table if lowest < min(physicals) and max(physicals) < highest else None
 
 
-def bytes_of(row: LoggedRow) -> bytes:
+def bytes_of(tx: Tx, row: LoggedRow) -> bytes:
     """Return an event's bytes, or empty bytes if the column was overwritten with another type."""
-    return stored_events.unpack(row[4]) if type(row[4]) is bytes else b""
+    return stored_events.load(tx, row[4]) if type(row[4]) is bytes else b""
 
 
 class RowClassifier:

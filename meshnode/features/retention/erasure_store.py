@@ -46,7 +46,7 @@ def events_about(tx: Tx, table_no: int, key_bytes: bytes) -> Iterator[tuple[int,
         (table_no, key_bytes),
     )
     for position, site_no, state, stored in found:
-        yield position, site_no, state, stored_events.unpack(stored)
+        yield position, site_no, state, stored_events.load(tx, stored)
 
 
 def remove_file_conflicts(tx: Tx, table_no: int, key_bytes: bytes) -> None:

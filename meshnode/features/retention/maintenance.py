@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from msgspec.structs import replace
 
 from meshnode.api.views.common import RetentionReport, parse_table, table_text
+from meshnode.engine.apply import old_versions
 from meshnode.engine.members import refetch
 from meshnode.errors import MeshError
 from meshnode.features.blobs import garbage
@@ -30,11 +31,12 @@ from meshnode.util.log_events import LogEvent, log_event
 
 LOG = logging.getLogger("meshnode.node")
 RETRY_S = 5.0
+SHRINK_STEPS = 64  # transactions per pass, so that a long backlog does not hold up the other work
 COLLECT_S = 60.0  # time between searches for blobs that a purge or an abandoned attachment left
 
 
 async def run_maintenance(storage: Storage, read_mesh: Callable[[Tx], MeshSnapshot]) -> None:
-    """Finish interrupted erasures and evictions, then retry due erasures and collect blobs until cancelled.
+    """Finish interrupted erasures and evictions, then erase, shrink and collect what is due until cancelled.
 
     The periodic read also lets an idle node notice the application's schema changes.
     """
@@ -47,6 +49,7 @@ async def run_maintenance(storage: Storage, read_mesh: Callable[[Tx], MeshSnapsh
         await asyncio.sleep(SCHEMA_POLL_S)
         try:
             due = await storage.read(erasure_due)
+            await shrink_old_versions(storage)
             if loop.time() >= collect_at:
                 collect_at = loop.time() + COLLECT_S
                 # Judge expiry by the time of the previous pass. After days asleep, an adopted file must be read before
@@ -60,6 +63,14 @@ async def run_maintenance(storage: Storage, read_mesh: Callable[[Tx], MeshSnapsh
         if due is not None and (due == EMPTY_WAL or loop.time() >= retry_at):
             await finish_erasure(storage)
             retry_at = loop.time() + ERASURE_RETRY_S
+
+
+async def shrink_old_versions(storage: Storage) -> None:
+    """Store as deltas the old versions that waited for an acknowledgement, or that an earlier release wrote."""
+    if await storage.read(lambda tx: old_versions.ready(tx, storage.engine.context.membership, 1)):
+        for _ in range(SHRINK_STEPS):
+            if not await storage.transact(old_versions.shrink):
+                return
 
 
 async def finish_erasure(storage: Storage) -> None:

@@ -9,9 +9,9 @@ from meshnode.store.log import changes
 from meshnode.store.sqlite.database import Database, Tx
 from meshnode.store.tables.definition import quote
 
-# Trimming spares the newest changes, within both bounds, so that connected subscribers do not start over.
+# Trimming spares the newest changes, up to this count and `changes.RECENT_BYTES`, so that connected
+# subscribers do not start over.
 RECENT_CHANGES: Final = 1024
-RECENT_CHANGE_BYTES: Final = 256 * 1024
 
 _PIN: Final = "meshnode_pin_rowids_"
 
@@ -59,7 +59,7 @@ def _last_before_recent(tx: Tx) -> int:
     newest = tx.execute("SELECT seq, length(change) FROM meshnode_changes ORDER BY seq DESC")
     kept_bytes = 0
     for kept, (seq, size) in enumerate(newest):
-        if kept >= RECENT_CHANGES or kept_bytes >= RECENT_CHANGE_BYTES:
+        if kept >= RECENT_CHANGES or kept_bytes >= changes.RECENT_BYTES:
             return int(seq)
         kept_bytes += size
     return 0

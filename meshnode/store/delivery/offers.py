@@ -119,7 +119,7 @@ def events_after(
         if event is not None:
             if not allowed(table_no, physical) or (skip is not None and skip(row_position)):
                 skipped_bytes += len(event) if type(event) is bytes else 0
-            elif not content.add(row_position, event_log.checked_bytes(row_position, event, prefix)):
+            elif not content.add(row_position, event_log.checked_bytes(tx, row_position, event, prefix)):
                 return content
         content.scanned_to = row_position
         scanned += 1
@@ -158,7 +158,7 @@ def relayed_after(
         if event is None or not allowed(table_no, physical):
             yield row_position, None
             continue
-        data = event_log.checked_bytes(row_position, event, prefix)
+        data = event_log.checked_bytes(tx, row_position, event, prefix)
         yield row_position, RelayedEvent(row_position, site_no, Hlc(from_sql(physical), from_sql(logical)), data)
 
 
@@ -224,7 +224,7 @@ def events_at(
             if wanted is not None and not wanted(position, *_origin(position, row[:4])):
                 unwanted_bytes += len(event) if type(event) is bytes else 0
             elif state != event_log.UNRESOLVED and allowed(table_no, physical):
-                data = event_log.checked_bytes(position, event, prefix)
+                data = event_log.checked_bytes(tx, position, event, prefix)
                 if not content.add(position, data):
                     return content, handled  # the frame is full
         handled.append(position)

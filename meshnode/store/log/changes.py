@@ -3,22 +3,24 @@
 Entries are numbered without gaps, so subscribers can resume from a number. Old entries are trimmed.
 
 Most changes consist of exactly the values of one event. Such an entry holds that event's log position instead of its
-values, site and clock. They are copied into the entry before the event leaves the log.
+values, site and clock. They are copied into the entry before the event leaves the log. Once the event is an old version
+(`large_events.py`), the entry's previous values are stored as a delta against it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from operator import is_
 from typing import Any, Final, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
 
-from meshnode.codec import cbor
-from meshnode.limits import CHANGES_KEPT
+from meshnode.codec import deltas
+from meshnode.limits import CHANGES_KEPT, KIB, PAYLOAD_COLUMNS
 from meshnode.model.blobs import from_extension, to_extension
-from meshnode.model.event import ANCESTRY_CELL, Event, split_event_untrusted
+from meshnode.model.event import Event, reparse_event
 from meshnode.store.sqlite import bulk, stored_events
 from meshnode.store.sqlite.database import Tx
 
@@ -34,6 +36,9 @@ HIDES: Final = frozenset((DELETE, WITHHOLD, FORGET))
 """Operations after which the row is not visible."""
 
 OLD_BYTES: Final = 4096  # larger previous values are omitted, to bound disk use
+RECENT_BYTES: Final = 256 * KIB  # compaction spares this much of the newest changes, for connected subscribers
+_MOST_OLD_BYTES: Final = 8 * OLD_BYTES * PAYLOAD_COLUMNS  # `OLD_BYTES` counts characters, and names take room too
+_SHORT_ENTRY_BYTES: Final = 256  # not worth a delta
 _TRIM_EVERY: Final = 1024  # changes between two trims
 
 _WITH_SOURCE: Final = "meshnode_changes AS c LEFT JOIN meshnode_log AS log ON log.position = c.position"
@@ -41,7 +46,7 @@ _WITH_SOURCE: Final = "meshnode_changes AS c LEFT JOIN meshnode_log AS log ON lo
 ChangeRow: TypeAlias = tuple[int, int, int | None, bytes]
 
 
-class RowEffect(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class RowEffect(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
     """The effect of one batch on one row, with the site and clock of the newest event involved.
 
     A newly visible row carries all its values, so replaying the changes in order reproduces the table. Fields with
@@ -59,6 +64,7 @@ class RowEffect(msgspec.Struct, frozen=True, array_like=True, gc=False):
     gone: bool = False  # a purge removed the row
     unmaterialized: tuple[str, ...] = ()  # columns reverted to never having been written
     old: dict[str, Any] = {}  # previous values, except those longer than `OLD_BYTES`
+    old_delta: bytes = b""  # in a stored entry, `old` as a delta against the entry's event
 
     @property
     def exists(self) -> bool:
@@ -68,6 +74,7 @@ class RowEffect(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 _encode = msgspec.msgpack.Encoder(enc_hook=to_extension).encode
 _decode = msgspec.msgpack.Decoder(RowEffect, ext_hook=from_extension).decode
+_decode_values = msgspec.msgpack.Decoder(dict[str, Any], ext_hook=from_extension).decode
 
 
 def row(seq: int, table_no: int, change: RowEffect, position: int | None = None) -> ChangeRow:
@@ -76,13 +83,10 @@ def row(seq: int, table_no: int, change: RowEffect, position: int | None = None)
 
 
 def is_effect_of(values: dict[str, Any], event: Event) -> bool:
-    """Return whether `values` are exactly the columns that the event's bytes hold, in the same order.
-
-    Never true for an event that refers to a blob (`referring`), because its bytes hold such cells in another form.
-    """
+    """Return whether `values` are exactly the event's columns, in the same order."""
     columns = event.columns or {}
     # Compared by identity, because 1, 1.0 and True are equal.
-    return not event.referring and list(values) == list(columns) and all(map(is_, values.values(), columns.values()))
+    return list(values) == list(columns) and all(map(is_, values.values(), columns.values()))
 
 
 def append(tx: Tx, rows: list[ChangeRow]) -> None:
@@ -115,19 +119,42 @@ def read_after(tx: Tx, seq: int, limit: int) -> Iterator[tuple[int, str, str, Ro
         if position is None:  # the entry holds its own values
             yield number, schema, name, _decode(data), len(data)
         else:
-            change = _completed(data, stored, prefix)
-            yield number, schema, name, change, len(data) + (len(stored) if change else 0)
+            change = _completed(data, event := stored_events.verified(tx, stored, prefix))
+            yield number, schema, name, change, len(data) + len(event or b"")
 
 
 def inline(tx: Tx, positions: Iterable[int]) -> None:
     """Copy the values of the events at these positions into the entries that refer to them, before they are removed."""
     update = "UPDATE meshnode_changes SET change = ?, position = NULL WHERE seq = ?"
     sql = f"SELECT c.seq, c.change, log.event, log.id_prefix FROM {_WITH_SOURCE} WHERE c.position = ?"  # noqa: S608
+    (last,) = tx.execute("SELECT max(seq) FROM meshnode_changes").fetchone()
     for position in positions:
         for seq, data, stored, prefix in tx.execute(sql, (position,)).fetchall():
             # An entry whose event is damaged keeps its position, so `read_after` still reports it as unreadable.
-            if change := _completed(data, stored, prefix):
-                tx.execute(update, (_encode(change), seq))
+            if change := _completed(data, stored_events.verified(tx, stored, prefix)):
+                copy = _encode(change)
+                if stored_events.is_delta(stored) and (last - seq - 1) * len(copy) > RECENT_BYTES:
+                    copy = _encode(_without_long_values(change))
+                tx.execute(update, (copy, seq))
+
+
+def _without_long_values(change: RowEffect) -> RowEffect:
+    """Drop an old version's long values, which later entries replace, so that removing it does not take more space."""
+    long = {name for name, each in change.values.items() if isinstance(each, str | bytes) and len(each) > OLD_BYTES}
+    kept = {name: each for name, each in change.values.items() if name not in long}
+    return replace(change, values=kept, partial=change.partial or bool(long))
+
+
+def shrink(tx: Tx, position: int, event: bytes) -> None:
+    """Store the previous values of the entry that refers to an event as a delta against it, if that saves space."""
+    sql = "SELECT seq, change FROM meshnode_changes WHERE position = ? AND length(change) > ?"
+    for seq, data in tx.execute(sql, (position, _SHORT_ENTRY_BYTES)).fetchall():
+        with suppress(msgspec.DecodeError, TypeError):  # `check` reports a damaged entry
+            change = _decode(data)
+            shrunk = _encode(replace(change, old={}, old_delta=deltas.encode(_encode(change.old), event)))
+            if change.old and len(shrunk) < len(data):
+                # Assigning the rowid lets SQLite merge the pages that this leaves almost empty.
+                tx.execute("UPDATE meshnode_changes SET seq = seq, change = ? WHERE seq = ?", (shrunk, seq))
 
 
 def inline_all(tx: Tx) -> None:
@@ -136,18 +163,15 @@ def inline_all(tx: Tx) -> None:
     inline(tx, [position for (position,) in rows])
 
 
-def _completed(data: bytes, stored: object, prefix: object) -> RowEffect | None:
-    """Return an entry with the values, site and clock of its event, or None if that is unreadable.
-
-    `data` is the encoded entry. `stored` and `prefix` are the log's columns `event` and `id_prefix`.
-    """
-    event = stored_events.verified(stored, prefix)
-    if event is None:
+def _completed(data: bytes, event_bytes: bytes | None) -> RowEffect | None:
+    """Return an encoded entry with the values, site and clock of its event, or None if they are unreadable."""
+    if event_bytes is None:
         return None
-    envelope = split_event_untrusted(event)
-    fields = cbor.load_untrusted(envelope.payload)  # validated before it was logged, and unchanged since
-    values = fields["payload"] or {}
-    physical = fields["hlc_physical_ms"]
-    logical = fields["hlc_logical"]
-    values.pop(ANCESTRY_CELL, None)  # protocol metadata, not a column
-    return replace(_decode(data), values=values, site=envelope.kid, physical=physical, logical=logical)
+    change = _decode(data)
+    if change.old_delta:
+        if (old := deltas.decode(change.old_delta, event_bytes, _MOST_OLD_BYTES)) is None:
+            return None
+        change = replace(change, old=_decode_values(old), old_delta=b"")
+    event = reparse_event(event_bytes, change.key_bytes)  # validated before it was logged, and unchanged since
+    physical, logical = event.hlc
+    return replace(change, values=event.columns or {}, site=event.site, physical=physical, logical=logical)

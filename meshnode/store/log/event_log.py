@@ -21,10 +21,10 @@ from meshnode.model.event import (
 )
 from meshnode.model.hlc import LAST, RANK_BYTES, ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.store.blobs import references
-from meshnode.store.log import changes, event_counts
+from meshnode.store.log import changes, event_counts, large_events
 from meshnode.store.sqlite import bulk, row_hashes
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.sqlite.stored_events import id_prefix, pack, unpack, verified
+from meshnode.store.sqlite.stored_events import id_prefix, load, may_contain, pack, verified
 from meshnode.store.sqlite.u64 import from_sql, to_sql
 
 _RANK: Final = struct.Struct(">QQ16sq")  # the clock, the site and the id prefix
@@ -54,8 +54,8 @@ class Logged(NamedTuple):
     event: bytes
 
 
-def _logged(position: int, site_no: int, table_no: int, stored: bytes) -> Logged:
-    return Logged(position, site_no, table_no, unpack(stored))
+def _logged(tx: Tx, position: int, site_no: int, table_no: int, stored: bytes) -> Logged:
+    return Logged(position, site_no, table_no, load(tx, stored))
 
 
 def _row(position: int, site_no: int, table_no: int, state: int, event: Event) -> tuple[int | bytes, ...]:
@@ -73,8 +73,8 @@ def _row(position: int, site_no: int, table_no: int, state: int, event: Event) -
     )
 
 
-def append(tx: Tx, events: Sequence[NewEvent]) -> None:
-    """Append a batch of applied or held events."""
+def append(tx: Tx, events: Sequence[NewEvent]) -> int:
+    """Append a batch of applied or held events. Return the number of large ones."""
     bulk.insert(tx, "INSERT INTO meshnode_log", [_row(*each) for each in events])
     event_counts.add(tx, [each[:3] for each in events])
     entries = [row_hashes.entry(at, table_no, event.key_bytes, event.hlc) for at, _, table_no, _, event in events]
@@ -82,14 +82,22 @@ def append(tx: Tx, events: Sequence[NewEvent]) -> None:
     for position, site_no, table_no, _, event in events:
         if event.referring:
             references.add(tx, position, site_no, table_no, event)
+    large = [
+        (position, row_hashes.row_hash(table_no, event.key_bytes), len(event.data))
+        for position, _, table_no, _, event in events
+        if len(event.data) > large_events.LARGE_BYTES
+    ]
+    if large:
+        large_events.add(tx, large)
+    return len(large)
 
 
 def with_references(tx: Tx) -> Iterator[NewEvent]:
     """Scan the log, and yield each readable event that refers to a blob."""
-    sql = "SELECT position, site_no, table_no, state, CAST(event AS BLOB) FROM meshnode_log WHERE instr(event, ?)"
-    for position, site_no, table_no, state, data in tx.execute(sql, (REFERENCE_SUFFIX.encode(),)):
+    sql = "SELECT position, site_no, table_no, state, CAST(event AS BLOB) FROM meshnode_log"
+    for position, site_no, table_no, state, data in tx.execute(f"{sql} WHERE {may_contain(REFERENCE_SUFFIX.encode())}"):
         try:
-            event = parse(unpack(data))
+            event = parse(load(tx, data))
         except EnvelopeError:
             continue  # `check` reports damaged events
         if event.referring:
@@ -124,7 +132,7 @@ def newest_of_row(
 def _read_of_table(tx: Tx, table_no: int, position: int) -> bytes | None:
     sql = "SELECT CAST(event AS BLOB) FROM meshnode_log WHERE position = ? AND table_no = ?"
     row = tx.execute(sql, (position, table_no)).fetchone()
-    return None if row is None else unpack(bytes(row[0]))
+    return None if row is None else load(tx, bytes(row[0]))
 
 
 def rows_written_after(tx: Tx, table_no: int, after_ms: int, most: int) -> set[bytes] | None:
@@ -143,7 +151,7 @@ def of_site_from(tx: Tx, site_no: int, first: int) -> list[tuple[int, int, Event
     """Return the position, table number and event of each of a site's events, from a position near the log's end on."""
     sql = "SELECT position, table_no, event FROM meshnode_log NOT INDEXED WHERE position >= ? AND site_no = ?"
     found = tx.execute(f"{sql} ORDER BY position", (first, site_no))
-    return [(position, table_no, parse(unpack(stored))) for position, table_no, stored in found]
+    return [(position, table_no, parse(load(tx, stored))) for position, table_no, stored in found]
 
 
 def later_of_row(tx: Tx, table_no: int, key_bytes: bytes, rank: Rank, before: int) -> Iterator[tuple[int, Event]]:
@@ -166,7 +174,7 @@ def find(tx: Tx, site_no: int, hlc: Hlc, event_id: bytes) -> list[tuple[int, byt
         "SELECT position, event FROM meshnode_log WHERE site_no = ? AND physical = ? AND logical = ? AND id_prefix = ?",
         (site_no, to_sql(hlc.physical), to_sql(hlc.logical), id_prefix(event_id)),
     )
-    return [(position, unpack(event)) for position, event in found if type(event) is bytes]
+    return [(position, load(tx, event)) for position, event in found if type(event) is bytes]
 
 
 def contains(tx: Tx, site_no: int, hlc: Hlc, event_id: bytes) -> bool:
@@ -194,11 +202,11 @@ def positions_of(tx: Tx, ranks: Iterable[Rank]) -> Iterator[int]:
 def ancestry_cells(tx: Tx, ranks: Iterable[Rank]) -> dict[Rank, bytes | None]:
     """Return the ancestry cell of each of these events that is logged and readable, or None if it has none."""
     # Most events have no such cell, so load and parse only those that contain its name.
-    rank_and_event = f"column5, iif(instr(event, x'{ANCESTRY_CELL.encode().hex()}'), event, NULL)"
+    rank_and_event = f"column5, iif({may_contain(ANCESTRY_CELL.encode())}, event, NULL)"
     cells = dict(_select_by_rank(tx, ranks, rank_and_event))
     for rank in [rank for rank, stored in cells.items() if stored is not None]:
         try:
-            cells[rank] = ancestry_untrusted(unpack(cells[rank]))
+            cells[rank] = ancestry_untrusted(load(tx, cells[rank]))
         except EnvelopeError:
             del cells[rank]  # `check` reports damaged events
     return cells
@@ -298,7 +306,7 @@ def read_table_after(tx: Tx, table_no: int, state: int, position: int, limit: in
         f"WHERE table_no = ? AND state = {int(state)} AND position > ? ORDER BY position LIMIT ?",
         (table_no, position, limit),
     )
-    return [_logged(*each) for each in found]
+    return [_logged(tx, *each) for each in found]
 
 
 def read_table_down(tx: Tx, table_no: int, above: int, from_: int, size: int) -> tuple[list[Logged], int]:
@@ -325,7 +333,7 @@ def _read_up_to_size(tx: Tx, order: str, table_no: int, above: int, up_to: int, 
     )
     events: list[Logged] = []
     for row in found:
-        events.append(_logged(*row))
+        events.append(_logged(tx, *row))
         size -= len(events[-1].event)
         if size <= 0:
             found.close()
@@ -336,7 +344,7 @@ def _read_up_to_size(tx: Tx, order: str, table_no: int, above: int, up_to: int, 
 def read_at(tx: Tx, position: int) -> bytes | None:
     """Return the bytes of the event at `position`, or None if it is no longer in the log."""
     row = tx.execute("SELECT event FROM meshnode_log WHERE position = ?", (position,)).fetchone()
-    return None if row is None else unpack(bytes(row[0]))
+    return None if row is None else load(tx, bytes(row[0]))
 
 
 def outline_after(tx: Tx, after: int, up_to: int, limit: int) -> list[tuple[int, int, int, int]]:
@@ -354,14 +362,14 @@ def read_row(tx: Tx, position: int) -> Event | None:
     if row is None:
         return None
     try:
-        return parse(checked_bytes(position, *row))
+        return parse(checked_bytes(tx, position, *row))
     except EnvelopeError:
         unreadable(position)
 
 
-def checked_bytes(position: int, stored: object, prefix: object) -> bytes:
+def checked_bytes(tx: Tx, position: int, stored: object, prefix: object) -> bytes:
     """Return an event's bytes from their stored form. Raises CorruptStateError if they do not match its id prefix."""
-    data = verified(stored, prefix)
+    data = verified(tx, stored, prefix)
     if data is None:
         unreadable(position)
     return data
@@ -377,9 +385,10 @@ def unreadable(position: int) -> NoReturn:
 def remove(tx: Tx, positions: Collection[int]) -> None:
     """Delete events. The caller must record their positions in `removed_ranges`."""
     tx.log_touched = True
-    # The change feed and the row index both need the events' bytes, so they are updated first.
+    # The change feed, the row index and deltas all need the events' bytes, so they are updated first.
     changes.inline(tx, positions)
     row_hashes.remove(tx, positions)
+    large_events.detach(tx, positions)
     tx.executemany("DELETE FROM meshnode_log WHERE position = ?", [(each,) for each in positions])
 
 
@@ -404,7 +413,7 @@ def scan(tx: Tx, table_no: int, state: int, after: int, limit: int) -> Iterator[
         (table_no, state, after, limit),
     )
     for position, stored in found:
-        yield position, unpack(stored)
+        yield position, load(tx, stored)
 
 
 def set_states(tx: Tx, state: int, positions: Iterable[int]) -> int:

@@ -7,13 +7,14 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from meshnode.model.hlc import Hlc
+from meshnode.store.log import large_events
 from meshnode.store.sqlite import stored_events
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql
 
 SCAN_ROWS: Final = 16_384  # rows scanned per snapshot, because a long snapshot lets the WAL grow
 _ENTRIES: Final = (
-    f"SELECT position, site_no, physical, logical, table_no, state, {stored_events.SIZE_SQL}"  # noqa: S608
+    f"SELECT position, site_no, physical, logical, table_no, state, {large_events.SIZE_SQL}"  # noqa: S608
     " FROM meshnode_log"
 )
 
@@ -89,4 +90,4 @@ def event_at(tx: Tx, position: int) -> tuple[int, bytes]:
     row = tx.execute(
         "SELECT id_prefix, CAST(event AS BLOB) FROM meshnode_log WHERE position = ?", (position,)
     ).fetchone()
-    return row[0], stored_events.unpack(bytes(row[1] or b""))
+    return row[0], stored_events.load(tx, bytes(row[1] or b""))

@@ -708,6 +708,21 @@ CREATE TABLE meshnode_log_rows (
 ) WITHOUT ROWID;
 INSERT OR IGNORE INTO meshnode_log_rows SELECT * FROM temp.meshnode_indexed;
 DROP TABLE temp.meshnode_indexed;
+
+CREATE TABLE meshnode_large_events (  -- events over 1 KiB, whose old versions are stored as deltas (large_events.py)
+    position INTEGER PRIMARY KEY,
+    row_hash INTEGER NOT NULL,
+    size INTEGER NOT NULL,            -- of the signed bytes
+    state INTEGER NOT NULL,           -- 0 whole, 1 whole and due to be examined, 2 a base, 3 a delta
+    base INTEGER                      -- the position of a delta's base
+);
+-- Of the existing events, only those over 4 KiB are stored unpacked, and so have a size that SQL can tell.
+INSERT OR IGNORE INTO meshnode_large_events SELECT position, row_hash, length(event), 1, NULL
+    FROM meshnode_log_rows CROSS JOIN meshnode_log USING (position) WHERE length(event) > 4096;
+CREATE INDEX meshnode_large_events_row ON meshnode_large_events (row_hash, state, base);
+CREATE INDEX meshnode_large_events_due ON meshnode_large_events (position) WHERE state = 1;
+CREATE TRIGGER meshnode_log_untracked AFTER DELETE ON meshnode_log BEGIN
+    DELETE FROM meshnode_large_events WHERE position = old.position; END;
 """
 
 MIGRATIONS: Final = (

@@ -80,7 +80,7 @@ def candidates(tx: Tx, table_no: int, key_bytes: bytes) -> list[tuple[int, bytes
     """Return the position and bytes of a row's events, and of any whose hash is the same."""
     sql = f"{_RANGES} SELECT log.position, event FROM {_ROW_IN_LOG}"  # noqa: S608
     rows = tx.execute(sql, (row_hash(table_no, key_bytes), table_no))
-    return [(position, stored_events.unpack(stored)) for position, stored in rows]
+    return [(position, stored_events.load(tx, stored)) for position, stored in rows]
 
 
 def newest_first(tx: Tx, table_no: int, key_bytes: bytes, up_to: Hlc) -> Iterator[tuple[Hlc, int]]:
@@ -122,7 +122,7 @@ def _entries(tx: Tx, rows: Iterable[tuple[Any, ...]]) -> Iterator[Entry]:
     for position, table_no, physical, logical, stored in rows:
         if type(table_no) is int and type(stored) is bytes:
             try:
-                key_bytes = key_bytes_untrusted(stored_events.unpack(stored))
+                key_bytes = key_bytes_untrusted(stored_events.load(tx, stored))
             except EnvelopeError:
                 continue  # `check` reports damaged events
             yield position >> RANGE_BITS, row_hash(table_no, key_bytes), physical, logical, position

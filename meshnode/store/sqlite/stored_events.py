@@ -1,20 +1,26 @@
 """The stored form of an event in `meshnode_log.event`. Every reader of that column goes through this module.
 
-`pack` cuts out the byte strings that the protocol repeats in every event, and `unpack` puts them back. A stored event
-depends on no other row, so damage never spreads beyond it. The first byte tells the forms apart:
+`pack` cuts out the byte strings that the protocol repeats in every event, and `load` puts them back. The first byte
+tells the forms apart:
 
     0x01, 0x02   an upsert or a delete: four lengths, then the parts between the fixed strings
-    0x00         the rest is the original, which itself starts with one of these three bytes
+    0x03         a delta: its base's log position, the row key with its length, and a `codec/deltas.py` frame.
+                 Position 0 means no base. This is the only form that can depend on another row
+    0x00         the rest is the original, which itself starts with one of these four bytes
     other        the original, as up to format 10
 
-The encoded row key and the suffix of a blob reference are never cut, so SQL's `instr` finds them in either form.
+The encoded row key is never cut, so SQL's `instr` finds it in any form. To search for other bytes, use `may_contain`.
 """
 
 from __future__ import annotations
 
-from typing import Final, TypeVar
+import struct
+from typing import Final, TypeGuard, TypeVar
 
+from meshnode.codec import deltas
 from meshnode.codec.digest import blake3_256
+from meshnode.limits import EVENT_BYTES
+from meshnode.store.sqlite.database import Queryable
 
 T = TypeVar("T")
 
@@ -28,7 +34,9 @@ _PHYSICAL: Final = b"\x6ctable_schema\x64main\x6fhlc_physical_ms\x1b\x00\x00"
 _TAIL_BYTES: Final = 72  # the rest of the physical time, and the signature with its head
 _TAIL_START: Final = -len(_PHYSICAL) - _TAIL_BYTES
 _ESCAPE: Final = b"\x00"
-_TAGS: Final = (_ESCAPE, b"\x01", b"\x02")
+_DELTA: Final = b"\x03"
+_DELTA_HEAD: Final = struct.Struct(">cqI")  # the tag, the base's position and the key's length
+_TAGS: Final = (_ESCAPE, b"\x01", b"\x02", _DELTA)
 _PREAMBLE_BYTES: Final = 5  # the tag and the four lengths
 _SAVED_BYTES: Final = len(_HEADER + _PAYLOAD + _ROW_KEY + _OPERATIONS[1] + _LOGICAL + _PHYSICAL) - _PREAMBLE_BYTES
 _LARGEST_PACKED: Final = 4096  # a larger event would gain under 3%, and `SIZE_SQL` would have to read all of it
@@ -37,7 +45,12 @@ SIZE_SQL: Final = (
     f"length(event) + CASE WHEN length(event) > {_LARGEST_PACKED} THEN 0"
     f" WHEN substr(event, 1, 1) IN (x'01', x'02') THEN {_SAVED_BYTES} ELSE 0 END"
 )
-"""An SQL expression for the original size of a log row's event."""
+"""An SQL expression for the original size of a log row's event, unless that is a delta."""
+
+
+def may_contain(part: bytes) -> str:
+    """Return an SQL condition that holds at least for the events that contain part of a column name."""
+    return f"(instr(event, x'{part.hex()}') OR substr(event, 1, 1) = x'{_DELTA.hex()}')"
 
 
 def pack(data: bytes) -> bytes:
@@ -55,10 +68,35 @@ def pack(data: bytes) -> bytes:
     return _ESCAPE + data if data.startswith(_TAGS) else data
 
 
-def unpack(stored: T) -> T | bytes:
-    """Return the bytes that were packed. Never raises: a damaged value yields something that `verified` rejects."""
+def pack_delta(data: bytes, key_bytes: bytes, base_position: int = 0, base: bytes = b"") -> bytes:
+    """Return an event's stored form as a delta against the event at a log position, or else just compressed."""
+    return _DELTA_HEAD.pack(_DELTA, base_position, len(key_bytes)) + key_bytes + deltas.encode(data, base)
+
+
+def is_delta(stored: object) -> TypeGuard[bytes]:
+    return isinstance(stored, bytes) and stored.startswith(_DELTA) and len(stored) > _DELTA_HEAD.size
+
+
+def base_of(stored: object) -> int:
+    """Return the log position of the event that a stored one depends on, or 0."""
+    return int(_DELTA_HEAD.unpack_from(stored)[1]) if is_delta(stored) else 0
+
+
+def load(tx: Queryable, stored: T) -> T | bytes:
+    """Return the original bytes of a log row's event. Damage to it or its base yields something `verified` rejects."""
+    if not (position := base_of(stored)):
+        return unpack(stored)
+    row = tx.execute("SELECT CAST(event AS BLOB) FROM meshnode_log WHERE position = ?", (position,)).fetchone()
+    return unpack(stored, unpack(row and row[0]) or b"")
+
+
+def unpack(stored: T, base: bytes = b"") -> T | bytes:
+    """Return the bytes that were packed, given those of the `base_of` event, if any. Never raises."""
     if not isinstance(stored, bytes) or not stored.startswith(_TAGS):
         return stored
+    if stored.startswith(_DELTA):
+        frame_at = _DELTA_HEAD.size + _DELTA_HEAD.unpack_from(stored)[2] if is_delta(stored) else 0
+        return deltas.decode(stored[frame_at:], base, EVENT_BYTES) or b""
     # An escaped original, or a damaged value that is too short to hold the four lengths.
     if stored[0] == 0 or len(stored) < _PREAMBLE_BYTES:
         return stored[1:]
@@ -88,7 +126,7 @@ def id_prefix(event_id: bytes) -> int:
     return int.from_bytes(event_id[:8], signed=True)
 
 
-def verified(stored: object, prefix: object) -> bytes | None:
+def verified(tx: Queryable, stored: object, prefix: object) -> bytes | None:
     """Return the original bytes, or None if they do not match the row's id prefix (SSP/1 §3)."""
-    data = unpack(stored)
+    data = load(tx, stored)
     return data if type(data) is bytes and id_prefix(blake3_256(data)) == prefix else None

@@ -8,7 +8,7 @@ from support.records import MESH_ID, site_key
 
 from meshnode.model.event import author_event
 from meshnode.model.hlc import Hlc
-from meshnode.store.sqlite.stored_events import SIZE_SQL, id_prefix, pack, unpack, verified
+from meshnode.store.sqlite.stored_events import SIZE_SQL, base_of, id_prefix, pack, pack_delta, unpack, verified
 
 # Texts whose CBOR encoding contains the strings that `pack` cuts out.
 TRAPS = (
@@ -47,7 +47,7 @@ def random_event(chooser):
 def mutated(chooser, data):
     start = chooser.choice((0, chooser.randrange(len(data))))
     end = chooser.choice((start, start + 1, chooser.randint(start, len(data)), len(data)))
-    inserted = chooser.choice((b"", b"\0", b"\1", b"\2", chooser.randbytes(3), chooser.choice(TRAPS).encode()))
+    inserted = chooser.choice((b"", b"\0", b"\1", b"\2", b"\3", chooser.randbytes(3), chooser.choice(TRAPS).encode()))
     return data[:start] + inserted + data[end:]
 
 
@@ -58,22 +58,36 @@ def test_events_keep_their_bytes_size_and_key():
             each = random_event(chooser)
             stored = pack(each.data)
             packed += len(stored) < len(each.data)
-            assert verified(stored, id_prefix(each.event_id)) == each.data
+            assert verified(db, stored, id_prefix(each.event_id)) == each.data
             assert db.execute(f"SELECT {SIZE_SQL} FROM (SELECT ? AS event)", (stored,)).fetchone() == (len(each.data),)
             assert each.key_bytes in stored  # `forget` searches for it
     assert 300 < packed < 1200
 
 
 def test_any_bytes_round_trip_and_damage_is_detected():
-    chooser = random.Random(12)
+    chooser, db = random.Random(12), sqlite3.connect(":memory:")
+    db.execute("CREATE TABLE meshnode_log (position, event)")
     for _ in range(300):
         each = random_event(chooser)
         stored = pack(each.data)
         for _ in range(20):
             data, damaged = mutated(chooser, each.data), mutated(chooser, stored)
             assert unpack(pack(data)) == data
-            assert verified(damaged, id_prefix(each.event_id)) in (None, each.data)
-    assert [verified(value, 0) for value in (None, 7, "text", b"", b"\1", b"\2\xff\xff\xff\xff")] == [None] * 6
+            assert verified(db, damaged, id_prefix(each.event_id)) in (None, each.data)
+    assert [verified(db, value, 0) for value in (None, 7, "text", b"", b"\1", b"\2\xff\xff\xff\xff")] == [None] * 6
+    db.close()
+
+
+def test_a_damaged_delta_or_base_is_detected():
+    chooser = random.Random(13)
+    base, each = (event({"id": 1}, {"a": "some text " * 300 + end}) for end in ("", "more"))
+    delta = pack_delta(each.data, each.key_bytes, 7, base.data)
+    assert (unpack(delta, base.data), base_of(delta)) == (each.data, 7)
+    assert delta.startswith(bytes.fromhex("03 0000000000000007 00000005") + each.key_bytes + b"\x28\xb5\x2f\xfd")
+    for _ in range(500):
+        assert unpack(delta, mutated(chooser, base.data)) in (b"", each.data)
+        damaged = b"\3" + mutated(chooser, delta[1:])
+        assert unpack(damaged, base.data) in (b"", each.data)
 
 
 def test_the_stored_layout_does_not_change():
