@@ -12,7 +12,7 @@ from concurrent.futures import Executor, Future
 from contextlib import suppress
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
-from meshnode.errors import MeshError, UsageError
+from meshnode.errors import ClosedError, MeshError, UsageError
 from meshnode.model.formatting import quoted
 from meshnode.util.log_events import LogEvent, log_event
 
@@ -73,7 +73,7 @@ class Subscription(Generic[T]):
         """The error that ended the subscription, such as a missing table, or None."""
         self._deliver = deliver
         self._callback = callback
-        self._failed = failed or (lambda error: _report(error, f"a subscription ended: {error}"))
+        self._failed = failed or _report_end
         self._cancelled = False
         self._task: asyncio.Task[Any] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -149,6 +149,11 @@ def subscribe_on_loop(
     _RUNNING.add(task)
     task.add_done_callback(_RUNNING.discard)
     return subscription
+
+
+def _report_end(error: MeshError) -> None:
+    if not isinstance(error, ClosedError):  # closing the node is the usual way for a subscription to end
+        _report(error, f"a subscription ended: {error}")
 
 
 def _report_failed(future: Future[object]) -> None:

@@ -193,9 +193,10 @@ class Node(LocalNode):
         """
         self.refuse_ended()
         await self._services.load("files")
-        from meshnode.node.database.database import open_own_database  # loads adoption
+        from meshnode.node.database import database, own_file  # these load adoption
 
-        return await open_own_database(self, self._services.adoption, path_of(file, "file").absolute(), profile)
+        adopted = await own_file.adopt(self, self._services.adoption, path_of(file, "file").absolute(), profile)
+        return database.Database(self, adopted)
 
     def on_status(
         self, callback: Callable[[SyncStatus], object], *, failed: ErrorCallback | None = None

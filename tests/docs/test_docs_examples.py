@@ -249,11 +249,16 @@ async def test_control_api_and_attaching(desk):
     await desk.console("$ meshnode up &\n$ meshnode table add notes --key id:TEXT --column title:TEXT")
     for page in ("docs/reference/http.md", "docs/reference/attaching.md"):
         assert await desk.python(page) == blocks(page, "text")
-    (curl,) = blocks("docs/reference/http.md", "sh")
+    curl, transaction = blocks("docs/reference/http.md", "sh")
     document, peers, rows = [json.loads(await desk.run("sh", "-c", line)) for line in desk.localize(curl).splitlines()]
     assert document == json.loads((ROOT / "meshnode/control/openapi.json").read_bytes())
     assert peers == []
     assert [row["columns"] for row in rows] == [{"title": "Eggs"}]
+    _, written = [json.loads(await desk.run("sh", "-c", line)) for line in desk.localize(transaction).splitlines()]
+    assert "receipt" in written
+    assert "Eggs" in await desk.run(
+        "meshnode", "query", "SELECT title FROM archive WHERE id NOT IN (SELECT id FROM notes)"
+    )
 
 
 @pytest.mark.parametrize(

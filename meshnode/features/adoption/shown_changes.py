@@ -19,9 +19,9 @@ from meshnode.store.tables.adopted_files import Wait
 
 # A row waits for a checkout, or is in one that the file has not committed.
 _IS_QUEUED: Final = (
-    "SELECT file_no FROM meshnode_file_tables WHERE table_no = ?1 AND EXISTS ("
-    "SELECT 1 FROM meshnode_pending WHERE table_no = ?1 AND key BETWEEN ?2 AND ?3 UNION ALL "
-    "SELECT 1 FROM meshnode_undo WHERE table_no = ?1 AND key BETWEEN ?2 AND ?3)"
+    "SELECT file_no FROM meshnode_file_tables WHERE table_no = ? AND EXISTS ("
+    "SELECT 1 FROM meshnode_pending WHERE table_no = ? AND key BETWEEN ? AND ? UNION ALL "
+    "SELECT 1 FROM meshnode_undo WHERE table_no = ? AND key BETWEEN ? AND ?)"
 )
 
 
@@ -69,7 +69,8 @@ def _count_shown(changes: Sequence[ChangeView], tx: Tx, *, skips_stuck: bool) ->
         if table.has_token:  # a change has the plain key; the token is encoded last, as an integer
             low = cbor.encode({**change.key, token_column(change.key): 0})[:-1]
             high = low + b"\x40"
-        queued_for = tx.execute(_IS_QUEUED, (table.no, low, high)).fetchall()
+        rows = (table.no, low, high)
+        queued_for = tx.execute(_IS_QUEUED, (table.no, *rows, *rows)).fetchall()
         if any(file_no not in stuck for (file_no,) in queued_for):
             return at
     return len(changes)

@@ -174,3 +174,9 @@ async def test_an_async_node_keeps_rows_that_are_written_on_its_event_loop(tmp_p
         sql(here, insert("Two"))  # the node has had no chance to capture the first
         with pytest.raises(NotFoundError):
             await here.undo()
+
+        sql(here, "DROP TABLE entries", ENTRIES)  # only a scan shows that its rows are gone
+        sql(here, insert("Rebuilt"))
+        await mesh.wait_synced()
+        await lap.wait_synced()
+        assert memos(there) == ["Rebuilt"]

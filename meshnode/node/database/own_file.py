@@ -1,0 +1,128 @@
+"""Adopt an application's own file, and keep the node's view of it current for connections and queries."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sqlite3
+import threading
+import time
+from concurrent.futures import CancelledError
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from meshnode.errors import MeshError, NotFoundError
+from meshnode.features.adoption.file import app_file, schema, setup
+from meshnode.features.adoption.follower import Follower
+from meshnode.features.adoption.profiles import catalog
+from meshnode.features.adoption.service import AdoptionService
+from meshnode.features.adoption.session import Session
+from meshnode.home.database_file import DatabaseFile, create_private
+from meshnode.runtime.files import FLUSH_S
+from meshnode.runtime.storage import Storage
+from meshnode.store.sqlite import meta
+from meshnode.store.tables import adopted_files
+
+if TYPE_CHECKING:
+    from meshnode.node.node import Node
+
+
+class OwnFile:
+    """The node's side of a `Database`. It is also the host of the file's queries."""
+
+    def __init__(self, node: Node, adoption: AdoptionService, file_no: int, path: Path) -> None:
+        self._node = node
+        self._adoption = adoption
+        self._file_no = file_no
+        self.path = path
+        self.written = adoption.written[file_no]
+        self._loop, self._loop_thread = asyncio.get_running_loop(), threading.get_ident()
+
+    def capture(self) -> None:
+        """Have the node capture the file, if it has a commit or a table that is not captured yet. This blocks."""
+        follower = self._adoption.follower_of(self._file_no)
+        if follower is None or self._ended():
+            return
+        # The node reports its own problems with the file, which must not fail the application's statement.
+        with suppress(MeshError), app_file.open_file(self.path) as db:
+            session = follower.copy.session
+            if not (_has_uncaptured_commit(db, session) or _unwatched_tables(db, session)):
+                return
+            if threading.get_ident() != self._loop_thread:  # where waiting would block the node itself
+                with suppress(TimeoutError, CancelledError, RuntimeError):  # it is busy, or has just been closed
+                    asyncio.run_coroutine_threadsafe(self.settle(), self._loop).result(FLUSH_S)
+            if _has_uncaptured_commit(db, session):
+                follower.copy.commits.overtaken()
+            _watch_new_tables(db, session)
+
+    async def settle(self) -> Follower | None:
+        """Bring the file and the store up to date with each other. Return None if the file has been released."""
+        if (follower := self._adoption.follower_of(self._file_no)) is not None:
+            await follower.settle(time.monotonic() + FLUSH_S, thorough=False)
+        return follower
+
+    # --- What queries need from their host
+
+    @property
+    def storage(self) -> Storage:
+        return self._node.storage
+
+    def refuse_ended(self) -> None:
+        self._node.refuse_ended()
+
+    def _ended(self) -> bool:
+        return self._node._ended()
+
+    async def _query_files(self) -> list[DatabaseFile]:
+        await self.settle()
+        return [self.for_reading()]
+
+    def for_reading(self) -> DatabaseFile:
+        """Return the file with its profile's collations."""
+        follower = self._adoption.follower_of(self._file_no)
+        return DatabaseFile(self.path, collations=follower.copy.session.options.profile.collations if follower else {})
+
+
+def _has_uncaptured_commit(db: sqlite3.Connection, session: Session) -> bool:
+    return app_file.last_note(db) not in (None, session.state.note)
+
+
+def _unwatched_tables(db: sqlite3.Connection, session: Session) -> set[str]:
+    """Return the tables that lack capture triggers, and are not known to be local."""
+    return setup.unwatched_tables(db).difference(session.state.local)
+
+
+def _watch_new_tables(db: sqlite3.Connection, session: Session) -> None:
+    """Add the triggers that the node could not add in time, so that new rows will not pass for a migration's."""
+    synced = set(session.options.tables)
+    names = _unwatched_tables(db, session) - synced
+    # A table that was rebuilt, under any name, must stay without triggers, by which the node knows to scan it.
+    if names and synced.issubset(schema.application_tables(db)):
+        with app_file.transaction(db, write=True):
+            setup.watch(db, schema.describe(db, names, session.options.profile)[0])
+
+
+async def adopt(node: Node, adoption: AdoptionService, path: Path, profile: str | os.PathLike[str] | None) -> OwnFile:
+    """Adopt a file, unless it is adopted and this device has passed the same profile before."""
+    storage, home = node.storage, node.home.path
+    name = profile if profile is None or isinstance(profile, str) else Path(profile)
+    passed = None if name is None else msgspec.msgpack.encode((await asyncio.to_thread(catalog.load, name))[0])
+    await asyncio.to_thread(create_private, path)
+    known = await storage.read(lambda tx: adopted_files.find(tx, home, path))
+    if known is None:
+        await node.adopt_file(path, whole=False, dry_run=True)  # refuses a file or a name that syncs whole
+    if known is None or passed not in (None, await storage.read(lambda tx: meta.read(tx, _profile_key(known.no)))):
+        await adoption.adopt_file(path, profile=name, creates_tables=True)
+    file = await storage.read(lambda tx: adopted_files.find(tx, home, path))
+    if file is None:
+        raise NotFoundError(f"{path} was released meanwhile")
+    if passed is not None:
+        await storage.transact(lambda _context, tx: meta.write(tx, _profile_key(file.no), passed))
+    return OwnFile(node, adoption, file.no, path)
+
+
+def _profile_key(file_no: int) -> str:
+    return f"passed_profile_{file_no}"
