@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import sqlite3
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
@@ -12,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from meshnode.api.views.history import RevertReport
-from meshnode.errors import MeshError, NotFoundError
+from meshnode.errors import BusyError, MeshError, NotFoundError
 from meshnode.features.adoption.recent_commits import Span
 from meshnode.features.history import transactions
 from meshnode.features.tables.live_query import Params, live_rows, query_rows
@@ -84,12 +85,14 @@ class Database:
     async def undo(self) -> RevertReport:
         """Revert the last commit to the file's synced tables that is not undone yet. Later changes are kept.
 
-        Raises NotFoundError if there is none since the node started, joined a mesh, or saw the schema change.
+        Raises NotFoundError if there is none since the node started, joined a mesh, or saw the schema change, and
+        BusyError if the file is paused.
         """
         self._node.refuse_ended()
         follower = await self._file.settle()
-        if follower is not None and (step := follower.last_step).is_unread:
-            raise NotFoundError(f"the last commit cannot be undone until it has been read: {step.problem}")
+        problem = follower.last_step.problem if follower else ""
+        if follower and problem and not await asyncio.to_thread(self._file.is_captured, follower.copy.session):
+            raise BusyError(f"the last commit cannot be undone until the node has read it: {problem}")
         if follower is None or not follower.copy.commits.spans:
             raise NotFoundError("there is no commit to undo")
         spans, site = follower.copy.commits.spans, self._node.storage.engine.context.site

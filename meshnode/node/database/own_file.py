@@ -58,6 +58,11 @@ class OwnFile:
                 follower.copy.commits.overtaken()
             _watch_new_tables(db, session)
 
+    def is_captured(self, session: Session) -> bool:
+        """Return whether the node has read every commit. This blocks."""
+        with app_file.open_file(self.path) as db:
+            return not _has_uncaptured_commit(db, session)
+
     async def settle(self) -> Follower | None:
         """Bring the file and the store up to date with each other. Return None if the file has been released."""
         if (follower := self._adoption.follower_of(self._file_no)) is not None:

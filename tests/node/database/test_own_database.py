@@ -10,7 +10,7 @@ import pytest
 from support.nodes import PATIENCE_S
 from support.own_database import ENTRIES, insert, ledger, memos, sql
 
-from meshnode import NotFoundError, UsageError
+from meshnode import BusyError, NotFoundError, UsageError
 from meshnode.testing import LocalMesh
 
 pytestmark = pytest.mark.slow
@@ -135,6 +135,26 @@ def test_undo_reaches_neither_existing_rows_nor_a_migration(desk, tmp_path):
     with pytest.raises(NotFoundError):
         db.undo()
     assert memos(db) == ["Bus", "Existing"]
+
+
+def test_undo_does_not_skip_a_commit_that_the_node_has_not_read(desk, tmp_path):
+    db = ledger(desk, tmp_path / "a.db")
+    sql(db, "WITH n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n WHERE i < 101) INSERT INTO entries SELECT i, i FROM n")
+    desk.wait_synced()
+    sql(db, "BEGIN", "DROP TABLE entries", ENTRIES)  # pauses the file, with a question about the missing rows
+    sql(db, insert("Bus"))
+    with pytest.raises(BusyError):
+        db.undo()
+
+
+def test_a_deleted_file_is_filled_again(mesh, desk, tmp_path):
+    sql(ledger(desk, tmp_path / "a.db"), insert("Bus"))
+    desk.wait_synced()
+    desk.close()
+    for file in tmp_path.glob("a.db*"):
+        file.unlink()
+    desk = mesh.restart(desk)
+    assert ledger(desk, tmp_path / "a.db").query("SELECT memo FROM entries") == [{"memo": "Bus"}]
 
 
 def test_a_table_rebuild_is_not_captured_halfway(desk, tmp_path):
