@@ -52,6 +52,7 @@ LIVE_FRAMES = 2  # window frames reserved for live events, so that neither they 
 LIVE_EVENTS = 32  # events per live frame; limits a write flood's share of a full window
 LIVE_WAITING = 128  # queued live events; beyond this, the older ones join the backlog
 CATCH_UP_BACKLOG = 1024  # events of backlog above which current state may go first (feature `state`)
+WAITING_EVENTS = 100_000  # events that wait for the rest of their changesets; beyond that, they are merged as they are
 CATCH_UP_ADOPTED_ROWS = 100_000  # more are sent in order, because an adopted file takes the state in one transaction
 UNCOMMITTED_BYTES = 2 * MIB  # a peer's frames not yet on disk; beyond this, the receive window stays closed
 LEAVING_LINKS = 4  # a peer's closed connections with pending jobs; limits reconnects while the disk is stalled

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Sequence
 from msgspec.structs import replace
 
 from meshnode.codec import cbor
-from meshnode.engine.apply import content_retry, materialize
+from meshnode.engine.apply import deferred_merges, materialize
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import write_changes
 from meshnode.engine.core.context import Context, Hooks
@@ -147,8 +147,8 @@ class Engine:
         more = context.transact(lambda tx: purge.step(context, tx) or schema_changes.step(context, tx))
         if not more and context.pending.untried_rows:  # skipped because triggers rolled back their batch too often
             more = context.transact(lambda tx: materialize.retry_skipped_rows(context, tx))
-        if not more and context.pending.waiting_rows:  # a large value that they wait for may have arrived
-            more = context.transact(lambda tx: content_retry.step(context, tx))
+        if not more and context.pending.waiting_rows:  # what they wait for may have arrived
+            more = context.transact(lambda tx: deferred_merges.step(context, tx))
         return more
 
     def tables(self) -> list[tuple[TableEntry, ReplicatedTable | None]]:
@@ -181,5 +181,5 @@ def _on_start(context: Context, tx: Tx) -> None:
     epochs.begin(tx, context.env.random_bytes(epochs.EPOCH_BYTES))
     uploads.abandon(tx)
     # Runs once after an upgrade from a release that ignored references to blobs.
-    content_retry.index_old_events(context, tx)
+    deferred_merges.index_old_events(context, tx)
     registry.refresh(context, tx)

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+REVIEW_S = 60  # how often waiting rows are reviewed while nothing arrives, to see if they have waited too long
 CLOSED_MESSAGE = "this node is closed; open it again to use it"
 
 logger = logging.getLogger("meshnode.storage")
@@ -72,6 +73,7 @@ class Storage:
         self.ahead = ReadAhead()
         self._closing = False
         self._updating_rows = False  # a schema or membership change is being applied to rows
+        self._review: asyncio.TimerHandle | None = None
         self._notices = NoticeLog(time.monotonic)
         self._engine = engine
         self._reader = self.open_reader()
@@ -273,6 +275,7 @@ class Storage:
         `version` is the schema version that a reader saw; an idle writer does not check it.
         """
         schema_changed = version is not None and version != engine.context.schema.version
+        self._schedule_review()
         if self._updating_rows or not (schema_changed or engine.context.pending.any):
             return
         self._updating_rows = True
@@ -301,6 +304,19 @@ class Storage:
         self._updating_rows = more
         if succeeded:
             self.changed.notify()
+        self._schedule_review()
+
+    def _schedule_review(self) -> None:
+        """Have the waiting rows looked at after a while, if there are any. An idle node otherwise sets no timer."""
+
+        def review() -> None:
+            self._review = None
+            if not self._closing and self._writer is not None:
+                self.engine.context.pending.waiting_rows = True
+                self._follow_schema(self.engine, self._writer)
+
+        if self._review is None and self.engine.context.pending.has_waiting_rows:
+            self._review = asyncio.get_running_loop().call_later(REVIEW_S, review)
 
     async def relocate(self, move: Callable[[], DatabaseFile]) -> None:
         """Continue in the file that `move` copies the database to. Subscribers and queued jobs carry on there."""

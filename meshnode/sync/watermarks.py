@@ -11,7 +11,7 @@ from itertools import islice
 
 from meshnode.limits import IDLE_WATERMARKS_MS, QUIET_WATERMARKS_MS, REPORTED_GROUPS_PER_PEER
 from meshnode.model.hlc import Hlc, beyond_skew
-from meshnode.wire.frames import After, WatermarkEntry, Watermarks
+from meshnode.wire.frames import ALL_TABLES, After, WatermarkEntry, Watermarks
 from meshnode.wire.stream_state import GroupName, PeerWatermark
 
 ENTRIES_PER_MESSAGE = 4096  # the longest names fill about half a frame
@@ -143,7 +143,7 @@ class ReceivedWatermarks:
 
     def requeue_claims(self) -> None:
         """Queue all claims again after a history request was answered: the store may have ignored them until then."""
-        self._waiting = {group: mark.hlc for group, mark in self.entries.items()}
+        self._waiting |= {group: mark.hlc for group, mark in self.entries.items()}
 
     def backlog_ends_before(self, epoch: bytes | None, next_no: int) -> bool:
         """Return whether the peer reported the end of its backlog, and it lies before frame `next_no`.
@@ -163,7 +163,10 @@ class ReceivedWatermarks:
         """Keep a reported watermark if it has advanced, or if its group is new and within the limit."""
         before = self.entries.get(group)
         has_room = len(self.entries) < REPORTED_GROUPS_PER_PEER
-        if (before is None and has_room) or (before is not None and before.hlc < hlc):
+        if group[1:] == ALL_TABLES:  # not a group, so there is nothing to display
+            if len(self._waiting) < REPORTED_GROUPS_PER_PEER:
+                self._waiting[group] = hlc
+        elif (before is None and has_room) or (before is not None and before.hlc < hlc):
             self.entries[group] = PeerWatermark(hlc, now_ms)
             self._advanced[group] = None  # for display
             self._waiting[group] = hlc  # for the store

@@ -42,6 +42,7 @@ FEATURE_STATE: Final = "state"  # current rows may be sent before their history
 FEATURE_CHECKSUMS: Final = "checksums"
 FEATURE_ANCESTRY: Final = "ancestry"
 FEATURE_DELETED: Final = "deleted"  # the last values of deleted rows may be requested
+FEATURE_CHANGESETS: Final = "changesets"  # a sender says when the rest of a changeset will not come
 FEATURES: Final = (
     FEATURE_DEFLATE,
     FEATURE_COVERING,
@@ -58,8 +59,12 @@ FEATURES: Final = (
     FEATURE_CHECKSUMS,
     FEATURE_ANCESTRY,
     FEATURE_DELETED,
+    FEATURE_CHANGESETS,
 )
 """The features that this implementation lists in its hello."""
+
+ALL_TABLES: Final = ("*", "*")
+"""The schema and table of a watermark entry that only ends its author's changesets (feature `changesets`)."""
 
 NO_HISTORY: Final = "no-history"
 """Listed among the features by a node that wants a catch-up without history (feature `state`)."""

@@ -5,7 +5,7 @@ import random
 from dataclasses import dataclass
 
 from meshnode import Attachment
-from meshnode.engine.apply import content_retry
+from meshnode.engine.apply import deferred_merges
 from meshnode.limits import MIB
 from meshnode.model.blobs import LargeValue
 from meshnode.runtime.storage import wall_ms
@@ -70,7 +70,7 @@ async def notice_kinds(node):
 def supply(engine, *values):
     """Give an engine this content, as a transfer would, and let its rows follow."""
     engine.context.transact(lambda tx: [large_values.store(tx, value) for value in values])
-    while engine.context.transact(lambda tx: content_retry.step(engine.context, tx)):
+    while engine.context.transact(lambda tx: deferred_merges.step(engine.context, tx)):
         pass
 
 

@@ -22,6 +22,7 @@ from collections.abc import Sequence
 from itertools import groupby
 
 from meshnode.engine.apply import old_versions
+from meshnode.engine.apply.changesets import count_arrivals
 from meshnode.engine.apply.materialize import Materializer
 from meshnode.engine.apply.validation import APPLIED, EventValidator
 from meshnode.engine.apply.watermark_tracker import Signer, Target, WatermarkTracker
@@ -35,8 +36,6 @@ from meshnode.engine.core.signature_verification import (
     VerifiedEvent,
     verify_untrusted,
 )
-from meshnode.merge.rows import merge_events
-from meshnode.model.changeset import Mark, mark_of, state_mark
 from meshnode.model.event import Event
 from meshnode.model.formatting import clock_text, key_text
 from meshnode.model.hlc import Hlc, beyond_skew, observe_all
@@ -53,7 +52,6 @@ from meshnode.model.verdict import (
 from meshnode.store.log import event_log, held
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import pending_rows, row_states
 from meshnode.wire.frames import Stage
 
 
@@ -105,7 +103,7 @@ class IngestBatch:
         self._is_newly_signed = peer is None and author_stream
         self._watermarks = WatermarkTracker(context, tx, completeness or StreamCompleteness())
         self._validator = EventValidator(context, tx, scope, author, self._watermarks, local=peer is None)
-        self._counts_changesets = bool(tx.adopted) and not captured
+        self._counts_changesets = peer is not None or (bool(tx.adopted) and not captured)
         detector = ConflictDetector(context, tx, local=peer is None, captured=captured)
         self.rows = Materializer(
             context, tx, states_only=states_only, local=peer is None and not states_only, detector=detector
@@ -203,34 +201,13 @@ class IngestBatch:
             self._record_notice("clock-behind", event.site, "", text)
 
     def _append(self, events: Sequence[Event], signer: Signer, target: Target, state: int) -> None:
-        """Give events their log positions, and count them towards their changesets. `state` is APPLIED or HELD."""
+        """Give events their log positions. `state` is APPLIED or HELD."""
         table_no = self._context.tables.number(self._tx, target.entry)
         if table_no in self._tx.adopted or state == event_log.HELD:  # a missing table may be about to be adopted
             self._tx.files_touched = True  # an adopted file may have something new to show
         self._log += [
             (self._context.counters.allocate_position(), signer.no, table_no, state, event) for event in events
         ]
-        if not self._counts_changesets:  # no file is adopted, or the events were captured from one
-            return
-        for event in events:
-            for mark in filter(None, self._changesets_of(event, table_no)):
-                row = (table_no, event.key_bytes)
-                pending_rows.count_event(self._tx, event.site, event.hlc, mark, row, self._validator.now_ms)
-
-    def _changesets_of(self, event: Event, table_no: int) -> list[Mark | None]:
-        """Return the changesets that must be complete before an adopted file shows the event (profile §4.6, §25).
-
-        One is the transaction that wrote it, or None if it was written alone. The current rows that a catch-up sends
-        count as another.
-        """
-        mark = mark_of(event.site, event.hlc)
-        if self._stage is Stage.STATE and self._peer is not None:
-            return [mark, state_mark(self._peer)]
-        if self._stage is Stage.HISTORY and mark is not None:
-            state = row_states.get(self._tx, table_no, event.key_bytes)
-            if not merge_events(state, [(event.rank, event.columns)]).touched:
-                return []  # it changes nothing, so its row need not wait for the rest
-        return [mark]
 
     def _hold(self, event: Event, signer: Signer, target: Target) -> None:
         """Log an event whose table is missing, and charge it to its author's quota."""
@@ -280,7 +257,10 @@ class IngestBatch:
         if self._peer is not None:
             # If the peer sent back this device's own events, conflict detection must not treat them as new writes.
             self._validator.record_own_returned()
-        self.rows.write(self._validator.now_ms, self._log)
+        completed = {}
+        if self._counts_changesets:
+            completed = count_arrivals(self._context, self._tx, self._log, self._peer, self._stage)
+        self.rows.write(self._validator.now_ms, self._log, completed=completed, is_state=self._stage is Stage.STATE)
         if large_events:
             old_versions.shrink(self._context, self._tx, large_events)
         self._watermarks.write()

@@ -2,7 +2,7 @@
 
 Each affected row is loaded once and written once, however many events touch it. For each table:
 
-1. Set aside the rows that wait for a large value.
+1. Set aside the events that must wait, and add those that need not wait any longer (`merge_gate.py`).
 2. Load the row states, and derive conflicts while those still name the earlier winners.
 3. Merge the events into the states (`merge/rows.py`).
 4. Read the values that are about to be overwritten, for the change feed.
@@ -16,16 +16,17 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import groupby
 from operator import itemgetter
 from typing import Any, Final, TypeAlias
 
 from meshnode.codec import cbor
-from meshnode.engine.apply.content_gate import Ranked, admit
+from meshnode.engine.apply.merge_gate import MergeGate, Ranked
 from meshnode.engine.conflicts.derivation import Derivation
 from meshnode.engine.conflicts.detection import ConflictDetector
 from meshnode.engine.conflicts.row_detection import Applied
 from meshnode.engine.core.context import Context
-from meshnode.limits import BATCH_EVENTS, SCHEMA_DRIFT_MS
+from meshnode.limits import BATCH_EVENTS, MIB, SCHEMA_DRIFT_MS
 from meshnode.merge.rows import RowMerge, RowState
 from meshnode.model.event import Cell, Event
 from meshnode.model.formatting import clock_text, key_text
@@ -33,8 +34,9 @@ from meshnode.model.hlc import Rank, hlc_of_rank, split_clock
 from meshnode.model.schema_records import MergeRule
 from meshnode.model.tokens import without_internal
 from meshnode.store.blobs import waiting_rows
-from meshnode.store.log import changes, held, notices
+from meshnode.store.log import changes, changesets, held, notices
 from meshnode.store.log.changes import RowEffect
+from meshnode.store.log.changesets import Tally
 from meshnode.store.log.event_log import NewEvent
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -48,6 +50,7 @@ Old: TypeAlias = Mapping[bytes, dict[str, Any]]
 """Previous column values, by encoded row key."""
 
 _FULL_ROW: Final = frozenset((changes.RESURRECT, changes.SHOW))  # these changes carry the full row
+_PAGE_BYTES: Final = 4 * MIB  # of released events in memory
 SKIPPED_ROWS_PER_STEP: Final = 16  # small, so that a rollback wastes little work
 
 
@@ -85,20 +88,54 @@ class Materializer:
             if event.referring:  # it refers to a blob, so its row may have to wait for the content
                 self._has_references = True
 
-    def add_waiting(self, entry: TableEntry, destination: ReplicatedTable, keys: Iterable[bytes]) -> None:
-        """Queue the events with which these rows have been waiting for large values."""
-        self._tables[destination.no] = (entry, destination, {key: [] for key in keys})
-
-    def write(self, now_ms: int, logged: Iterable[NewEvent] = ()) -> None:
+    def write(
+        self,
+        now_ms: int,
+        logged: Iterable[NewEvent] = (),
+        *,
+        completed: Mapping[bytes, Tally] | None = None,
+        is_state: bool = False,
+    ) -> None:
         """Write the queued events' rows, row states, changes, conflicts and ignored-column counts.
 
-        Change feed entries may refer to the `logged` events instead of repeating their values.
+        Change feed entries may refer to the `logged` events instead of repeating their values. `completed` has the
+        changesets that these complete, and `is_state` says that they are current rows of a catch-up.
         """
         self._positions = {event.event_id: position for position, _, _, _, event in logged}
-        for entry, destination, events in self._tables.values():
-            if self._has_references or waiting_rows.exist(self._tx, destination.no):  # step 1 above
-                events = admit(self._context, self._tx, destination, events, local=self._local)
-            self._write_table(entry, destination, events)
+        if self._has_references or waiting_rows.exist(self._tx) or (not self._local and changesets.exist(self._tx)):
+            gate = MergeGate(self._context, self._tx, local=self._local, is_state=is_state)
+            for _, destination, events in self._tables.values():
+                gate.add(destination, events)
+            self._write_admitted(gate.admit(completed or {}))
+        else:  # nothing waits, and nothing can have to
+            for entry, destination, events in self._tables.values():
+                self._write_table(entry, destination, events)
+        self._finish(now_ms)
+
+    def write_released(self, now_ms: int) -> bool:
+        """Merge the events that need not wait any longer. Return whether rows with large values remain to be merged."""
+        gate = MergeGate(self._context, self._tx)
+        gate.add_all_waiting()
+        self._write_admitted(gate.admit({}))
+        self._finish(now_ms)
+        return gate.has_more
+
+    def _write_admitted(self, admitted: Iterable[tuple[ReplicatedTable, bytes, Ranked]]) -> None:
+        """Write rows a page at a time, because a released changeset may be larger than memory."""
+        for table_no, rows in groupby(admitted, lambda row: row[0].no):
+            entry, page, size = self._context.tables.numbered(self._tx, table_no), {}, 0
+            for destination, key, ranked in rows:
+                self._tables.setdefault(table_no, (entry, destination, {}))
+                page[key] = ranked
+                size += sum(len(event.data) for _, event in ranked)
+                if size >= _PAGE_BYTES:
+                    self._write_table(entry, destination, page)
+                    changes.append(self._tx, self._changes)
+                    page, size, self._changes = {}, 0, []
+            if page:
+                self._write_table(entry, destination, page)
+
+    def _finish(self, now_ms: int) -> None:
         changes.append(self._tx, self._changes)
         if self._detector is not None:
             self._detector.finish()

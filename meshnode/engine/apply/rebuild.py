@@ -22,7 +22,7 @@ from meshnode.model.event import Event
 from meshnode.model.formatting import clock_text, key_text
 from meshnode.model.hlc import ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.model.membership import Membership
-from meshnode.store.blobs import references
+from meshnode.store.blobs import references, waiting_rows
 from meshnode.store.log import event_log, gaps, large_events, pending_evictions
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -139,11 +139,15 @@ class Rebuild:
         if not page:
             return False
         before = row_states.load(tx, self._destination.no, [key_bytes for key_bytes, _ in page])
+        waiting = waiting_rows.of_rows(tx, self._destination.no, [key_bytes for key_bytes, _ in page])
         updates = []
         for key_bytes, from_log in page:
             key = key_values(self._destination, key_bytes)
             if key is not None:  # None: the row belongs to a former primary key
                 state, withheld_reason = before.get(key_bytes, (None, None))
+                if key_bytes in waiting:
+                    unmerged = waiting[key_bytes].keys() - (state.ranks() if state else ())
+                    from_log = self._merge_without(tx, key_bytes, unmerged)
                 merge = self._with_kept_state(tx, state, from_log)
                 self._index_blobs(tx, key_bytes, merge)
                 updates.append(RowUpdate(key_bytes, key, state, withheld_reason, merge.state, merge.values))
@@ -156,6 +160,14 @@ class Rebuild:
         large_events.expand(tx, event_log.positions_of(tx, {rank for each in states.values() for rank in each.ranks()}))
         self.after = page[-1][0]
         return True
+
+    def _merge_without(self, tx: Tx, key_bytes: bytes, unmerged: Collection[Rank]) -> RowMerge:
+        """Merge a row's events again without those that wait, so that a rebuild shows no part of a changeset."""
+        merge = RowMerge(None)
+        for _, event in event_log.of_row(tx, self._destination.no, key_bytes, annotations=True):
+            if self._is_usable(event) and event.rank not in unmerged:
+                _merge_event(merge, self._destination, event)
+        return merge
 
     def _index_blobs(self, tx: Tx, key_bytes: bytes, merge: RowMerge) -> None:
         """Register the blobs of the row's current values as needed again.

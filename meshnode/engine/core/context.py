@@ -190,7 +190,7 @@ class Context:
         self.pending.jobs.clear()
         self.adopted = pending_rows.adopted_tables(tx)
         self.pending.purge = bool(pending_purges.pending(tx))
-        # Rows that waited for a large value may be ready, so schedule a check if the store uses any.
+        # Waiting rows may be ready, and so may those withheld for lack of a large value.
         self.pending.waiting_rows = self.pending.waiting_rows or references.exist(tx) or waiting_rows.exist(tx)
         self.counters.load_sequences(tx)
         self.policy = policies.read(tx)
@@ -240,6 +240,7 @@ class Context:
     def set_membership(self, membership: Membership) -> None:
         """Replace the membership. Events verified under an older generation are verified again at commit."""
         self._members.set(self.mesh_id, membership)
+        self.pending.waiting_rows |= self.pending.has_waiting_rows  # they may wait for a member that is now retired
 
     # --- Tables
 

@@ -161,7 +161,8 @@ class PendingWork:
         self.purge = False  # revoked events remain to be purged
         self.schema_update = False  # rows remain to be updated for a schema change
         self.untried_rows = False  # rows were skipped because their table caused too many rollbacks
-        self.waiting_rows = False  # rows that waited for a large value may be ready
+        self.waiting_rows = False  # rows that waited for a large value or the rest of a changeset may be ready
+        self.has_waiting_rows = False  # events waited when last looked at, so a timer must review them
         self.merges = 0  # counts the changes to the merge queue
         self.table_requests = 0  # counts the requests for a table's history
         self.stale_edits = 0  # counts the API writes that were based on an outdated value of a merged column

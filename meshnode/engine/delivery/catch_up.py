@@ -230,8 +230,8 @@ class CatchUp:
         # must first acknowledge the state that replaces that history.
         if author not in self._linked or omits_history:
             return True
-        # The author could send it, but an adopted file shows our state in one step, so that must have all its events.
-        # A mark in the clock identifies an event from an adopted file, even if this device has not adopted it.
+        # The author could send it, but the peer shows our state in one step, so that must have the events of all
+        # changesets and adopted files.
         return table_no in self._tx.adopted or mark_of(author, hlc) is not None
 
     def announce_next_cut(self) -> bool:

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from meshnode.engine.apply import deferred_merges
 from meshnode.engine.core.context import Context
 from meshnode.model.changeset import state_mark
 from meshnode.model.hlc import Hlc, future_limit, split_clock
 from meshnode.store.delivery import catch_ups, inbound
 from meshnode.store.delivery.catch_ups import Receiving
 from meshnode.store.delivery.outbound_stream import Stream
-from meshnode.store.log import event_log, gaps, history_gaps
+from meshnode.store.log import changesets, event_log, gaps, history_gaps
 from meshnode.store.log.history_gaps import Gap
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import pending_rows
 from meshnode.wire.frames import Phase, Stage
 
 
@@ -48,8 +48,7 @@ def end_if_abandoned(tx: Tx, stream: Stream) -> None:
         and (current := inbound.read_inbound(tx, stream)) is not None
         and current.epoch != catch_up.epoch
     ):
-        # Let adopted files show the rows that waited for the rest of the state.
-        pending_rows.end_changeset(tx, state_mark(stream.peer).changeset)
+        changesets.end(tx, state_mark(stream.peer).changeset)  # rows need not wait for the rest of the state
         _end(tx, stream.peer)
 
 
@@ -62,14 +61,15 @@ def _end(tx: Tx, peer: bytes) -> None:
 
 def _end_changesets(context: Context, tx: Tx, peer: bytes, until: Hlc) -> None:
     """Mark the state and the changesets up to `until` as complete. Any events that they lack are superseded."""
-    pending_rows.end_changeset(tx, state_mark(peer).changeset)
+    changesets.end(tx, state_mark(peer).changeset)
     arriving_states = {state_mark(site).changeset for site in catch_ups.all_receiving(tx)}
-    for changeset, newest, _ in pending_rows.incomplete_changesets(tx):
-        physical, logical, author = split_clock(newest)
+    for changeset, tally in changesets.incomplete(tx).items():
+        physical, logical, author = split_clock(tally.newest)
         hlc = Hlc(physical, logical)
         is_newest_relayed = author != peer and hlc == event_log.newest(tx, context.sites.number(tx, author))
         if changeset in arriving_states or hlc > until:
             continue  # another peer's catch-up, or newer than this state
-        if is_newest_relayed and pending_rows.lacks_end(tx, changeset):
+        if is_newest_relayed and tally.total is None:
             continue  # the peer itself may have received only part of it
-        pending_rows.end_changeset(tx, changeset)
+        changesets.end(tx, changeset)
+    context.pending.waiting_rows |= deferred_merges.release(context, tx)  # before the history is compared with the rows

@@ -23,6 +23,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from meshnode.engine.apply.changesets import closing_entries
 from meshnode.engine.conflicts.ack_tracking import record_acks
 from meshnode.engine.conflicts.confirmation import confirm_possible
 from meshnode.engine.core.context import Context
@@ -43,7 +44,7 @@ from meshnode.store.delivery.peer_delivery import PeerDelivery
 from meshnode.store.log import history_requests
 from meshnode.store.log.watermarks import Watermark, all_watermarks
 from meshnode.store.sqlite.database import Tx
-from meshnode.wire.frames import EPOCH_BYTES, Request, WatermarkEntry
+from meshnode.wire.frames import EPOCH_BYTES, FEATURE_CHANGESETS, Request, WatermarkEntry
 from meshnode.wire.stream_state import PATH, AdvanceResult, OutboundStream, ReplacedEpoch, Settlement, StagedFrame
 
 REPLACED_KEPT: Final = 64  # frames of earlier epochs from which a peer can still resume
@@ -374,17 +375,21 @@ def claimable(context: Context, tx: Tx, offered: PeerFilter, waiting: Collection
     # An unreadable request (None) may be for our own events too.
     may_lack_own = any(request is None or request.site == context.site for request in requests)
 
-    def is_complete(each: Watermark) -> bool:
-        """Return whether this node has sent all of an author's events in a table, up to the watermark."""
+    def is_sent(each: Watermark) -> bool:
+        """Return whether the peer is sent any of a group's events, and none of them is missing here or delayed."""
         entry = context.tables.entry(tx, each.schema, each.table)
-        if context.policy.days(entry.table_class) != inf:
-            return False  # the policy withholds some or all of the table's history
-        if each.site == context.site:
-            return not may_lack_own
-        return context.policy.scope.contains(each.schema, each.table)
+        if each.site in waiting or not offered.scope.contains(each.schema, each.table):
+            return False
+        if not context.policy.days(entry.table_class):
+            return False
+        return not may_lack_own if each.site == context.site else context.policy.scope.contains(each.schema, each.table)
 
-    return tuple(
-        WatermarkEntry(each.site, each.schema, each.table, each.hlc.physical, each.hlc.logical)
-        for each in all_watermarks(tx)
-        if each.site not in waiting and offered.scope.contains(each.schema, each.table) and is_complete(each)
-    )
+    sent = [each for each in all_watermarks(tx) if is_sent(each)]
+    entries = [
+        WatermarkEntry(each.site, each.schema, each.table, *each.hlc)
+        for each in sent
+        if context.policy.days(context.tables.entry(tx, each.schema, each.table).table_class) == inf
+    ]
+    if FEATURE_CHANGESETS in offered.features:
+        entries += closing_entries(tx, sent, entries)
+    return tuple(entries)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from math import inf
 
+from meshnode.engine.apply import changesets, deferred_merges
 from meshnode.engine.core.completeness import read_completeness
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import asks_for_own_events
@@ -23,7 +24,7 @@ from meshnode.store.log import watermarks
 from meshnode.store.log.watermarks import Group
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import deleted_values, shapes
-from meshnode.wire.frames import Request, WatermarkEntry
+from meshnode.wire.frames import ALL_TABLES, Request, WatermarkEntry
 from meshnode.wire.stream_state import GroupName, PeerWatermark
 
 
@@ -54,12 +55,17 @@ def apply_relay_watermarks_untrusted(
     completeness = read_completeness(tx, stream)
     if completeness.has_whole_epoch:  # watermarks follow the peer's backlog, so all of that has now arrived
         catch_up_receiver.end_if_abandoned(tx, stream)  # a catch-up begun in another epoch is no longer needed
+    deferred_merges.review_soon(context, tx)
     groups = []
     advanced = False
     peer_returned_our_events = stream.peer in context.cache(_OwnHistorySources).peers
     now = max(context.clock, Hlc(context.env.wall_ms(), 0))
     for claim in claims:
         hlc = Hlc(claim.physical, claim.logical)
+        if (claim.schema, claim.table) == ALL_TABLES:
+            changesets.end_up_to(tx, claim.site, hlc)
+            advanced = True  # other peers may now be told the same
+            continue
         if claim.site == context.site and (hlc > now or not peer_returned_our_events):
             continue
         if not completeness.is_complete_for(claim.site, claim.schema, claim.table):
@@ -148,3 +154,4 @@ def save_peer_watermarks_untrusted(
             unknown[site_no] = count + 1
         kept.append(PeerWatermarkRow(site_no, schema, table, watermark))
     peer_watermarks.save(tx, peer_no, kept)
+    deferred_merges.review_soon(context, tx)

@@ -14,6 +14,7 @@ from meshnode.model.formatting import pluralize
 from meshnode.store.blobs import content, references, settings, waiting_rows
 from meshnode.store.blobs.content import Problem, StoredBlob
 from meshnode.store.delivery import policies
+from meshnode.store.log import changesets
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry, TableNumbers
 from meshnode.store.tables import row_states
@@ -112,12 +113,16 @@ def blobs_view(tx: Tx) -> BlobsView:
 
 
 def unfinished_reason(tx: Tx) -> str:
-    """Return why this node's large values and attachments are not complete, or an empty string."""
+    """Return why this node's rows or attachments are not complete, or an empty string."""
     if needed := needed_blobs(tx):
         size = pluralize(sum(each.missing_bytes for each in needed), "byte")
         problem = _first_problem(needed)
         return f"{size} of large values or attachments have not arrived{f' ({problem})' if problem else ''}"
-    return "some large values are not in their rows yet" if _rows_due(tx) else ""
+    if not _rows_due(tx):
+        return ""
+    if changesets.exist(tx):
+        return "some rows wait for the rest of a transaction"
+    return "some large values are not in their rows yet"
 
 
 def count_awaited(tx: Tx) -> int:

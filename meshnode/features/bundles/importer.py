@@ -9,7 +9,7 @@ from functools import partial
 from typing import TypeAlias
 
 from meshnode.api.views.bundles import IntakeView
-from meshnode.engine.apply import content_retry
+from meshnode.engine.apply import deferred_merges
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerificationResult
 from meshnode.errors import BundleError, MalformedError, NoRoomError, ProtocolError
@@ -195,7 +195,7 @@ class ContentImport:
         """Update the rows that waited for the blobs, and record what the writer and this node still need."""
         await self._storage.transact(partial(content.finish_import, peer=self._peer, wants=self._importer.wants))
         while self._storage.engine.context.pending.waiting_rows:
-            await self._storage.transact(content_retry.step)
+            await self._storage.transact(deferred_merges.step)
 
     async def _store(self, part: content.UnverifiedPart) -> None:
         """Store a part if this device lacks it. A blob's parts are adjacent, so its gaps are looked up only once."""

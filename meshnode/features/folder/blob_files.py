@@ -9,7 +9,7 @@ from contextlib import closing
 from functools import partial
 from typing import Final
 
-from meshnode.engine.apply import content_retry
+from meshnode.engine.apply import deferred_merges
 from meshnode.engine.core.context import Context
 from meshnode.errors import MalformedError, NoRoomError
 from meshnode.features.blobs import parts
@@ -53,7 +53,7 @@ async def read_blob(storage: Storage, channel: Channel, blob: Blob, peer: bytes)
     await storage.transact(partial(_record_holder, peer=peer, blob=blob))
     # Apply the events that were waiting for this content.
     while storage.engine.context.pending.waiting_rows:
-        await storage.transact(content_retry.step)
+        await storage.transact(deferred_merges.step)
     return True
 
 

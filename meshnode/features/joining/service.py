@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from msgspec.structs import replace
 
 from meshnode.api.views.pairing import JoinStatus, JoinView, leaving_text
-from meshnode.engine.apply import content_retry
+from meshnode.engine.apply import deferred_merges
 from meshnode.errors import BusyError, NotFoundError, UsageError
 from meshnode.features.adoption.service import AdoptionService
 from meshnode.features.joining import adopted, deleted_rows, left_behind
@@ -169,7 +169,7 @@ class JoinService:
     async def _check_ready(self, confirmed: _Confirmed) -> None:
         """Raise UsageError if joining needs a confirmation that was not given, or would lose something."""
         storage = self._runtime.storage
-        while await storage.transact(content_retry.step):  # rows whose content has arrived need not wait
+        while await storage.transact(deferred_merges.step):  # rows whose content has arrived need not wait
             pass
         file_problems = await self._adoption.flush(math.inf)
         if not confirmed.merge and await storage.read(has_rows):

@@ -67,6 +67,10 @@ def has(tx: Tx, blob: Blob) -> bool:
     return found is not None and not found.missing
 
 
+def problem_of(tx: Tx, number: int) -> Problem:
+    return Problem(tx.execute("SELECT problem FROM meshnode_blobs WHERE no = ?", (number,)).fetchone()[0])
+
+
 def expect(tx: Tx, blob: Blob) -> int:
     """Return a blob's number, recording it as missing if it is unknown."""
     if found := find(tx, blob):
@@ -178,7 +182,9 @@ def request(tx: Tx, blob: Blob) -> None:
 def set_problem(tx: Tx, blobs: Iterable[Blob], problem: Problem) -> bool:
     """Record why missing blobs are not arriving. Return whether that changed for any of them."""
     sql = "UPDATE meshnode_blobs SET problem = ? WHERE hash = ? AND size = ? AND missing AND problem <> ?"
-    return bool(tx.executemany(sql, [(problem.value, *blob, problem.value) for blob in blobs]).rowcount > 0)
+    changed = bool(tx.executemany(sql, [(problem.value, *blob, problem.value) for blob in blobs]).rowcount > 0)
+    tx.blobs_touched |= changed  # a changeset may stop waiting for them
+    return changed
 
 
 def any_problem(tx: Tx) -> bool:

@@ -1,21 +1,19 @@
-"""The applied events that are not merged into their rows yet, because a large value's content is missing."""
+"""The applied events that are not merged into their rows yet, for lack of a large value or of other events."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from meshnode.model.hlc import Rank
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables.row_states import chunks
 
 _BLOCKED: Final = "blob_no IN (SELECT no FROM meshnode_blobs WHERE missing)"
 
 
-def exist(tx: Tx, table_no: int | None = None) -> bool:
-    """Return whether a row of this table waits, or any row."""
-    if table_no is None:
-        return tx.execute("SELECT 1 FROM meshnode_waiting LIMIT 1").fetchone() is not None
-    return tx.execute("SELECT 1 FROM meshnode_waiting WHERE table_no = ? LIMIT 1", (table_no,)).fetchone() is not None
+def exist(tx: Tx) -> bool:
+    return tx.execute("SELECT 1 FROM meshnode_waiting LIMIT 1").fetchone() is not None
 
 
 def keys(tx: Tx, table_no: int) -> set[bytes]:
@@ -28,33 +26,47 @@ def ranks(tx: Tx, table_no: int, key: bytes) -> list[Rank]:
     return [rank for (rank,) in tx.execute(sql, (table_no, key))]
 
 
-def add(tx: Tx, table_no: int, key: bytes, events: Iterable[Rank], blob_no: int | None) -> None:
-    """Let a row's events wait for a blob. With None, the row is due to be looked at."""
-    sql = "INSERT OR IGNORE INTO meshnode_waiting (table_no, key, rank) VALUES (?, ?, ?)"
-    tx.executemany(sql, [(table_no, key, rank) for rank in events])
-    tx.execute("UPDATE meshnode_waiting SET blob_no = ? WHERE table_no = ? AND key = ?", (blob_no, table_no, key))
+def of_rows(tx: Tx, table_no: int, row_keys: Sequence[bytes] | None = None) -> dict[bytes, dict[Rank, int | None]]:
+    """Return the waiting events of these rows, or of all, in the order of their arrival.
 
-
-def remove(tx: Tx, table_no: int, key: bytes) -> None:
-    tx.execute("DELETE FROM meshnode_waiting WHERE table_no = ? AND key = ?", (table_no, key))
-
-
-def make_due(tx: Tx) -> bool:
-    """Have every row looked at again, because the events or columns that decide it may have changed.
-
-    Return whether any row is waiting.
+    Each comes with the blob that it waits for, if that is known and still missing.
     """
-    return bool(tx.execute("UPDATE meshnode_waiting SET blob_no = NULL").rowcount)
+    sql = f"SELECT key, rank, CASE WHEN {_BLOCKED} THEN blob_no END FROM meshnode_waiting WHERE table_no = ?"  # noqa: S608
+    rows: dict[bytes, dict[Rank, int | None]] = {}
+    for chunk in [()] if row_keys is None else chunks(row_keys):
+        among = f"AND key IN ({','.join('?' * len(chunk))})" if chunk else ""
+        for key, rank, blob_no in tx.execute(f"{sql} {among} ORDER BY seq", (table_no, *chunk)):
+            rows.setdefault(key, {})[rank] = blob_no
+    return rows
 
 
-def due(tx: Tx, table_no: int, limit: int) -> list[bytes]:
-    """Return the keys of a table's rows that no longer wait for a missing blob."""
-    sql = f"SELECT DISTINCT key FROM meshnode_waiting WHERE table_no = ? AND ({_BLOCKED}) IS NOT TRUE LIMIT ?"  # noqa: S608
-    return [key for (key,) in tx.execute(sql, (table_no, limit))]
+def add(tx: Tx, table_no: int, key: bytes, events: Sequence[Rank], blob_no: int | None = None) -> None:
+    """Let a row's events wait, and record the blob that they are known to wait for."""
+    sql = (
+        "INSERT INTO meshnode_waiting (table_no, key, rank, blob_no) VALUES (?, ?, ?, ?)"
+        " ON CONFLICT DO UPDATE SET blob_no = coalesce(excluded.blob_no, blob_no)"
+    )
+    if events:
+        tx.executemany(sql, [(table_no, key, rank, blob_no) for rank in events])
+
+
+def remove(tx: Tx, table_no: int, key: bytes, events: Iterable[Rank] | None = None) -> None:
+    """Take these events of a row off the queue, or all of them."""
+    sql = "DELETE FROM meshnode_waiting WHERE table_no = ? AND key = ? AND rank = ?"
+    tx.executemany(sql, [(table_no, key, rank) for rank in (ranks(tx, table_no, key) if events is None else events)])
+
+
+def make_due(tx: Tx, row: tuple[int, bytes] | None = None) -> bool:
+    """Have a row looked at again, or every row, because the events or columns that decide it may have changed.
+
+    Return whether any such row is waiting.
+    """
+    where = "WHERE table_no = ? AND key = ?" if row else ""
+    return bool(tx.execute(f"UPDATE meshnode_waiting SET blob_no = NULL {where}", row or ()).rowcount)  # noqa: S608
 
 
 def any_due(tx: Tx) -> bool:
-    """Return whether a row of a registered table no longer waits for a missing blob."""
+    """Return whether a row of a registered table waits for anything but a missing blob."""
     sql = (
         "SELECT 1 FROM meshnode_waiting JOIN meshnode_tables ON no = table_no"  # noqa: S608
         f" WHERE registered AND ({_BLOCKED}) IS NOT TRUE LIMIT 1"
@@ -80,10 +92,14 @@ def in_transit(tx: Tx) -> list[tuple[int, bytes]]:
     )
 
 
+def count_events(tx: Tx) -> int:
+    return int(tx.execute("SELECT count(*) FROM meshnode_waiting").fetchone()[0])
+
+
 def count(tx: Tx) -> int:
-    """Count the waiting rows of registered tables."""
+    """Count the rows of registered tables that wait for a blob."""
     sql = (
         "SELECT count(*) FROM (SELECT DISTINCT table_no, key FROM meshnode_waiting"
-        " JOIN meshnode_tables ON no = table_no WHERE registered)"
+        " JOIN meshnode_tables ON no = table_no WHERE registered AND blob_no NOT NULL)"
     )
     return int(tx.execute(sql).fetchone()[0])

@@ -8,8 +8,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, TypeAlias
 
-from meshnode.model.changeset import Mark
-from meshnode.model.hlc import Hlc, clock_bytes
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -67,39 +65,6 @@ def add_table(tx: Tx, table_no: int) -> None:
         " SELECT table_no, key, ? FROM meshnode_rows WHERE table_no = ?",
         (ALONE, table_no),
     )
-
-
-def count_event(tx: Tx, site: bytes, hlc: Hlc, mark: Mark, row: RowId, now_ms: int) -> None:
-    """Record that an event of a changeset arrived. A changeset is listed only while it is incomplete.
-
-    `mark` names the changeset, the event's place in it, and whether it is the last. The row is queued for checkout.
-    """
-    add(tx, [row], mark.changeset)
-    ((missing,),) = tx.execute(
-        "INSERT INTO meshnode_changesets VALUES (?, 1, ?, ?, ?) ON CONFLICT DO UPDATE SET seen = seen + 1,"
-        " total = coalesce(total, excluded.total), newest = max(newest, excluded.newest), seen_ms = excluded.seen_ms"
-        " RETURNING total - seen",
-        (mark.changeset, mark.place + 1 if mark.last else None, clock_bytes(hlc, site), now_ms),
-    ).fetchall()
-    if missing is not None and missing <= 0:  # the total is unknown until the last event arrives
-        end_changeset(tx, mark.changeset)
-
-
-def incomplete_changesets(tx: Tx) -> list[tuple[bytes, bytes, int]]:
-    """Return the id, newest clock and latest arrival time of each changeset that lacks events."""
-    return list(tx.execute("SELECT id, newest, seen_ms FROM meshnode_changesets"))
-
-
-def lacks_end(tx: Tx, changeset: bytes) -> bool:
-    """Return whether the last event of an incomplete changeset is among those that are missing."""
-    sql = "SELECT 1 FROM meshnode_changesets WHERE id = ? AND total IS NULL"
-    return tx.execute(sql, (changeset,)).fetchone() is not None
-
-
-def end_changeset(tx: Tx, changeset: bytes) -> None:
-    """Stop waiting for a changeset's events."""
-    tx.files_touched = True
-    tx.execute("DELETE FROM meshnode_changesets WHERE id = ?", (changeset,))
 
 
 def of_file(tx: Tx, file_no: int) -> Iterable[RowId]:

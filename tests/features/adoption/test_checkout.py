@@ -5,6 +5,7 @@ from itertools import count
 import pytest
 from support.working_copies import Killed, adopted, agreed, devices, sync
 
+from meshnode.engine.apply.changesets import GIVE_UP_MS
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import write_changes
 from meshnode.features.adoption.sync import batches
@@ -71,7 +72,7 @@ def test_events_that_will_never_arrive_do_not_delay_a_changeset(reporter, newest
 
     b.transact(report)
     assert deliver(b, []) == shown
-    b.time.now_ms += batches.GIVE_UP_MS + 1
+    b.time.now_ms += GIVE_UP_MS + 1
     assert deliver(b, []) == "a"
 
 

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from support.blobs import LARGE, Note, chunks, data, eventually, later_than, notes, notice_kinds, rows_wait, sql
 
 from meshnode import BehindError, NoRoomError, UsageError
-from meshnode.engine.apply import content_retry
+from meshnode.engine.apply import deferred_merges
 from meshnode.features.blobs import parts
 from meshnode.features.replication import network
 from meshnode.limits import MIB
@@ -246,7 +246,7 @@ async def test_retiring_the_author_restores_the_earlier_value_and_ends_the_wait(
 
         earlier = LargeValue.of(data(1)).blob.hash.hex()
         with monkeypatch.context() as patch:
-            patch.setattr(content_retry, "step", lambda _context, _tx: False)
+            patch.setattr(deferred_merges, "step", lambda _context, _tx: False)
             await a.set_config({"blob_quota_mib": 0})
             await eventually(arrived)
             with pytest.raises(BehindError, match="not in their rows yet"):

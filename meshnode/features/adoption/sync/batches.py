@@ -2,10 +2,6 @@
 
 The store has only the latest version of a row. If two changesets wrote one row, showing either shows part of the other.
 So changesets that share rows form a group, which is checked out whole, or waits whole while one of them lacks events.
-
-The missing events may never come: they may have been compacted, or be for tables that this device does not get. The
-wait ends once a peer that must have had them has nothing more to send, their author is retired, or `GIVE_UP_MS` has
-passed.
 """
 
 from __future__ import annotations
@@ -13,22 +9,18 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
+from meshnode.engine.apply.changesets import end_hopeless
 from meshnode.features.adoption.migrations.created_tables import TableWaits
 from meshnode.features.adoption.sync.content_waits import ContentWaits
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import MIB
-from meshnode.model.changeset import mark_of
-from meshnode.model.hlc import ZERO, Hlc, split_clock
 from meshnode.store.blobs import references, waiting_rows
-from meshnode.store.delivery import peer_watermarks
-from meshnode.store.log import watermarks
 from meshnode.store.tables import pending_rows, row_states
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.withholding import Cause
 
 BATCH_ROWS: Final = 2048  # the application cannot write during a checkout, so only a changeset may make one longer
 BATCH_BYTES: Final = 32 * MIB  # the same limit for large values, which a checkout holds in memory
-GIVE_UP_MS: Final = 24 * 3_600_000  # after this long without another event, a changeset is shown as it is
 FIRST: Final = b"first"  # the changeset of the rows that must leave the file before any others enter it
 
 
@@ -46,7 +38,8 @@ def next_batch(workspace: Workspace, tables: TableWaits) -> Batch:
     tx = workspace.tx
     visited_changesets: set[bytes] = set()
     # A changeset waits for its missing events, and for large values that are arriving.
-    delayed = _connected(workspace, waiting_rows.in_transit(tx), _incomplete(workspace), visited_changesets)
+    incomplete = end_hopeless(workspace.context, tx)
+    delayed = _connected(workspace, waiting_rows.in_transit(tx), incomplete, visited_changesets)
     if FIRST in visited_changesets:
         return Batch([], more=False, delayed=True)
     has_blobs = references.exist(tx)
@@ -110,58 +103,3 @@ def _connected(
             found.update(dict.fromkeys(pending_rows.rows_of(tx, changeset)))
             todo += [each for each in pending_rows.overlapping(tx, changeset) if each not in seen]
     return found
-
-
-def _incomplete(workspace: Workspace) -> list[bytes]:
-    """Return the changesets whose missing events can still arrive, and stop waiting for the others."""
-    waiting, drained = [], dict[bytes, list[tuple[bytes, Hlc]]]()
-    # `newest` is the clock and author of the latest event that has arrived.
-    for changeset, newest, seen_ms in pending_rows.incomplete_changesets(workspace.tx):
-        physical, logical, site = split_clock(newest)
-        if site not in drained:
-            drained[site] = _drained_peers(workspace, site)
-        # A peer has sent all that it has up to there, so the missing events were filtered out or compacted.
-        passed = any(
-            hlc >= (physical, logical) and _has_whole_changeset(peer, site, hlc, changeset)
-            for peer, hlc in drained[site]
-        )
-        if passed or workspace.context.membership.retired(site) or workspace.now_ms - seen_ms > GIVE_UP_MS:
-            pending_rows.end_changeset(workspace.tx, changeset)
-        else:
-            waiting.append(changeset)
-    return waiting
-
-
-def _drained_peers(workspace: Workspace, site: bytes) -> list[tuple[bytes, Hlc]]:
-    """Return the peers from which this device has all of `site`'s events in the file's tables.
-
-    Each comes with the clock of the latest event by `site` that it reports having, in any table.
-    """
-    context = workspace.context
-    applied = {
-        (each.schema, each.table): each.hlc for each in watermarks.all_watermarks(workspace.tx) if each.site == site
-    }
-    entries = (context.tables.entry(workspace.tx, table.schema, table.name) for table in workspace.tables.values())
-    # In a table whose history this device does not accept in full, it may never reach a peer's watermark.
-    file_tables = [
-        (e.schema, e.name) for e in entries if context.policy.accepts_full_history(e.schema, e.name, e.table_class)
-    ]
-    peers = []
-    for peer in context.membership.by_site:
-        reported = {
-            (schema, table): mark.hlc
-            for (author, schema, table), mark in peer_watermarks.of_peer(workspace.tx, peer).items()
-            if author == site
-        }
-        if reported and all(reported.get(table, ZERO) <= applied.get(table, ZERO) for table in file_tables):
-            peers.append((peer, max(reported.values())))
-    return peers
-
-
-def _has_whole_changeset(peer: bytes, author: bytes, hlc: Hlc, changeset: bytes) -> bool:
-    """Return whether a peer that has an author's events up to `hlc` must have all of a changeset begun by then.
-
-    It may not if it only relays them, and the event at `hlc` is in the middle of that changeset.
-    """
-    mark = mark_of(author, hlc)  # the event's place in its changeset, or None if it is in none
-    return peer == author or mark is None or mark.changeset != changeset or mark.last

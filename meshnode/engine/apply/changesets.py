@@ -1,0 +1,145 @@
+"""Track which changesets lack events, and stop waiting for the events that will not come (profile §4.6).
+
+They may have been compacted, or be for tables that this device does not get. The wait ends once a peer that must have
+had them has nothing more to send, their author is retired, or `GIVE_UP_MS` has passed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cache, partial
+from typing import Final, TypeAlias
+
+from meshnode.engine.core.context import Context
+from meshnode.limits import WAITING_EVENTS
+from meshnode.merge.rows import merge_events
+from meshnode.model.changeset import Mark, mark_of, state_mark
+from meshnode.model.hlc import ZERO, Hlc, clock_bytes, split_clock
+from meshnode.store.delivery import peer_watermarks
+from meshnode.store.log import changesets, watermarks
+from meshnode.store.log.changesets import Tally
+from meshnode.store.log.event_log import NewEvent
+from meshnode.store.log.watermarks import Watermark
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import pending_rows, row_states
+from meshnode.wire.frames import ALL_TABLES, Stage, WatermarkEntry
+
+GIVE_UP_MS: Final = 24 * 3_600_000  # after this long without another event, a changeset is shown as it is
+
+_Marked: TypeAlias = list[tuple[Mark, NewEvent]]
+
+
+def count_arrivals(
+    context: Context, tx: Tx, logged: Sequence[NewEvent], peer: bytes | None, stage: Stage | None
+) -> dict[bytes, Tally]:
+    """Count a batch towards its changesets, and return those that it completes, or makes too large to wait for.
+
+    The current rows that a catch-up sends count as one more changeset. Rows of adopted tables are queued for checkout
+    with their changesets.
+    """
+    by_changeset: dict[bytes, _Marked] = {}
+    for each in logged:
+        if mark := mark_of(each[-1].site, each[-1].hlc):
+            by_changeset.setdefault(mark.changeset, []).append((mark, each))
+    if stage is Stage.STATE and peer is not None and logged:
+        state = state_mark(peer)
+        by_changeset[state.changeset] = [(state, each) for each in logged]
+    completed = {}
+    for changeset, marked in by_changeset.items():
+        last_mark = marked[-1][0]
+        is_whole = peer is None or (last_mark.last and last_mark.place == len(marked) - 1)
+        if stage is Stage.HISTORY and (tx.adopted or not is_whole):  # the rest may have come as current state
+            marked = [(mark, each) for mark, each in marked if _changes_row(tx, each)]
+        if tx.adopted:
+            pending_rows.add(tx, [(table_no, event.key_bytes) for _, (_, _, table_no, _, event) in marked], changeset)
+        if marked and not is_whole:
+            total = next((mark.place + 1 for mark, _ in marked if mark.last), None)
+            newest = max(clock_bytes(each[-1].hlc, each[-1].site) for _, each in marked)
+            tally = changesets.add(tx, changeset, Tally(len(marked), total, newest, context.env.wall_ms()))
+            if tally.is_complete:
+                changesets.end(tx, changeset)
+            if tally.is_complete or tally.seen - len(marked) <= WAITING_EVENTS < tally.seen:
+                completed[changeset] = tally
+    return completed
+
+
+def _changes_row(tx: Tx, logged: NewEvent) -> bool:
+    _, _, table_no, _, event = logged
+    return merge_events(row_states.get(tx, table_no, event.key_bytes), [(event.rank, event.columns)]).touched
+
+
+def closing_entries(tx: Tx, sent: Sequence[Watermark], reported: Sequence[WatermarkEntry]) -> list[WatermarkEntry]:
+    """Return the entries that tell a peer to stop waiting, where the `reported` watermarks do not (profile §30).
+
+    That is so if an author's latest event in the `sent` groups is not reported, or is not the end of its changeset.
+    """
+    latest: dict[bytes, Hlc] = {}
+    for each in sent:
+        latest[each.site] = max(each.hlc, latest.get(each.site, ZERO))
+    told = {(each.site, Hlc(each.physical, each.logical)) for each in reported}
+    return [
+        WatermarkEntry(site, *ALL_TABLES, *hlc)
+        for site, hlc in latest.items()
+        if ((site, hlc) not in told or ((mark := mark_of(site, hlc)) and not mark.last))
+        and not changesets.exist(tx, site)  # this node may yet get the rest, and pass it on
+    ]
+
+
+def end_up_to(tx: Tx, site: bytes, hlc: Hlc) -> None:
+    """Stop waiting for an author's changesets up to `hlc`, because a peer has sent all of them that it will send."""
+    for changeset, tally in changesets.incomplete(tx).items():
+        is_own_changeset = changeset.startswith(site) and changeset != state_mark(site).changeset
+        if is_own_changeset and tally.newest <= clock_bytes(hlc, site):
+            changesets.end(tx, changeset)
+
+
+def end_hopeless(context: Context, tx: Tx) -> list[bytes]:
+    """Stop waiting for the changesets whose missing events will not arrive. Return the other incomplete ones."""
+    awaited, now_ms = [], context.env.wall_ms()
+    drained_peers = cache(partial(_drained_peers, context, tx))
+    for changeset, tally in changesets.incomplete(tx).items():
+        physical, logical, site = split_clock(tally.newest)
+        # A peer has sent all that it has up to there, so the missing events were filtered out or compacted.
+        is_passed = any(
+            hlc >= (physical, logical) and _has_whole_changeset(peer, site, hlc, changeset)
+            for peer, hlc in drained_peers(site)
+        )
+        if is_passed or context.membership.retired(site) or now_ms - tally.seen_ms > GIVE_UP_MS:
+            changesets.end(tx, changeset)
+            context.pending.waiting_rows = True
+        else:
+            awaited.append(changeset)
+    return awaited
+
+
+def _drained_peers(context: Context, tx: Tx, site: bytes) -> list[tuple[bytes, Hlc]]:
+    """Return the peers from which this device has all of `site`'s events in the tables that it replicates.
+
+    Each comes with the clock of the latest event by `site` that it reports having, in any table.
+    """
+    applied = {(each.schema, each.table): each.hlc for each in watermarks.all_watermarks(tx) if each.site == site}
+    # In a table whose history this device does not accept in full, it may never reach a peer's watermark.
+    tables = [
+        (entry.schema, entry.name)
+        for entry in context.tables.registered(tx)
+        if context.policy.accepts_full_history(entry.schema, entry.name, entry.table_class)
+    ]
+    peers = []
+    for peer in context.membership.by_site:
+        reported = {
+            (schema, table): mark.hlc
+            for (author, schema, table), mark in peer_watermarks.of_peer(tx, peer).items()
+            if author == site
+        }
+        if reported and all(reported.get(table, ZERO) <= applied.get(table, ZERO) for table in tables):
+            peers.append((peer, max(reported.values())))
+    return peers
+
+
+def _has_whole_changeset(peer: bytes, author: bytes, hlc: Hlc, changeset: bytes) -> bool:
+    """Return whether a peer that has an author's events up to `hlc` must have all of a changeset begun by then.
+
+    It may not if it only relays them, and the event at `hlc` is in the middle of that changeset.
+    """
+    mark = mark_of(author, hlc)  # the event's place in its changeset, or None if it is in none
+    return peer == author or mark is None or mark.changeset != changeset or mark.last

@@ -1,0 +1,224 @@
+"""Decide which applied events are merged into their rows now, and which wait (profile §4.6, §24.2).
+
+Events are logged, acknowledged and relayed as usual. Only merging waits, so a row's state and its table always agree.
+An event waits:
+
+- while its changeset is incomplete, or it is part of the current rows that a catch-up is still sending;
+- while its row would need the content of a large value that has not arrived;
+- behind a waiting event of its row, because it may have been computed from that one;
+- with a waiting event of its changeset, unless the content that delays that one is not expected any more.
+
+Changesets do not delay adopted tables, whose checkout does the waiting. Nor do they delay this device's own events,
+because its next write would claim to have seen them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from functools import cache, partial
+from typing import Final, TypeAlias
+
+import msgspec
+
+from meshnode.engine.apply.changesets import GIVE_UP_MS
+from meshnode.engine.core.context import Context
+from meshnode.limits import WAITING_EVENTS
+from meshnode.merge.rows import merge_events
+from meshnode.model.blobs import LargeValue
+from meshnode.model.changeset import mark_of, state_mark
+from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.event import Event
+from meshnode.model.hlc import CLOCK_BYTES, Rank, hlc_of_rank
+from meshnode.store.blobs import content, references, waiting_rows
+from meshnode.store.blobs.content import Problem
+from meshnode.store.log import changesets
+from meshnode.store.log.changesets import Tally
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import row_states
+from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.value_lookup import lookup_event
+
+Ranked: TypeAlias = list[tuple[Rank, Event]]
+
+LARGE_ROWS_PER_STEP: Final = 2  # each has at least a megabyte to write; only changesets make a step longer
+_REVIEW_RATIO: Final = 16  # a batch reviews all waiting events only if they are at most this many times its work
+
+
+class _Row(msgspec.Struct, gc=False):
+    """A row's unmerged events, in the order of their arrival."""
+
+    table: ReplicatedTable
+    blobs: dict[Rank, int | None]  # by event, the missing blob that it was found to wait for
+    arriving: dict[Rank, Event] = {}
+    changesets: list[bytes | None] = []  # by event, the changeset that it must be merged with
+    ready: int = 0  # this many of the first events may be merged
+    checked: int = 0  # the value of `ready` when those were last found to lack no content
+
+
+class MergeGate:
+    """Sorts one batch's events, together with the waiting events that they depend on or may release."""
+
+    def __init__(self, context: Context, tx: Tx, *, local: bool = False, is_state: bool = False) -> None:
+        """`local` writes go ahead of waiting events, as if those had not arrived, so the writer can read them back."""
+        self._context = context
+        self._tx = tx
+        self._local = local
+        self._is_state = is_state  # the batch has current rows of a catch-up
+        self._rows: dict[RowId, _Row] = {}
+        self._members: dict[bytes, list[tuple[_Row, int]]] = {}  # by changeset, each event's row and index there
+        self._sees_all = False  # every waiting event is in `_rows`
+        self._tally: Callable[[bytes], Tally | None] = cache(partial(changesets.get, tx))
+        self.has_more = False  # rows with large values were left for the next step
+
+    def add(self, table: ReplicatedTable, events: Mapping[bytes, Ranked]) -> None:
+        """Add a table's arriving events, by row key."""
+        waiting = {} if self._local else waiting_rows.of_rows(self._tx, table.no, list(events))
+        for key, ranked in events.items():
+            arriving = dict(ranked)  # a replayed event may be waiting already
+            self._rows[table.no, key] = _Row(table, {**waiting.get(key, {}), **dict.fromkeys(arriving)}, arriving)
+
+    def add_all_waiting(self) -> None:
+        """Add the waiting events of all usable tables, so that any of them can be released."""
+        self._sees_all = True
+        self._context.pending.has_waiting_rows = False
+        for entry in self._context.tables.registered(self._tx):
+            if table := self._context.destination(self._tx, entry):
+                for key, blobs in waiting_rows.of_rows(self._tx, table.no).items():
+                    self._rows.setdefault((table.no, key), _Row(table, blobs))
+
+    def admit(self, completed: Mapping[bytes, Tally]) -> Iterator[tuple[ReplicatedTable, bytes, Ranked]]:
+        """Yield each row's events that are to be merged now, and store the others as waiting.
+
+        `completed` has the changesets that need not wait any longer because of this batch.
+        """
+        waiting = waiting_rows.count_events(self._tx)
+        work = len(self._rows) + sum(each.seen for each in completed.values())
+        is_full = waiting > WAITING_EVENTS and not self._local
+        # Reviewing a long queue after every batch would take quadratic time. The peer's next watermarks review it.
+        if not self._sees_all and (is_full or (completed and waiting <= _REVIEW_RATIO * work)):
+            self.add_all_waiting()
+        for row in self._rows.values():
+            row.ready = len(row.blobs)
+        if not (is_full or self._local):
+            self._note_changesets()
+            self._delay(list(self._blocked_events(completed)))
+        if references.exist(self._tx):
+            self._delay_for_content()
+        for (table_no, key), row in self._rows.items():
+            ranks = list(row.blobs)
+            waiting_rows.add(self._tx, table_no, key, [each for each in ranks[row.ready :] if each in row.arriving])
+            self._context.pending.has_waiting_rows |= row.ready < len(ranks)
+            if self._local and waiting and waiting_rows.make_due(self._tx, (table_no, key)):
+                self._context.pending.waiting_rows = True  # the write may have replaced the value that they wait for
+            if waiting and row.ready:
+                waiting_rows.remove(self._tx, table_no, key, ranks[: row.ready])
+            if ranked := self._ready_events(row):
+                yield row.table, key, ranked
+
+    # --- Changesets
+
+    def _note_changesets(self) -> None:
+        for row in self._rows.values():
+            for index, rank in enumerate(row.blobs):
+                mark = None if self._is_exempt(row, rank) else mark_of(rank[SITE_OF_RANK], hlc_of_rank(rank))
+                row.changesets.append(mark.changeset if mark else None)
+                if mark:
+                    self._members.setdefault(mark.changeset, []).append((row, index))
+
+    def _blocked_events(self, completed: Collection[bytes]) -> Iterator[tuple[_Row, int]]:
+        """Yield the row and index of the events that must wait, whatever becomes of the others."""
+        for changeset, members in self._members.items():
+            if self._is_awaited(changeset) or (changeset in completed and not self._sees_all):
+                yield from members
+        # A catch-up's events carry no mark of it, so all that had to wait and are no newer than they count as its own.
+        states = (state_mark(site).changeset for site in self._context.membership.by_site)
+        tallies = (self._tally(each) for each in states if self._is_awaited(each))
+        newest_state = max((tally.newest for tally in tallies if tally), default=b"")
+        for row in self._rows.values():
+            for index, rank in enumerate(row.blobs):
+                has_waited = rank not in row.arriving
+                is_state = (has_waited or self._is_state) and rank[:CLOCK_BYTES] <= newest_state
+                if has_waited and row.changesets[index] and not self._sees_all:
+                    # Its changeset is out of view. A later review finds out if this batch has replaced a large value.
+                    self._context.pending.waiting_rows |= row.blobs[rank] is not None
+                    yield row, index
+                elif is_state and not self._is_exempt(row, rank):
+                    yield row, index
+
+    def _is_exempt(self, row: _Row, rank: Rank) -> bool:
+        return row.table.no in self._tx.adopted or rank[SITE_OF_RANK] == self._context.site
+
+    def _is_awaited(self, changeset: bytes) -> bool:
+        tally = self._tally(changeset)
+        return tally is not None and tally.seen <= WAITING_EVENTS
+
+    def _delay(self, events: list[tuple[_Row, int]]) -> None:
+        """Let these events wait, and with them the later events of their rows and the rest of their changesets."""
+        while events:
+            row, index = events.pop()
+            for changeset in row.changesets[index : row.ready]:
+                if changeset:
+                    events += self._members.pop(changeset, ())
+            row.ready = min(row.ready, index)
+
+    # --- Large values
+
+    def _delay_for_content(self) -> None:
+        """Delay the rows that would lack a large value. That may shorten others, which are then checked again."""
+        tx = self._tx
+        rows = {at: row for at, row in self._rows.items() if row.ready and references.of_row_exist(tx, *at)}
+        large_rows = 0
+        while unchecked := [(at, row) for at, row in rows.items() if row.ready not in (0, row.checked)]:
+            for at, row in unchecked:
+                ranks = list(row.blobs)[: row.ready]
+                blob_no = self._known_blob(row, ranks)
+                if blob_no is None and self._sees_all and not (row.arriving or any(row.changesets) or row.checked):
+                    large_rows += 1
+                    if large_rows > LARGE_ROWS_PER_STEP:
+                        self.has_more, row.ready = True, 0
+                        continue
+                if blob_no is None and (blob_no := self._missing_blob(at[1], row)) is not None:
+                    waiting_rows.add(tx, *at, ranks, blob_no)
+                if blob_no is None:
+                    row.checked = row.ready
+                elif self._is_expected(blob_no, ranks[0]):
+                    self._delay([(row, 0)])
+                else:
+                    row.ready = 0
+
+    @staticmethod
+    def _known_blob(row: _Row, ranks: Iterable[Rank]) -> int | None:
+        """Return the missing blob that exactly these events were found to need before, which saves loading them."""
+        blobs = {row.blobs[rank] for rank in ranks}
+        return blobs.pop() if len(blobs) == 1 else None
+
+    def _missing_blob(self, key: bytes, row: _Row) -> int | None:
+        """Return the number of a blob that the row would need after its ready events and the store lacks, or None.
+
+        A blob that is not known yet is recorded as missing.
+        """
+        tx, table = self._tx, row.table
+        writes = ((rank, each.columns and table.accepted(each.columns)) for rank, each in self._ready_events(row))
+        for value in merge_events(row_states.get(tx, table.no, key), writes).values.values():
+            if type(value) is LargeValue and not content.has(tx, value.blob):
+                return content.expect(tx, value.blob)
+        return None
+
+    def _is_expected(self, blob_no: int, written: Rank) -> bool:
+        """Return whether a blob is arriving, or so recent that a member which has it may soon connect again."""
+        problem = content.problem_of(self._tx, blob_no)
+        is_recent = self._context.env.wall_ms() - hlc_of_rank(written).physical <= GIVE_UP_MS
+        return problem is Problem.NONE or (problem is Problem.UNAVAILABLE and is_recent)
+
+    def _ready_events(self, row: _Row) -> Ranked:
+        """Return a row's ready events, except those that were removed or revoked meanwhile, or do not fit its key."""
+        ranked = []
+        for rank in list(row.blobs)[: row.ready]:
+            event = row.arriving.get(rank) or lookup_event(self._tx, self._context.sites, rank)
+            if event and row.table.takes(event) and (rank in row.arriving or self._is_valid(event)):
+                ranked.append((rank, event))
+        return ranked
+
+    def _is_valid(self, event: Event) -> bool:
+        return self._context.membership.judge(event.site, event.hlc) is None

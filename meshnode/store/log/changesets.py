@@ -1,0 +1,60 @@
+"""The changesets of which only some events have arrived (profile §4.6).
+
+Setting `tx.files_touched` tells the adopted files, after the commit, that they may have something new to show.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from meshnode.store.sqlite.database import Tx
+
+_ID_BYTES: Final = 32  # more than any changeset's id, which starts with a site id
+
+
+class Tally(NamedTuple):
+    """The events of a changeset that have arrived."""
+
+    seen: int
+    total: int | None  # unknown until the last event arrives
+    newest: bytes  # the highest clock among them, with its author
+    seen_ms: int  # when the latest arrived
+
+    @property
+    def is_complete(self) -> bool:
+        return self.total is not None and self.seen >= self.total
+
+
+def add(tx: Tx, changeset: bytes, arrived: Tally) -> Tally:
+    """Count further events of a changeset, and return its new tally."""
+    (row,) = tx.execute(
+        "INSERT INTO meshnode_changesets VALUES (?, ?, ?, ?, ?) ON CONFLICT DO UPDATE SET seen = seen + excluded.seen,"
+        " total = coalesce(total, excluded.total), newest = max(newest, excluded.newest), seen_ms = excluded.seen_ms"
+        " RETURNING seen, total, newest, seen_ms",
+        (changeset, *arrived),
+    ).fetchall()
+    return Tally(*row)
+
+
+def get(tx: Tx, changeset: bytes) -> Tally | None:
+    """Return the tally of a changeset, or None unless it is incomplete."""
+    sql = "SELECT seen, total, newest, seen_ms FROM meshnode_changesets WHERE id = ?"
+    row = tx.execute(sql, (changeset,)).fetchone()
+    return None if row is None else Tally(*row)
+
+
+def incomplete(tx: Tx) -> dict[bytes, Tally]:
+    found = tx.execute("SELECT id, seen, total, newest, seen_ms FROM meshnode_changesets")
+    return {changeset: Tally(*tally) for changeset, *tally in found}
+
+
+def exist(tx: Tx, site: bytes = b"") -> bool:
+    """Return whether a changeset that this site wrote or sends as its state is incomplete, or any changeset."""
+    sql = "SELECT 1 FROM meshnode_changesets WHERE id BETWEEN ? AND ? LIMIT 1"
+    return tx.execute(sql, (site, site.ljust(_ID_BYTES, b"\xff"))).fetchone() is not None
+
+
+def end(tx: Tx, changeset: bytes) -> None:
+    """Stop waiting for a changeset's events."""
+    tx.files_touched = True
+    tx.execute("DELETE FROM meshnode_changesets WHERE id = ?", (changeset,))
