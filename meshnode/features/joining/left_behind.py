@@ -22,7 +22,7 @@ from meshnode.model.event import Cell
 from meshnode.model.formatting import pluralize
 from meshnode.model.origin_keys import may_sign
 from meshnode.store.blobs import content
-from meshnode.store.log import changes, event_log
+from meshnode.store.log import changes, changesets, event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import whole_rows
@@ -39,6 +39,11 @@ _REFERRING: Final = (
 def check_content_present(context: Context, tx: Tx) -> None:
     """Raise UsageError if a row waits, or needs content that this device lacks. Replaced values do not count."""
     rows = set(tx.execute(_WAITING))
+    if rows and changesets.exist(tx):
+        raise UsageError(
+            "cannot merge, because some rows wait for the rest of a transaction. Run `meshnode wait` while a member "
+            "that has it is connected, or pass --leave-content (`leave_content=True`) to drop the waiting writes"
+        )
     rows.update(row for row in tx.execute(_REFERRING).fetchall() if _lacks_content(context, tx, *row))
     if not rows:
         return

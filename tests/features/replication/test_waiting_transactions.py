@@ -49,15 +49,15 @@ async def test_maintenance_keeps_the_transaction_waiting_and_loses_nothing(tmp_p
         assert await lap.storage.read(unfinished_reason) == "some rows wait for the rest of a transaction"
         assert (await lap.status()).blobs.waiting_rows == 0
         await lap.compact()
-        assert not (await lap.check()).problems
-        assert not (await lap.check(repair=True)).problems
+        assert not (await lap.check()).differences
+        assert not (await lap.check(repair=True)).differences
         await lap.backup(tmp_path / "lap.backup", passphrase="a long passphrase")
         lap = await mesh.restart(lap)
         assert await balances(lap) == {"a": 0, "b": 0}
         await mesh.heal()
         await mesh.wait_synced()
         assert await balances(lap) == await balances(desk) == {"a": -30, "b": 30}
-        assert not (await lap.check()).problems
+        assert not (await lap.check()).differences
 
 
 async def test_a_local_write_to_a_waiting_row_is_a_conflict_on_both_devices():
