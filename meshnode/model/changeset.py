@@ -15,6 +15,7 @@ That is 53 bits, which JSON readers keep exactly.
 from __future__ import annotations
 
 import zlib
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from meshnode.model.hlc import Hlc
@@ -38,12 +39,14 @@ def mark_of(site: bytes, hlc: Hlc) -> Mark | None:
     """Return the mark in an event's clock, or None if the event stands alone."""
     if not 0 < hlc.logical >> _SLOT_SHIFT < _SLOTS:  # slots start at 1; an ordinary counter has slot 0
         return None
-    tag = (hlc.logical & _BELOW_SLOT) >> _TAG_SHIFT  # the nonce and check fields
-    nonce = tag >> _CHECK_BITS
-    if tag != _tag(site, nonce):  # the counter was inherited from another site's changeset
-        return None
-    index, is_last = (hlc.logical >> 1) % MAX_EVENTS, bool(hlc.logical & 1)
-    return Mark(site + tag.to_bytes(3, "big"), index, is_last)
+    changeset = _changeset_id(site, (hlc.logical & _BELOW_SLOT) >> _TAG_SHIFT)
+    return Mark(changeset, (hlc.logical >> 1) % MAX_EVENTS, bool(hlc.logical & 1)) if changeset else None
+
+
+@lru_cache(maxsize=1024)  # the events of a changeset arrive together
+def _changeset_id(site: bytes, tag: int) -> bytes | None:
+    """Return the id for a mark's nonce and check fields, or None if they were inherited from another site."""
+    return site + tag.to_bytes(3, "big") if tag == _tag(site, tag >> _CHECK_BITS) else None
 
 
 def state_mark(sender: bytes) -> Mark:

@@ -14,8 +14,7 @@ because its next write would claim to have seen them.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from functools import cache, partial
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final, TypeAlias
 
 import msgspec
@@ -50,7 +49,8 @@ class _Row(msgspec.Struct, gc=False):
 
     table: ReplicatedTable
     blobs: dict[Rank, int | None]  # by event, the missing blob that it was found to wait for
-    arriving: dict[Rank, Event] = {}
+    arriving: dict[Rank, Event]
+    has_waited: bool  # some of the events are stored as waiting
     changesets: list[bytes | None] = []  # by event, the changeset that it must be merged with
     ready: int = 0  # this many of the first events may be merged
     checked: int = 0  # the value of `ready` when those were last found to lack no content
@@ -68,7 +68,6 @@ class MergeGate:
         self._rows: dict[RowId, _Row] = {}
         self._members: dict[bytes, list[tuple[_Row, int]]] = {}  # by changeset, each event's row and index there
         self._sees_all = False  # every waiting event is in `_rows`
-        self._tally: Callable[[bytes], Tally | None] = cache(partial(changesets.get, tx))
         self.has_more = False  # rows with large values were left for the next step
 
     def add(self, table: ReplicatedTable, events: Mapping[bytes, Ranked]) -> None:
@@ -76,7 +75,8 @@ class MergeGate:
         waiting = {} if self._local else waiting_rows.of_rows(self._tx, table.no, list(events))
         for key, ranked in events.items():
             arriving = dict(ranked)  # a replayed event may be waiting already
-            self._rows[table.no, key] = _Row(table, {**waiting.get(key, {}), **dict.fromkeys(arriving)}, arriving)
+            blobs = {**waiting.get(key, {}), **dict.fromkeys(arriving)}
+            self._rows[table.no, key] = _Row(table, blobs, arriving, has_waited=key in waiting)
 
     def add_all_waiting(self) -> None:
         """Add the waiting events of all usable tables, so that any of them can be released."""
@@ -85,7 +85,7 @@ class MergeGate:
         for entry in self._context.tables.registered(self._tx):
             if table := self._context.destination(self._tx, entry):
                 for key, blobs in waiting_rows.of_rows(self._tx, table.no).items():
-                    self._rows.setdefault((table.no, key), _Row(table, blobs))
+                    self._rows.setdefault((table.no, key), _Row(table, blobs, {}, has_waited=True))
 
     def admit(self, completed: Mapping[bytes, Tally]) -> Iterator[tuple[ReplicatedTable, bytes, Ranked]]:
         """Yield each row's events that are to be merged now, and store the others as waiting.
@@ -106,12 +106,16 @@ class MergeGate:
         if references.exist(self._tx):
             self._delay_for_content()
         for (table_no, key), row in self._rows.items():
-            ranks = list(row.blobs)
-            waiting_rows.add(self._tx, table_no, key, [each for each in ranks[row.ready :] if each in row.arriving])
-            self._context.pending.has_waiting_rows |= row.ready < len(ranks)
             if self._local and waiting and waiting_rows.make_due(self._tx, (table_no, key)):
                 self._context.pending.waiting_rows = True  # the write may have replaced the value that they wait for
-            if waiting and row.ready:
+            if row.ready == len(row.blobs) and not row.has_waited:  # the usual case
+                yield row.table, key, list(row.arriving.items())
+                continue
+            ranks = list(row.blobs)
+            self._context.pending.has_waiting_rows |= row.ready < len(ranks)
+            if delayed := [each for each in ranks[row.ready :] if each in row.arriving]:
+                waiting_rows.add(self._tx, table_no, key, delayed)
+            if row.has_waited and row.ready:
                 waiting_rows.remove(self._tx, table_no, key, ranks[: row.ready])
             if ranked := self._ready_events(row):
                 yield row.table, key, ranked
@@ -128,15 +132,13 @@ class MergeGate:
 
     def _blocked_events(self, completed: Collection[bytes]) -> Iterator[tuple[_Row, int]]:
         """Yield the row and index of the events that must wait, whatever becomes of the others."""
-        for changeset, members in self._members.items():
-            if self._is_awaited(changeset) or (changeset in completed and not self._sees_all):
-                yield from members
+        for changeset in {*self._awaited(self._members), *(() if self._sees_all else completed)}:
+            yield from self._members.get(changeset, ())
         # A catch-up's events carry no mark of it, so all that had to wait and are no newer than they count as its own.
-        states = (state_mark(site).changeset for site in self._context.membership.by_site)
-        tallies = (self._tally(each) for each in states if self._is_awaited(each))
-        newest_state = max((tally.newest for tally in tallies if tally), default=b"")
+        states = self._awaited(state_mark(site).changeset for site in self._context.membership.by_site)
+        newest_state = max((tally.newest for tally in states.values()), default=b"")
         for row in self._rows.values():
-            for index, rank in enumerate(row.blobs):
+            for index, rank in enumerate(row.blobs) if row.has_waited or self._is_state else ():
                 has_waited = rank not in row.arriving
                 is_state = (has_waited or self._is_state) and rank[:CLOCK_BYTES] <= newest_state
                 if has_waited and row.changesets[index] and not self._sees_all:
@@ -149,9 +151,9 @@ class MergeGate:
     def _is_exempt(self, row: _Row, rank: Rank) -> bool:
         return row.table.no in self._tx.adopted or rank[SITE_OF_RANK] == self._context.site
 
-    def _is_awaited(self, changeset: bytes) -> bool:
-        tally = self._tally(changeset)
-        return tally is not None and tally.seen <= WAITING_EVENTS
+    def _awaited(self, among: Iterable[bytes]) -> dict[bytes, Tally]:
+        tallies = changesets.incomplete(self._tx, among)
+        return {changeset: tally for changeset, tally in tallies.items() if tally.seen <= WAITING_EVENTS}
 
     def _delay(self, events: list[tuple[_Row, int]]) -> None:
         """Let these events wait, and with them the later events of their rows and the rest of their changesets."""

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from meshnode.model.hlc import Rank
+from meshnode.store.sqlite.bulk import values_lists
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables.row_states import chunks
 
 _BLOCKED: Final = "blob_no IN (SELECT no FROM meshnode_blobs WHERE missing)"
 
@@ -33,9 +33,9 @@ def of_rows(tx: Tx, table_no: int, row_keys: Sequence[bytes] | None = None) -> d
     """
     sql = f"SELECT key, rank, CASE WHEN {_BLOCKED} THEN blob_no END FROM meshnode_waiting WHERE table_no = ?"  # noqa: S608
     rows: dict[bytes, dict[Rank, int | None]] = {}
-    for chunk in [()] if row_keys is None else chunks(row_keys):
-        among = f"AND key IN ({','.join('?' * len(chunk))})" if chunk else ""
-        for key, rank, blob_no in tx.execute(f"{sql} {among} ORDER BY seq", (table_no, *chunk)):
+    for values, wanted in [("", ())] if row_keys is None else values_lists([(key,) for key in row_keys]):
+        among = f"AND key IN ({values})" if values else ""
+        for key, rank, blob_no in tx.execute(f"{sql} {among} ORDER BY seq", (table_no, *wanted)):
             rows.setdefault(key, {})[rank] = blob_no
     return rows
 
@@ -46,8 +46,7 @@ def add(tx: Tx, table_no: int, key: bytes, events: Sequence[Rank], blob_no: int 
         "INSERT INTO meshnode_waiting (table_no, key, rank, blob_no) VALUES (?, ?, ?, ?)"
         " ON CONFLICT DO UPDATE SET blob_no = coalesce(excluded.blob_no, blob_no)"
     )
-    if events:
-        tx.executemany(sql, [(table_no, key, rank, blob_no) for rank in events])
+    tx.executemany(sql, [(table_no, key, rank, blob_no) for rank in events])
 
 
 def remove(tx: Tx, table_no: int, key: bytes, events: Iterable[Rank] | None = None) -> None:

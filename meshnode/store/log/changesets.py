@@ -5,8 +5,10 @@ Setting `tx.files_touched` tells the adopted files, after the commit, that they 
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
+from meshnode.store.sqlite.bulk import values_lists
 from meshnode.store.sqlite.database import Tx
 
 _ID_BYTES: Final = 32  # more than any changeset's id, which starts with a site id
@@ -36,16 +38,14 @@ def add(tx: Tx, changeset: bytes, arrived: Tally) -> Tally:
     return Tally(*row)
 
 
-def get(tx: Tx, changeset: bytes) -> Tally | None:
-    """Return the tally of a changeset, or None unless it is incomplete."""
-    sql = "SELECT seen, total, newest, seen_ms FROM meshnode_changesets WHERE id = ?"
-    row = tx.execute(sql, (changeset,)).fetchone()
-    return None if row is None else Tally(*row)
-
-
-def incomplete(tx: Tx) -> dict[bytes, Tally]:
-    found = tx.execute("SELECT id, seen, total, newest, seen_ms FROM meshnode_changesets")
-    return {changeset: Tally(*tally) for changeset, *tally in found}
+def incomplete(tx: Tx, among: Iterable[bytes] | None = None) -> dict[bytes, Tally]:
+    """Return the tallies of the incomplete changesets among these, or of all."""
+    sql = "SELECT id, seen, total, newest, seen_ms FROM meshnode_changesets"
+    tallies = {}
+    for values, wanted in [("", ())] if among is None else values_lists([(each,) for each in among]):
+        for changeset, *tally in tx.execute(f"{sql} WHERE id IN ({values})" if values else sql, wanted):
+            tallies[changeset] = Tally(*tally)
+    return tallies
 
 
 def exist(tx: Tx, site: bytes = b"") -> bool:
