@@ -11,7 +11,7 @@ increment.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from meshnode.merge.heads import Kind, RowHeads, Write
@@ -23,6 +23,16 @@ from meshnode.model.hlc import CLOCK_BYTES, hlc_of_rank
 class ValueEdit(NamedTuple):
     before: Cell
     after: Cell
+
+
+def common_ancestor(earlier: Iterable[Write], column: str, one: Write, other: Write) -> Write | None:
+    """Return the latest value that both writes include. `earlier` has the row's writes below both, latest first."""
+    in_one, in_other = one.included(column), other.included(column)
+    values = (write for write in earlier if write.kind is Kind.UPSERT and column in write.cells)
+    # `claims` is a write's ancestry. Without it, assume that every later write has seen this one.
+    return next(
+        (each for each in values if each.claims is None or (each.rank in in_one and each.rank in in_other)), None
+    )
 
 
 class CellHistory:
@@ -81,16 +91,6 @@ class CellHistory:
             todo += set(parents) - visited
             visited.update(parents)
         return parent_of
-
-    def common_ancestor(self, one: Write, other: Write) -> Write | None:
-        """Return the latest logged value that both writes include."""
-        in_one, in_other = one.included(self._column), other.included(self._column)
-        for write in self._writes.values():
-            is_earlier = write.rank < min(one.rank, other.rank)
-            # `claims` is a write's ancestry. Without it, assume that every later write has seen this one.
-            if is_earlier and (write.claims is None or (write.rank in in_one and write.rank in in_other)):
-                return write
-        return None
 
     def _parent(self, write: Write, clock: bytes) -> Write | None:
         """Return the write that a parent link names, or None if it is gone. It must be earlier, to rule out cycles."""

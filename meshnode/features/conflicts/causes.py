@@ -362,10 +362,10 @@ class Causes:
     def _verb(self, entry: Entry) -> str:
         """Return "added" if the author of the conflicting write also inserted the row, or else "edited"."""
         try:
-            events = event_log.of_row(self.tx, *entry.row)
+            first = event_log.first_of_row(self.tx, *entry.row)
         except _UNREADABLE:
-            events = []
-        return "added" if events and events[0][1].site == entry.write.site else "edited"
+            first = None
+        return "added" if first and first.site == entry.write.site else "edited"
 
     def _absent_parent(self, entry: Entry) -> str:
         """Name an orphan's parent in a sentence, with the reason why it is missing."""

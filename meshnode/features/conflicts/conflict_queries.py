@@ -25,7 +25,7 @@ from meshnode.features.conflicts.causes import Causes, Entry
 from meshnode.features.tables.change_feed import check_sequence_number
 from meshnode.features.whole_files import conflicts as whole_conflicts
 from meshnode.limits import CONFLICT_LIST_BYTES, CONFLICT_VALUE_BYTES
-from meshnode.merge.edits import CellHistory
+from meshnode.merge.edits import common_ancestor
 from meshnode.merge.rows import RowState
 from meshnode.model.ancestry import Periods
 from meshnode.model.conflict import EVENT_ID_OF_RANK, Side, Status, same_value
@@ -199,11 +199,11 @@ def _ancestor(tx: Tx, sites: SiteNumbers, found: Conflict) -> Side | None:
         state = row_states.get(tx, found.table_no, found.key_bytes)
         if isinstance(table, str) or state is None:
             return None
-        heads = HeadReader(tx, sites, table, Periods(schema_records.announcements(tx))).of_history(
-            found.key_bytes, state
-        )
-        sides = [each for each in heads.writes if each.rank in (found.ours.rank, found.theirs.rank)]
-        if len(sides) > 1 and (write := CellHistory(heads, found.column).common_ancestor(*sides)):
+        reader = HeadReader(tx, sites, table, Periods(schema_records.announcements(tx)))
+        ranks = (found.ours.rank, found.theirs.rank)
+        sides = [each for each in reader.among(state, ranks).writes if each.rank in ranks]
+        earlier = reader.writes_below(found.key_bytes, min(ranks))
+        if len(sides) > 1 and (write := common_ancestor(earlier, found.column, *sides)):
             return Side(write.rank, None, kept=False)
     return None
 

@@ -129,6 +129,13 @@ def newest_of_row(
                 yield position, event
 
 
+def first_of_row(tx: Tx, table_no: int, key_bytes: bytes) -> Event | None:
+    """Return a row's oldest logged event. Return None if it has none, or rarely if another row has the same hash."""
+    position = row_hashes.oldest(tx, table_no, key_bytes)
+    event = None if position is None else read_row(tx, position)
+    return event if event and event.key_bytes == key_bytes else None
+
+
 def _read_of_table(tx: Tx, table_no: int, position: int) -> bytes | None:
     sql = "SELECT CAST(event AS BLOB) FROM meshnode_log WHERE position = ? AND table_no = ?"
     row = tx.execute(sql, (position, table_no)).fetchone()

@@ -106,6 +106,13 @@ def newest_first(tx: Tx, table_no: int, key_bytes: bytes, up_to: Hlc) -> Iterato
     return merge(*(of_range(number) for (number,) in ranges.fetchall()), reverse=True)
 
 
+def oldest(tx: Tx, table_no: int, key_bytes: bytes) -> int | None:
+    """Return the position of the candidate with the lowest clock, or None."""
+    sql = f"{_RANGES} SELECT entry.position FROM {_ROW_IN_LOG} ORDER BY entry.physical, entry.logical LIMIT 1"  # noqa: S608
+    found = tx.execute(sql, (row_hash(table_no, key_bytes), table_no)).fetchone()
+    return None if found is None else int(found[0])
+
+
 def clock_of(tx: Tx, table_no: int, key_bytes: bytes, event_id: bytes) -> Hlc | None:
     """Return the clock of the row's event that has this id prefix, or None."""
     sql = f"{_RANGES} SELECT entry.physical, entry.logical FROM {_ROW_IN_LOG} WHERE id_prefix = ? LIMIT 1"  # noqa: S608

@@ -251,7 +251,9 @@ def row_counts(tx: Tx, destination: ReplicatedTable, most: int = ROWS_COUNTED) -
         (most,),
     ).fetchone()[0]
     withheld = tx.execute(
-        "SELECT state FROM meshnode_rows WHERE table_no = ? AND reason IS NOT NULL LIMIT ?", (destination.no, most)
+        "SELECT state FROM meshnode_rows INDEXED BY meshnode_rows_withheld"
+        " WHERE table_no = ? AND reason IS NOT NULL LIMIT ?",
+        (destination.no, most),
     )
     # A deleted row can have a reason too, if a trigger keeps it in the table. It is not counted as withheld.
     return int(shown), sum(unpack_state(state).exists for (state,) in withheld)

@@ -15,6 +15,7 @@ from typing import Any, Final
 from meshnode.codec import cbor
 from meshnode.model.changeset import mark_of
 from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.event import Event
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.schema_records import ForeignKey, TableDefinition
 from meshnode.model.tokens import is_internal, parent_name
@@ -57,10 +58,20 @@ class RowFamily:
         stored = view.find(key) if view.destination.resolves(key) else None
         cells = {}
         if stored is None or stored.row is None or stored.state.tombstone is not None:  # the table may lack some values
-            cells = whole_rows.undeleted(event for _, event in event_log.of_row(self._tx, *row))
+            cells = whole_rows.undeleted(reversed(self._latest_events(row, view.destination.columns)))
         if stored is not None and stored.row is not None:  # the log may lack some, after an eviction
             cells.update({name: each for name, each in stored.row.columns.items() if name not in stored.row.cleared})
         return {**cells, **key}
+
+    def _latest_events(self, row: RowId, columns: Iterable[str]) -> list[Event]:
+        """Return a row's events, newest first, until they have written all of these columns."""
+        events, unwritten = [], set(columns)
+        for _, event in event_log.newest_of_row(self._tx, *row):
+            events.append(event)
+            unwritten.difference_update(event.columns or ())
+            if not unwritten:
+                break
+        return events
 
     def parents(self, row: RowId, cells: Mapping[str, Any] | None = None) -> Iterator[tuple[ForeignKey, RowId]]:
         """Yield the rows that a row refers to, or would refer to with these cells."""
@@ -106,7 +117,7 @@ class RowFamily:
 
         An author deletes a deleted row again when it signs a value that lost to the delete (profile §27.1).
         """
-        earlier = (event for _, event in reversed(event_log.of_row(self._tx, *row)) if event.rank < delete)
+        earlier = (event for _, event in event_log.newest_of_row(self._tx, *row) if event.rank < delete)
         repeated = takewhile(lambda event: event.columns is None and event.site == delete[SITE_OF_RANK], earlier)
         return [delete, *(event.rank for event in repeated)]
 

@@ -14,7 +14,7 @@ from meshnode.merge.rows import RowState
 from meshnode.model import ancestry
 from meshnode.model.ancestry import Claim, Claims, Periods
 from meshnode.model.event import Cell, Event
-from meshnode.model.hlc import RANK_BYTES, Rank
+from meshnode.model.hlc import RANK_BYTES, Rank, hlc_of_rank
 from meshnode.model.tokens import with_lost_values, without_internal
 from meshnode.store.blobs import waiting_rows
 from meshnode.store.log import event_log
@@ -106,6 +106,13 @@ class HeadReader:
         waiting = set(waiting_rows.ranks(self._tx, self._table.no, key))
         logged = (event for _, event in event_log.of_row(self._tx, self._table.no, key, annotations=True))
         return self.of_events(state, [each for each in logged if each.rank not in waiting and self._table.takes(each)])
+
+    def writes_below(self, key: bytes, rank: Rank) -> Iterator[Write]:
+        """Yield the writes and deletes that `of_history` has below a rank, latest first, reading each when reached."""
+        waiting = set(waiting_rows.ranks(self._tx, self._table.no, key))
+        for _, event in event_log.newest_of_row(self._tx, self._table.no, key, up_to=hlc_of_rank(rank)):
+            if event.rank < rank and event.rank not in waiting and self._table.takes(event):
+                yield self.write_of(event)
 
     def of_events(self, state: RowState, events: Iterable[Event]) -> RowHeads:
         """Return the heads among these events, with stand-ins for the winners that are not among them."""

@@ -3,12 +3,14 @@
 import random
 import sqlite3
 from contextlib import suppress
+from functools import partial
 
 import pytest
 
 from meshnode import NotFoundError
 from meshnode.api.views.common import RowChange
 from meshnode.store.sqlite import row_hashes
+from meshnode.store.tables import queries
 
 pytestmark = pytest.mark.slow
 
@@ -83,6 +85,34 @@ async def test_the_latest_change_costs_the_same_after_many(steps, devices, clock
             clock.mark()
             await a.put(T, KEY, {"n": n})
         costs.append(await steps(work))
+    assert costs[1] < 1.2 * costs[0]
+
+
+@pytest.mark.parametrize("rival", ["edit", "delete"])
+async def test_a_conflict_costs_the_same_after_many_edits(steps, devices, clock, rival):
+    costs = []
+    for size in SIZES:
+        a, b = await start(devices, clock, f"a{size}", f"b{size}")
+        await grow(a, size)
+        await a.put(T, KEY, {"title": "last", "n": -1})
+        await devices.send(a, b)
+        await b.put(T, KEY, {"n": -2})
+        clock.mark()
+        await (a.put(T, KEY, {"n": -3}) if rival == "edit" else a.remove(T, KEY))
+        await devices.send(b, a)
+        (conflict,) = await a.conflicts(T, content_id="k")
+        assert conflict.ancestor.value == -1 if rival == "edit" else "last" in conflict.row_name
+        costs.append(await steps(partial(a.conflicts, T, content_id="k")))
+    assert costs[1] < 1.2 * costs[0]
+
+
+async def test_status_costs_the_same_once_the_rows_are_too_many_to_count(steps, devices, clock, monkeypatch):
+    monkeypatch.setattr(queries, "ROWS_COUNTED", SIZES[0])
+    (a,) = await start(devices, clock, "a")
+    costs = []
+    for size in SIZES:
+        await grow(a, size)
+        costs.append(await steps(a.status))
     assert costs[1] < 1.2 * costs[0]
 
 
