@@ -29,6 +29,7 @@ class BenchPlan:
     idle_s: float
     idle_peers: int
     starts: int
+    read_rows: tuple[int, ...]  # the table sizes at which reads are measured
     growth_events: int  # size of a separate catch-up for the growth curve; 0 reuses the normal one
 
 
@@ -48,6 +49,7 @@ QUICK: Final = BenchPlan(
     idle_s=2.0,
     idle_peers=20,
     starts=1,
+    read_rows=(10_000,),
     growth_events=0,
 )
 
@@ -67,5 +69,6 @@ FULL: Final = BenchPlan(
     idle_s=20.0,
     idle_peers=20,
     starts=3,
+    read_rows=(10_000, 100_000),
     growth_events=1_000_000,
 )

@@ -45,6 +45,14 @@ _RATIOS: Final = {
     "iroh_to_quic": ("catch-up, direct iroh to QUIC", "≥ 0.7"),
 }
 """The label and target of each ratio."""
+_READS: Final = {
+    "get": ("get", 4),
+    "page": ("20 rows by an indexed filter and order", 5),
+    "scan": ("all rows", 4),
+    "offset": ("20 rows from the middle", 2),
+    "query": ("query by key", 10),
+    "live": ("live query by key, per write", 10),
+}
 
 
 def as_object(figures: Figures) -> dict[str, Any]:
@@ -84,6 +92,10 @@ def _lines(figures: Figures) -> Iterator[Line]:
         yield Line("goodput", "bulk stream, this node's endpoint", number(stream.own_mb_per_s), "MB/s")
     yield from _of_author(figures.author)
     yield from _of_apply(figures.apply)
+    for found in figures.reads:
+        for name, (what, aim) in _READS.items():
+            ratio = number(getattr(found, name))
+            yield Line("reads", f"{what}, of {found.rows:,}", ratio, "times sqlite3", f"aim: ≤ {aim}")
     if (start := figures.start) is not None:
         yield Line("start", "to the node that answers", number(start.to_up_s), "s")
         yield Line("start", "to the first row of another node", number(start.to_first_row_s), "s")

@@ -77,6 +77,18 @@ class Apply(Figure, frozen=True, kw_only=True):
     cpu_us_per_event: float
 
 
+class Reads(Figure, frozen=True, kw_only=True):
+    """The CPU time of typed reads in a table of `rows`, as multiples of sqlite3's."""
+
+    rows: int
+    get: float
+    page: float  # 20 rows by an indexed filter and order
+    scan: float  # all rows
+    offset: float  # 20 rows from the middle
+    query: float  # by key
+    live: float  # the same query, run again after each write
+
+
 class Window(Figure, frozen=True, kw_only=True):
     """The catch-up rate when the log reached a given size."""
 
@@ -169,6 +181,7 @@ class Figures(Figure, frozen=True, kw_only=True):
     goodput: Goodput | None = None
     author: Author | None = None
     apply: Apply | None = None
+    reads: tuple[Reads, ...] = ()
     start: Start | None = None
     catch_up: CatchUpResult | None = None
     live: LiveResult | None = None  # between programs that embed their nodes

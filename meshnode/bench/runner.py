@@ -25,6 +25,7 @@ from meshnode.bench.embedded import live_embedded
 from meshnode.bench.goodput import goodput
 from meshnode.bench.idle_cost import fan_out, idle
 from meshnode.bench.plan import BenchPlan
+from meshnode.bench.reads import reads
 from meshnode.bench.results import CatchUpResult, Figure, Figures, LiveResult, Machine, Start, Window, median_result
 from meshnode.bench.two_nodes import catch_up, compare_transports, live, pair, start
 from meshnode.bench.write_rate import author
@@ -41,6 +42,7 @@ SCENARIOS: Final = (
     "goodput",
     "author",
     "apply",
+    "reads",
     "start",
     "catch-up",
     "live",
@@ -123,6 +125,9 @@ class _Run:
             if name in standalone and name in self.wanted:
                 rounds = [await self._round(name, standalone[name], number) for number in self._rounds]
                 figures = msgspec.structs.replace(figures, **{name.replace("-", "_"): median_result(rounds)})
+            elif name == "reads" and name in self.wanted:  # its rounds share one table, which is slow to build
+                async with self._round_folder(name, 0) as folder:
+                    figures = msgspec.structs.replace(figures, reads=await asyncio.to_thread(reads, folder, plan))
             elif name == "start" and self.wanted & _PAIR_SCENARIOS:  # these share two nodes, so they run together
                 figures = await self._pairs(figures)
         if figures.ceilings is not None:  # this rate stands for the whole run, so it is sampled after every round

@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar, overload
 
-from meshnode.features.tables.live_query import Params, live_rows, query_rows, rows_until
+from meshnode.features.tables.live_query import live_rows, query_rows, rows_until
+from meshnode.features.tables.sql_query import Params, SqlQuery
 from meshnode.features.tables.table import MismatchHandler, Table
 from meshnode.node.blocking_table import BlockingTable
 from meshnode.node.callbacks import Subscription
+from meshnode.node.direct_reads import read_directly
 from meshnode.node.threaded import BlockingIterator, ErrorCallback, N, Threaded
 
 T = TypeVar("T")
@@ -51,7 +53,12 @@ class BlockingTables(Threaded[N], Generic[N]):
         self, sql: str, params: Params = (), *, row: type[Any] = dict, misfit: MismatchHandler | None = None
     ) -> list[Any]:
         """Run a SELECT and return its rows."""
-        return self.run(lambda node: query_rows(node, sql, params, row, misfit))
+        page = read_directly(self, SqlQuery(sql, params, row).run)
+        return (
+            self.run(lambda node: query_rows(node, sql, params, row, misfit))
+            if page is None
+            else list(page.rows(misfit))
+        )
 
     @overload
     def until(

@@ -4,20 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Any, Final, Generic, Self, TypeVar
+from typing import Any, Generic, Self, TypeVar
 
 from meshnode.api.views.common import Receipt
 from meshnode.features.tables.change import Change
 from meshnode.features.tables.pydantic_models import copy_row
-from meshnode.features.tables.row_writes import RequestedWrite, check_one_base
+from meshnode.features.tables.read_cache import ReadCache
+from meshnode.features.tables.row_writes import RequestedWrite, check_one_base, no_row_to_edit
 from meshnode.features.tables.table import Key, MismatchHandler, Table
 from meshnode.features.tables.where import Where
 from meshnode.node.callbacks import Subscription
+from meshnode.node.direct_reads import BlockingRows, read_directly
 from meshnode.node.threaded import BlockingIterator, ErrorCallback, Threaded
+from meshnode.store.sqlite.database import Tx
 
 T = TypeVar("T")
-
-_ROWS_AT_ONCE: Final = 256  # rows per round trip to the node's thread
+R = TypeVar("R")
 
 
 class BlockingTable(Generic[T]):
@@ -69,7 +71,8 @@ class BlockingTable(Generic[T]):
     @contextmanager
     def edit(self, key: Key, /) -> Iterator[T]:
         """Read a row, and save the fields that the block changes. Raises NotFoundError if it does not exist."""
-        base = self._node.run(lambda _: self._table._get_to_edit(key))
+        if (base := self.get(key)) is None:
+            raise no_row_to_edit(self.name, repr(key))
         yield (row := copy_row(base))
         self.upsert(row, base=base)
 
@@ -83,7 +86,7 @@ class BlockingTable(Generic[T]):
 
     def get(self, key: Key, /) -> T | None:
         """Return the row with this key, or None."""
-        return self._node.run(lambda _: self._table.get(key))
+        return next(self._read(self._table._getting(key)).rows(), None)
 
     def rows(
         self,
@@ -95,14 +98,22 @@ class BlockingTable(Generic[T]):
         misfit: MismatchHandler | None = None,
     ) -> BlockingIterator[T]:
         """Iterate over the rows, or those that match `where`, sorted by `order_by` and then by key."""
-        return self._node.follow(
-            lambda _: self._table.rows(where, order_by=order_by, limit=limit, offset=offset, misfit=misfit),
-            at_once=_ROWS_AT_ONCE,
-        )
+
+        def pages() -> Iterator[Iterator[T]]:
+            found = self._table._pages(where, order_by, limit, offset)
+            while not found.done:
+                yield self._read(found.read, slow=found.may_be_slow).rows(misfit)
+
+        return BlockingRows(self._node, pages())
 
     def count(self, where: Where | Mapping[str, Any] | None = None) -> int:
         """Return the number of rows, or of those that match `where`."""
-        return self._node.run(lambda _: self._table.count(where))
+        return self._read(self._table._pages(where).count, slow=True)
+
+    def _read(self, read: Callable[[Tx, ReadCache], R], *, slow: bool = False) -> R:
+        table = self._table
+        found = read_directly(self._node, read, (table.schema, table.plain_name))
+        return self._node.run(lambda _: table._read(read, slow=slow)) if found is None else found
 
     def changes(self, *, since: int | None = None) -> BlockingIterator[Change[T]]:
         """Iterate over the changes after `since`, or from now on, blocking until each arrives."""

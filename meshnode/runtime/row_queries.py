@@ -105,8 +105,9 @@ def table_classes(tx: Tx) -> dict[str, str]:
 
 
 def one_row(tx: Tx, schema: str, name: str, key: Values) -> RowView | None:
-    row = queries.Table(tx, schema, name).get(key)
-    return None if row is None else row_view(row)
+    table = queries.Table(tx, schema, name)
+    row = table.get(key)
+    return None if row is None or table.is_hidden(row.key) else row_view(row)
 
 
 def rows_of(tx: Tx, found: Sequence[ChangeView], *, by_id: bool = False) -> list[RowView | None]:
@@ -132,14 +133,16 @@ def row_page(tx: Tx, schema: str, name: str, limit: int, after: Values | None) -
     """Return a page of live rows after a key, in encoded key order."""
     table = queries.Table(tx, schema, name)
     # `complete_key` adds the hidden key column, if the table has one.
-    found = table.rows(b"" if after is None else cbor.encode(dict(complete_key(tx, table.destination, after))))
+    found = table.rows(
+        b"" if after is None else cbor.encode(dict(complete_key(tx, table.destination, after))), hidden=False
+    )
     return [row_view(row) for row in _page(found, limit)]
 
 
 def row_page_back(tx: Tx, schema: str, name: str, limit: int, before: Values) -> list[RowView]:
     """Return the page of live rows just before a key, in encoded key order."""
     table = queries.Table(tx, schema, name)
-    found = table.rows_back(cbor.encode(dict(complete_key(tx, table.destination, before))))
+    found = table.rows(cbor.encode(dict(complete_key(tx, table.destination, before))), backward=True, hidden=False)
     return [row_view(row) for row in _page(found, limit)][::-1]
 
 

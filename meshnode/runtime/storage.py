@@ -22,6 +22,7 @@ from meshnode.model.site import SiteKey, short_text
 from meshnode.runtime.meter import Meter
 from meshnode.runtime.notice_log import NoticeLog
 from meshnode.runtime.read_ahead import ReadAhead
+from meshnode.runtime.reader_pool import Loan, ReaderPool
 from meshnode.store.log.notices import StoredNotice
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.migrations import check_readable
@@ -78,6 +79,7 @@ class Storage:
         self._engine = engine
         self._reader = self.open_reader()
         self._readers: Executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-reader")
+        self.pool = ReaderPool(self.open_reader)  # for slow reads, and for those on an application's thread
         self._verifiers = _verifiers() if engine is not None else None
         self._writer: Writer | None = Writer(writer_executor(), self._run_group) if engine is not None else None
 
@@ -123,28 +125,45 @@ class Storage:
         """Open a read-only connection. That of a stopped node creates no files, so it works on read-only media."""
         return self.file.reader(immutable=self._engine is None and self.file.is_immutable)
 
-    async def read(self, query: Callable[[Tx], T]) -> T:
-        """Run one query over one snapshot. If that shows a schema change by an application, let the writer apply it."""
+    async def read(self, query: Callable[[Tx], T], *, slow: bool = False) -> T:
+        """Run one query over one snapshot. If that shows a schema change by an application, let the writer apply it.
+
+        A `slow` query gets a thread of its own, so that it does not hold up other reads. Cancelling interrupts it.
+        """
+
+        def versioned(tx: Tx) -> tuple[T, int]:
+            return query(tx), tx.execute("PRAGMA schema_version").fetchone()[0]
 
         def run() -> tuple[T, int]:
             with self._reader.snapshot() as tx:
-                return query(tx), tx.execute("PRAGMA schema_version").fetchone()[0]
+                return versioned(tx)
 
+        loan = Loan()
         self.meter.reads += 1  # the number of reads in progress
         try:
-            result, version = await asyncio.wrap_future(_submitted(lambda: self._readers.submit(run)))
+            if slow:
+                result, version = await asyncio.to_thread(self.pool.run, versioned, loan)
+            else:
+                result, version = await asyncio.wrap_future(_submitted(lambda: self._readers.submit(run)))
+        except asyncio.CancelledError:
+            self.pool.stop(loan)
+            raise
         finally:
             self.meter.reads -= 1
         if self._engine is not None and self._writer is not None:
             self._follow_schema(self._engine, self._writer, version)
         return result
 
+    def knows_schema(self, version: int | None) -> bool:
+        """Return whether a reader's schema version needs nothing from the writer. Any thread may call this."""
+        return self._engine is None or version == self._engine.context.schema.version
+
     def last_change(self) -> int | None:
         """Return the end of the change feed, or None if read-only, since another process may be writing."""
         return None if self._engine is None else self._engine.context.last_change
 
     async def read_isolated(self, query: Callable[[Tx], T]) -> T:
-        """Run a long query over one snapshot, on its own thread and connection."""
+        """Run a long query over one snapshot, on its own thread and a new connection."""
         if self._closing:
             raise ClosedError(CLOSED_MESSAGE)
 
@@ -326,6 +345,7 @@ class Storage:
             try:
                 self.file = move()
             finally:
+                self.pool.reset()
                 # If the move has failed, this reopens the original file.
                 env = replace(environment(self.file), writes_paused=engine.context.env.writes_paused)
                 self._engine = engine.open(self.file.writer(self.meter.timing), env, engine.context.key)
@@ -345,6 +365,7 @@ class Storage:
     def _close(self) -> None:
         """Wait for queued reads and writes, then close the connections. Read-only storage has only the reader."""
         self._closing = True
+        self.pool.close()
         self._readers.shutdown()
         if self._verifiers is not None:
             self._verifiers.close()

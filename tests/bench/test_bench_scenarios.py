@@ -32,6 +32,7 @@ TINY = BenchPlan(
     idle_s=0.05,
     idle_peers=2,
     starts=1,
+    read_rows=(30, 60),
     growth_events=0,
     attachment_bytes=2_500_000,
 )
@@ -78,6 +79,12 @@ async def test_two_nodes(tmp_path: Path) -> None:
     assert found.live is not None
     assert found.live.median_ms <= found.live.p99_ms <= found.live.max_ms
     assert (found.ceilings, found.goodput) == (None, None)
+
+
+async def test_reads_are_compared_with_sqlite3_at_each_size(tmp_path: Path) -> None:
+    found = await found_by(tmp_path, "reads")
+    assert [each.rows for each in found.reads] == [30, 60]
+    assert all(map(positive, found.reads))
 
 
 @pytest.mark.full

@@ -19,7 +19,8 @@ from meshnode.errors import UsageError
 from meshnode.features.history import query_process
 from meshnode.features.history.query_process import Job
 from meshnode.features.history.row_search import RowSource, Search, matching_pages
-from meshnode.features.tables.live_query import LiveQuery, Params, QueryLimits, run_once
+from meshnode.features.tables.live_query import LiveQuery, run_once
+from meshnode.features.tables.sql_query import Params, QueryLimits
 from meshnode.home.database_file import DatabaseFile
 from meshnode.limits import KIB
 from meshnode.model.membership import Membership

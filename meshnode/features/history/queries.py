@@ -21,8 +21,8 @@ from meshnode.features.history.revert_scope import RevertRequest, RevertScope
 from meshnode.features.history.row_history import row_history
 from meshnode.features.history.row_search import Search
 from meshnode.features.history.table_history import TableHistory, checked_time
-from meshnode.features.tables.live_query import QueryLimits
 from meshnode.features.tables.row_types import RowType
+from meshnode.features.tables.sql_query import QueryLimits
 from meshnode.features.tables.where import Where, condition_of
 from meshnode.features.whole_files.history import with_reverts
 from meshnode.home.database_file import DatabaseFile

@@ -13,7 +13,7 @@ from types import ModuleType
 from typing import Any, Final, NamedTuple
 
 from meshnode.errors import MeshError, StoreError, UsageError, reason_of
-from meshnode.features.tables.live_query import short_sql
+from meshnode.features.tables.sql_query import short_sql
 from meshnode.limits import MIB
 from meshnode.runtime import verifier_client
 from meshnode.util.child_processes import NO_WINDOW, start_process

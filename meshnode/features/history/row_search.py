@@ -10,9 +10,9 @@ from meshnode.api.interface import PAGE_BYTES, ROWS_PER_PAGE, values_size
 from meshnode.api.views.common import RowView, parse_table
 from meshnode.api.views.history import RowPage
 from meshnode.errors import NotFoundError
-from meshnode.features.adoption import file_conflicts
 from meshnode.features.history.table_history import Cutoff, TableHistory
 from meshnode.features.history.unwritten import UnwrittenCells
+from meshnode.features.tables.read_cache import ReadCache
 from meshnode.features.tables.row_pages import RowPages, parse_order, reporting_invalid
 from meshnode.features.tables.time_limit import time_limit
 from meshnode.features.tables.where import Condition
@@ -23,7 +23,7 @@ from meshnode.runtime.row_queries import row_view
 from meshnode.store.sqlite.connection import connect
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.sqlite.reader import Reader
-from meshnode.store.tables import queries
+from meshnode.store.tables import file_rows, queries
 from meshnode.store.tables.definition import ReplicatedTable, quote
 
 _HIDDEN: Final = "left out {} that the adopted file hides; `meshnode conflicts` says why, and --hidden lists all"
@@ -40,7 +40,9 @@ class Search(NamedTuple):
 
     def pages(self) -> RowPages:
         """Return the pager of current rows. Raises UsageError for an invalid order, limit or offset."""
-        return RowPages(parse_table(self.table), self.condition, self.order_by, self.limit, self.offset)
+        return RowPages(
+            parse_table(self.table), self.condition, self.order_by, self.limit, self.offset, hidden=self.hidden
+        )
 
     def order(self, table: ReplicatedTable) -> list[tuple[str, bool]]:
         """Return each sort column with whether it is descending. Raises NotFoundError for an unknown one."""
@@ -73,13 +75,14 @@ def _current_pages(source: RowSource, search: Search) -> Generator[RowPage]:
         pages = search.pages()
         while not pages.done:
             with reader.snapshot() as tx:
-                table = queries.Table(tx, *parse_table(search.table)).destination
+                cache = ReadCache.of(tx)
+                table = cache.table(tx, parse_table(search.table)).definition
                 search.order(table)  # raises for an unknown column
                 # Unless the search asks for them, leave out the rows that an adopted file hides because of a conflict.
-                hidden = set() if search.hidden else file_conflicts.hidden_keys(tx, table.no)
-                warnings[:] = [_HIDDEN.format(pluralize(len(hidden), "row"))] if hidden else []
+                hidden = 0 if search.hidden else file_rows.count_hidden(tx, table.no)
+                warnings[:] = [_HIDDEN.format(pluralize(hidden, "row"))] if hidden else []
                 with time_limit(tx, search.timeout_s):
-                    page = pages.read(tx, hidden)
+                    page = list(map(row_view, pages.read_stored(tx, cache)))
             # Unlike a past row, a current one is always certain.
             yield from ((row, True) for row in page)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Generator, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, closing
 from pathlib import Path
@@ -28,7 +28,7 @@ T = TypeVar("T")
 
 CHUNK_CHARACTERS: Final = 256 * KIB
 _ALL_ROWS: Final = 2**62
-_Pages: TypeAlias = Generator[RowPage]
+_Rows: TypeAlias = Generator[RowView]
 
 
 class ExportService:
@@ -66,10 +66,11 @@ class ExportService:
         order_by: Sequence[str] = (),
         at_ms: int | None = None,
     ) -> AsyncIterator[ExportChunk]:
-        def select() -> _Pages:
+        def select() -> _Rows:
             from meshnode.features.history.queries import find_pages, search_of  # slow to import
 
-            return find_pages(self._runtime, search_of(table, where, params, order_by), at_ms)
+            search = search_of(table, where, params, order_by)._replace(hidden=False)
+            return _selected_rows(find_pages(self._runtime, search, at_ms), is_past=at_ms is not None)
 
         async def stream() -> AsyncIterator[ExportChunk]:
             selected = None
@@ -82,7 +83,7 @@ class ExportService:
         return stream()
 
     async def _chunks(
-        self, table: str, format: str, selected: _Pages | None, *, bom: bool
+        self, table: str, format: str, selected: _Rows | None, *, bom: bool
     ) -> AsyncGenerator[ExportChunk]:
         """Yield the text of the `selected` rows, or of all rows for None, reading them on one dedicated thread."""
         check_format(format)
@@ -99,20 +100,20 @@ class ExportService:
 
 
 def _read_chunks(
-    runtime: Runtime, name: str, format: str, selected: _Pages | None, *, bom: bool
+    runtime: Runtime, name: str, format: str, selected: _Rows | None, *, bom: bool
 ) -> Generator[ExportChunk]:
     """Yield the text of the `selected` rows, or of all rows for None. `bom` adds a byte order mark to CSV and TSV."""
     with closing(runtime.storage.file.reader()) as reader, reader.snapshot() as tx:
         table = queries.Table(tx, *parse_table(name))
         view, count = row_queries.table_view(tx, table.entry, _ALL_ROWS), 0
 
-        def counted(rows: Iterator[T]) -> Iterator[T]:
+        def counted(items: Iterator[T], rows_in: Callable[[T], int] = lambda _: 1) -> Iterator[T]:
             nonlocal count
-            for row in rows:
-                count += 1
-                yield row
+            for item in items:
+                count += rows_in(item)
+                yield item
 
-        rows = _all_rows(table) if selected is None else _selected_rows(selected)
+        rows = map(row_queries.row_view, table.rows(hidden=False)) if selected is None else selected
         # If any member has the table in an adopted file, export cells without a value as that file shows them.
         is_adopted = pending_rows.is_adopted_anywhere(tx, table.entry)
         if is_adopted:
@@ -125,8 +126,8 @@ def _read_chunks(
         if format in DELIMITERS:
             names = [column.name for column in (*view.key, *view.columns)]
             in_bulk = selected is None and not is_adopted
-            cells = table.sql_rows(names) if in_bulk else (_cells(table, row, names) for row in rows)
-            text = render_delimited(view, counted(cells), format, bom=bom)
+            pages = table.sql_pages(names) if in_bulk else ([_cells(table, row, names)] for row in rows)
+            text = render_delimited(view, counted(pages, len), format, bom=bom)
         else:
             text = render_json(counted(rows), format)
         parts, size = [], 0
@@ -139,15 +140,10 @@ def _read_chunks(
         yield ExportChunk(text="".join(parts), done=True, rows=count, total=count)
 
 
-def _all_rows(table: queries.Table) -> Iterator[RowView]:
-    """Yield every row. Nothing is read before the first is needed, since a bulk export does not use them."""
-    yield from map(row_queries.row_view, table.rows())
-
-
-def _selected_rows(pages: _Pages) -> Iterator[RowView]:
+def _selected_rows(pages: Generator[RowPage], *, is_past: bool) -> _Rows:
     with closing(pages):
         for page in pages:
-            if page.warnings:  # a file cannot show which rows are uncertain
+            if is_past and page.warnings:  # a file cannot show which rows are uncertain
                 raise UsageError(f"cannot export these rows: {'; '.join(page.warnings)}")
             yield from page.rows
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from typing import Final
 
 from meshnode.api.column_values import affinity
@@ -16,6 +17,19 @@ TOTALS_LABEL: Final = re.compile(
     r"\s*(\(.*\))?:?\s*",
     re.I,
 )
+
+
+def may_need_marks(texts: Sequence[str], column: ColumnView, *, is_key: bool) -> bool:
+    """Return False if `needs_mark` is false for all these texts. This is much faster than asking for each."""
+    if affinity(column.type) not in ("text", "any"):
+        return True
+    # A first character that is a letter or digit rules out a formula.
+    if not "".join([text[:1] for text in texts]).isalnum() and any(FORMULA.match(each.lstrip(MARK)) for each in texts):
+        return True
+    if not is_key:
+        return False
+    bare = [text.lstrip(MARK) for text in texts]
+    return not all(map(str.strip, bare)) or column.name in bare or any(map(TOTALS_LABEL.fullmatch, bare))
 
 
 def needs_mark(text: str, column: ColumnView, *, is_key: bool) -> bool:

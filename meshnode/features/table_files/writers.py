@@ -9,8 +9,8 @@ from meshnode.api.json_values import to_json
 from meshnode.api.views.common import ColumnView, RowView, TableView
 from meshnode.errors import UsageError
 from meshnode.features.table_files.formats import EXPORT_FORMATS
-from meshnode.features.table_files.text_marks import FORMULA, MARK, needs_mark
-from meshnode.store.tables.queries import presentable
+from meshnode.features.table_files.text_marks import FORMULA, MARK, may_need_marks, needs_mark
+from meshnode.store.tables.queries import presentable, presentable_column
 
 DELIMITERS: Final = {"csv": ",", "tsv": "\t"}
 
@@ -30,9 +30,12 @@ def render_json(rows: Iterable[RowView], format: str) -> Iterator[str]:
         yield "\n]\n"
 
 
-def render_delimited(table: TableView, rows: Iterable[Sequence[Any]], format: str, *, bom: bool) -> Iterator[str]:
-    """Yield the lines of a CSV or TSV file. Each row has the values of the key and then of the other columns.
+def render_delimited(
+    table: TableView, pages: Iterable[Sequence[Sequence[Any]]], format: str, *, bom: bool
+) -> Iterator[str]:
+    """Yield the text of a CSV or TSV file, a page of rows at a time.
 
+    Each row has the values of the key and then of the other columns.
     All text is quoted and nothing else, so that null differs from empty text. Python 3.11's `csv` cannot do this.
     """
     delimiter, columns = DELIMITERS[format], (*table.key, *table.columns)
@@ -41,8 +44,19 @@ def render_delimited(table: TableView, rows: Iterable[Sequence[Any]], format: st
     # MARK, an apostrophe, keeps a spreadsheet from running a column's name as a formula.
     yield delimiter.join(_quote(MARK + name if FORMULA.match(name) else name) for name in names) + "\r\n"
     in_key = [column in table.key for column in columns]
-    for row in rows:
-        yield delimiter.join(map(_cell, row, columns, in_key)) + "\r\n"
+    for page in filter(None, pages):
+        cells = map(_column, zip(*page, strict=True), columns, in_key)
+        yield "\r\n".join(map(delimiter.join, zip(*cells, strict=True))) + "\r\n"
+
+
+def _column(values: Sequence[Any], column: ColumnView, is_key: bool) -> Iterable[str]:
+    """Format a column's cells like `_cell`, all at once if they are numbers or text that needs no mark."""
+    kinds = set(map(type, values))
+    if kinds <= {int, float} and presentable_column(values, kinds) is values:
+        return map(repr, values)
+    if kinds == {str} and not may_need_marks(values, column, is_key=is_key):
+        return map(_quote, values)
+    return [_cell(value, column, is_key) for value in values]
 
 
 def _cell(value: Any, column: ColumnView, is_key: bool) -> str:

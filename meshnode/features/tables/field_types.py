@@ -44,6 +44,8 @@ def to_column_value(value: Any) -> Scalar:
     """Convert a value according to its own type. Raises ValueError if it cannot be stored."""
     if value is None:
         return None
+    if (codec := FIELD_CODECS.get(type(value))) is not None:
+        return codec.write(value)
     if isinstance(value, Enum):
         return to_column_value(value.value)
     if isinstance(value, PurePath):

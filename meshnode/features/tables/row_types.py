@@ -6,21 +6,23 @@ does not allow None, reads as the field's default. Without a default, the row fi
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+import inspect
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from copy import copy
-from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
+from functools import lru_cache
+from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar, cast
 
-import msgspec
+from msgspec import UNSET
 
 from meshnode.api.views.common import RowView
 from meshnode.errors import RowError, UsageError
 from meshnode.features.tables import pydantic_models
-from meshnode.features.tables.field_types import to_column_value
+from meshnode.features.tables.field_types import FIELD_CODECS, to_column_value
 from meshnode.features.tables.row_fields import Field, fields_of, is_row_class
 from meshnode.model.event import Scalar
 from meshnode.model.tokens import is_internal
 from meshnode.store.tables.definition import ReplicatedTable, quote
-from meshnode.store.tables.queries import Row
+from meshnode.store.tables.queries import Row, presentable, presentable_column
 
 T = TypeVar("T")
 V = TypeVar("V")
@@ -28,32 +30,77 @@ R = TypeVar("R", bound=Row | RowView)
 
 SHARED_COLUMN: Final = "another field has a former or later name of the same column; choose a name that was never used"
 
+# These readers only check a value's type, which can be done for a whole column at once.
+_CHECKS_ONLY: Final = {FIELD_CODECS[kind].read: {kind} for kind in (int, str, bytes)}
+_EMPTY: Final = frozenset({type(None), type(UNSET)})
+
 MismatchHandler: TypeAlias = Callable[[RowError], object]
 """Called with the error for each row that is skipped because it does not fit the row type."""
+
+
+class Page(NamedTuple):
+    """Rows as SQLite has returned them, with UNSET for a cell that is unwritten."""
+
+    row_type: RowType[Any]
+    names: Sequence[str]  # of the first cells of each row; any further cells are ignored
+    key_names: Sequence[str]
+    cells: Sequence[Sequence[Any]]
+
+    def rows(self, misfit: MismatchHandler | None = None) -> Iterator[Any]:
+        """Build typed rows. One that does not fit raises RowError in its turn, or is passed to `misfit` and skipped."""
+        try:
+            return iter(self.row_type.build(self.names, self.cells))
+        except RowError:
+            return self._rows_singly(misfit)
+
+    def _rows_singly(self, misfit: MismatchHandler | None) -> Iterator[Any]:
+        for cells in self.cells:
+            key = {name: presentable(cells[self.names.index(name)]) for name in self.key_names if name in self.names}
+            try:
+                (row,) = self.row_type.build(self.names, [cells], key)
+            except RowError as error:
+                if misfit is None:
+                    raise
+                misfit(error)
+            else:
+                yield row
+
+
+@lru_cache(maxsize=256)
+def _inspect(python: Any) -> tuple[tuple[Field, ...], Callable[..., Any]]:
+    """Return the fields of a row class, and a function that builds a row from their values."""
+    fields = tuple(fields_of(python))
+    names = [field.name for field in fields]
+    if pydantic_models.is_model(python):
+        return fields, lambda *values: pydantic_models.build(python, dict(zip(names, values, strict=True)))
+    parameters = inspect.signature(python).parameters.values()
+    if [each.name for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD] == names:
+        return fields, python
+    return fields, lambda *values: python(**dict(zip(names, values, strict=True)))
 
 
 class RowType(Generic[T]):
     """Converts between a table's rows and a Python type. `fields` is empty for dicts."""
 
-    def __init__(self, table: str, python: type[T], fields: tuple[Field, ...]) -> None:
+    def __init__(self, table: str, python: type[T], fields: tuple[Field, ...], construct: Callable[..., T]) -> None:
         self.table = table
         self.python = python
         self.fields = fields
         self._by_column = {field.column: field for field in fields}
-        self._is_model = pydantic_models.is_model(python)
+        self._construct = construct
         self._field_names: dict[str, str] = {}  # by the other names of their columns
 
     @classmethod
     def of(cls, table: str, python: type[T]) -> RowType[T]:
         """Inspect a Python type. Raises UsageError if it or one of its fields is unsupported."""
         if isinstance(python, type) and issubclass(python, dict):
-            return cls(table, python, ())
+            return cls(table, python, (), python)
         if not (isinstance(python, type) and is_row_class(python)):
             raise UsageError(
                 f"the row type of table {table!r} must be a pydantic model, a dataclass, a msgspec.Struct or dict, "
                 f"not {getattr(python, '__name__', repr(python))}"
             )
-        return cls(table, python, tuple(fields_of(python)))
+        return cls(table, python, *_inspect(cast(type, python)))
 
     def for_table(self, table: ReplicatedTable) -> RowType[T]:
         """Return a row type that also finds its fields under the other names of the table's renamed columns."""
@@ -97,7 +144,7 @@ class RowType(Generic[T]):
         if isinstance(row, dict):
             return self.columns(row)
         found = ((field.column, getattr(row, field.name)) for field in self.fields)
-        return self.columns({column: value for column, value in found if value is not msgspec.UNSET})
+        return self.columns({column: value for column, value in found if value is not UNSET})
 
     def columns(self, values: Mapping[str, Any]) -> dict[str, Scalar]:
         """Convert some of a row's fields to column values."""
@@ -122,7 +169,7 @@ class RowType(Generic[T]):
         field = self._by_column[column]
         if column not in row.columns and column not in row.unmaterialized:
             raise RowError(self.table, column, "the table has no such column")
-        value = self._read(field, row.columns, row)
+        value = self._read(field, UNSET if column in row.cleared else row.columns.get(column, UNSET), row.key)
         return None if value is None else self._convert(column, field.kind.write, value)
 
     def value(self, column: str, value: Any) -> Scalar:
@@ -151,27 +198,49 @@ class RowType(Generic[T]):
     def row(self, view: RowView) -> T:
         """Build a typed row. Raises RowError if the stored values do not fit."""
         view = self._with_field_names(view)
-        values = view.flat()
+        values = view.flat() | dict.fromkeys(view.cleared if self.fields else (), UNSET)
+        return self.build(list(values), [list(values.values())], view.key)[0]
+
+    def build(self, names: Sequence[str], rows: Sequence[Sequence[Any]], key: dict[str, Any] | None = None) -> list[T]:
+        """Build typed rows, converting a column at a time. Raises RowError, with `key`, if one does not fit."""
+        if not rows:
+            return []
+        columns = dict(zip(names, zip(*rows, strict=False), strict=False))
         if not self.fields:
-            return cast(T, values if self.python is dict else cast(Any, self.python)(values))
-        given = {field.name: self._read(field, values, view) for field in self.fields}
+            return self._dicts(columns)
+        values = []
+        for field in self.fields:
+            cells = columns.get(field.column) or [UNSET] * len(rows)
+            kinds = set(map(type, cells))
+            values.append(
+                cells if kinds == _CHECKS_ONLY.get(field.kind.read) else self._column(field, cells, kinds, key)
+            )
         try:
-            return cast(T, pydantic_models.build(self.python, given)) if self._is_model else self.python(**given)
+            return list(map(self._construct, *values))
         except (TypeError, ValueError) as error:  # raised by __post_init__ or a validator
             column, why = pydantic_models.first_problem(error)
-            raise RowError(self.table, column, f"not a valid {self.python.__name__}: {why}", view.key) from error
+            raise RowError(self.table, column, f"not a valid {self.python.__name__}: {why}", key) from error
 
-    def rows(self, views: Iterable[RowView], misfit: MismatchHandler | None) -> Iterator[T]:
-        """Build typed rows. One that does not fit raises RowError, or is passed to `misfit` and skipped."""
-        for view in views:
-            try:
-                row = self.row(view)
-            except RowError as error:
-                if misfit is None:
-                    raise
-                misfit(error)
-            else:
-                yield row
+    def _dicts(self, columns: Mapping[str, Sequence[Any]]) -> list[T]:
+        rows = [
+            dict(zip(columns, cells, strict=False))
+            for cells in zip(*map(presentable_column, columns.values()), strict=True)
+        ]
+        for name, cells in columns.items():
+            for row, cell in zip(rows, cells, strict=True) if UNSET in cells else ():
+                if cell is UNSET:
+                    del row[name]
+        return cast("list[T]", rows) if self.python is dict else list(map(self._construct, rows))
+
+    def _column(self, field: Field, cells: Sequence[Any], kinds: set[type], key: dict[str, Any] | None) -> list[Any]:
+        """Return a field's values, given its cells and their types."""
+        cells = presentable_column(cells, kinds)
+        if not kinds.isdisjoint(_EMPTY):
+            return [self._read(field, cell, key) for cell in cells]
+        try:
+            return list(map(field.kind.read, cells))
+        except ValueError as error:
+            raise RowError(self.table, field.column, str(error), key) from error
 
     def read(self, values: Mapping[str, Any]) -> dict[str, Any]:
         """Convert column values to field values, leaving those that do not fit unchanged."""
@@ -188,22 +257,20 @@ class RowType(Generic[T]):
         except ValueError:
             return value
 
-    def _read(self, field: Field, values: Mapping[str, Any], row: Row | RowView) -> Any:
+    def _read(self, field: Field, cell: Any, key: dict[str, Any] | None) -> Any:
         """Return a field's value. An optional field keeps a written null, and other empty cells get the default."""
-        value = values.get(field.column)
-        if value is not None:
+        if cell is not None and cell is not UNSET:
             try:
-                return field.kind.read(value)
+                return field.kind.read(cell)
             except ValueError as error:
-                raise RowError(self.table, field.column, str(error), row.key) from error
-        written = field.column in values and field.column not in row.cleared
+                raise RowError(self.table, field.column, str(error), key) from error
         # `default` is a factory, or None if the field has no default.
-        if field.optional and (written or field.default is None):
+        if field.optional and (cell is None or field.default is None):
             return None
         if field.default is not None:
             return field.default()
-        why = f"the value is {'null' if written else 'unset'}; give the field a default or make it optional"
-        raise RowError(self.table, field.column, why, row.key)
+        why = f"the value is {'null' if cell is None else 'unset'}; give the field a default or make it optional"
+        raise RowError(self.table, field.column, why, key)
 
     def _convert(self, column: str, convert: Callable[[Any], V], value: Any) -> V:
         try:

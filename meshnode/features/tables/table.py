@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any, Final, Generic, Protocol, Self, TypeVar
@@ -13,21 +13,22 @@ from meshnode.api.views.common import Key as Key
 from meshnode.errors import ClosedError, NotFoundError, RegistrationError, RowError, UsageError
 from meshnode.features.tables.change import Change
 from meshnode.features.tables.indexes import Indexes, parse_indexes
-from meshnode.features.tables.keys import named_key, stored_key
+from meshnode.features.tables.keys import stored_key
 from meshnode.features.tables.pydantic_models import copy_row
-from meshnode.features.tables.row_pages import RowPages, row_count
+from meshnode.features.tables.read_cache import ReadCache
+from meshnode.features.tables.row_pages import RowPages, row_by_key
 from meshnode.features.tables.row_types import MismatchHandler as MismatchHandler
-from meshnode.features.tables.row_types import RowType
+from meshnode.features.tables.row_types import Page, RowType
 from meshnode.features.tables.row_writes import Intent, RequestedWrite, check_one_base, no_row_to_edit
 from meshnode.features.tables.upgrade import check_renamed, missing_columns
 from meshnode.features.tables.where import Where, condition_of
-from meshnode.runtime import row_queries
 from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
 from meshnode.store.tables.definition import ReplicatedTable
 
 T = TypeVar("T")
+R = TypeVar("R")
 
 _ROWS_ON_THE_LOOP: Final = 64  # larger batches are converted on a thread, to keep the event loop responsive
 
@@ -179,16 +180,10 @@ class Table(Generic[T]):
 
         Nothing is written if the block raises. Raises NotFoundError if the row does not exist.
         """
-        base = await self._get_to_edit(key)
+        if (base := await self.get(key)) is None:
+            raise no_row_to_edit(self.name, repr(key))
         yield (row := copy_row(base))
         await self.upsert(row, base=base)
-
-    async def _get_to_edit(self, key: Key) -> T:
-        """Return the row as the base for an edit, including recent plain SQL writes. Raises if it does not exist."""
-        await self._host._capture_sql_writes(self.schema, self.plain_name)
-        if (row := await self.get(key)) is None:
-            raise no_row_to_edit(self.name, repr(key))
-        return row
 
     async def delete(self, key: Key, /) -> Receipt:
         """Delete a row. Raises NotFoundError if it does not exist."""
@@ -204,18 +199,7 @@ class Table(Generic[T]):
 
     async def get(self, key: Key, /) -> T | None:
         """Return the row with this key, or None. Raises RowError if it does not fit the row type."""
-
-        def read(tx: Tx) -> tuple[RowType[T], RowView | None]:
-            table = queries.Table(tx, self.schema, self.plain_name)
-            self.row_type.check(table.destination)  # raises if the row type does not fit the table's columns
-            row = table.get(named_key(table.destination, stored))
-            # `for_table` follows renamed columns. `hides` is true of what a concurrent edit has left of a deleted row.
-            row_type = self.row_type.for_table(table.destination)
-            return row_type, None if row is None or row_type.hides(row) else row_queries.row_view(row)
-
-        stored = stored_key(self.name, key)
-        row_type, found = await self._host.storage.read(read)
-        return None if found is None else row_type.row(found)
+        return next((await self._read(self._getting(key))).rows(), None)
 
     async def rows(
         self,
@@ -235,20 +219,33 @@ class Table(Generic[T]):
         Another device may have written a row that does not fit the row type. Such a row raises RowError, unless
         `misfit` is given: it is then called with the error and the row is skipped, though it counts towards `limit`.
         """
-        condition, storage = condition_of(where, self.row_type), self._host.storage
-        pages = RowPages((self.schema, self.plain_name), condition, order_by, limit, offset)
-        # A slow query gets its own connection, so that it does not hold up other reads.
-        read = storage.read_isolated if pages.may_be_slow else storage.read
+        pages = self._pages(where, order_by, limit, offset)
+        slow = pages.may_be_slow
         while not pages.done:
-            page = await read(pages.read)
-            for row in pages.row_type.rows(page, misfit):
+            for row in (await self._read(pages.read, slow=slow)).rows(misfit):
                 yield row
 
     async def count(self, where: Where | Mapping[str, Any] | None = None) -> int:
         """Return the number of rows, or of those that match `where` (see `rows`)."""
-        condition = condition_of(where, self.row_type)
-        name = (self.schema, self.plain_name)
-        return await self._host.storage.read_isolated(lambda tx: row_count(tx, name, condition))
+        return await self._read(self._pages(where).count, slow=True)
+
+    def _getting(self, key: Key) -> Callable[[Tx, ReadCache], Page]:
+        stored = stored_key(self.name, key)
+        return lambda tx, cache: row_by_key(tx, cache, (self.schema, self.plain_name), self.row_type, stored)
+
+    def _pages(
+        self,
+        where: Where | Mapping[str, Any] | None,
+        order_by: str | Sequence[str] = (),
+        limit: int | None = None,
+        offset: int = 0,
+    ) -> RowPages:
+        return RowPages((self.schema, self.plain_name), condition_of(where, self.row_type), order_by, limit, offset)
+
+    async def _read(self, read: Callable[[Tx, ReadCache], R], *, slow: bool = False) -> R:
+        """Run a read on another thread, once the table has the latest SQL writes to its adopted file."""
+        await self._host._capture_sql_writes(self.schema, self.plain_name)
+        return await self._host.storage.read(lambda tx: read(tx, ReadCache.of(tx)), slow=slow)
 
     async def changes(self, *, since: int | None = None) -> AsyncIterator[Change[T]]:
         """Yield local and remote changes to the table, without gaps, until the node closes.

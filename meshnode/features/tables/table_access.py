@@ -10,8 +10,9 @@ from typing import Any, Protocol, TypeVar, overload
 from meshnode.api.views.common import ChangeView, Receipt
 from meshnode.features.tables import live_query, table
 from meshnode.features.tables.change_feed import ChangeFeed, ChangePage
-from meshnode.features.tables.live_query import Params, live_rows, query_rows, rows_until
+from meshnode.features.tables.live_query import live_rows, query_rows, rows_until
 from meshnode.features.tables.row_writes import RequestedWrite
+from meshnode.features.tables.sql_query import Params
 from meshnode.features.tables.table import MismatchHandler, Table
 from meshnode.features.tables.transaction import Transaction
 from meshnode.features.tables.transaction_scope import TransactionScope

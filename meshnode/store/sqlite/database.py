@@ -8,7 +8,7 @@ from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from types import ModuleType
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 from meshnode.errors import BusyError, StoreError
 from meshnode.store.sqlite import wal_size
@@ -96,6 +96,18 @@ class Tx:
         self._fault(sql)
         return self._connection.execute(sql, parameters)
 
+    def fetch_all(self, sql: str, parameters: Sequence[Any] = ()) -> list[Any]:
+        """Return a SELECT's rows. The module decodes text faster than `read_text`, which is needed only if it fails."""
+        self._connection.text_factory, lenient = str, self._connection.text_factory
+        try:
+            return cast("list[Any]", self.execute(sql, parameters).fetchall())
+        except Exception as error:
+            if "Could not decode" not in str(error):
+                raise
+        finally:
+            self._connection.text_factory = lenient
+        return cast("list[Any]", self.execute(sql, parameters).fetchall())
+
     def executemany(self, sql: str, rows: Iterable[Sequence[Any]]) -> Any:
         self._fault(sql)
         return self._connection.executemany(sql, rows)
@@ -103,8 +115,11 @@ class Tx:
     def define(
         self, collations: Mapping[str, Callable[[str, str], int]], functions: Mapping[str, Callable[..., Any]]
     ) -> None:
-        """Register collations and pure SQL functions on the connection, unless it has those collations already."""
-        if not collations.keys() <= {name for _, name in self._connection.execute("PRAGMA collation_list")}:
+        """Register pure SQL functions, and collations that go with them, unless the connection has the functions."""
+        defined = self.cache.setdefault(__name__, set())
+        if not functions.keys() <= defined:  # the writer's transactions do not share a cache
+            defined.update(row[0] for row in self._connection.execute("PRAGMA function_list"))
+        if not functions.keys() <= defined:
             for name, function in functions.items():
                 self._connection.create_function(name, -1, function)
             for name, compare in collations.items():

@@ -110,35 +110,14 @@ class Reader:
             self._connection.set_progress_handler(None, 0)
         return [line for line in found if line != "ok"], True
 
-    def select(self, tx: Tx, sql: str, parameters: Any, reads: set[str], denied_functions: Collection[str] = ()) -> Any:
-        """Run an arbitrary SELECT and return its cursor, adding the tables that it reads to `reads`.
-
-        Any other statement raises the module's DatabaseError with the message "not authorized".
-        """
-
-        def allow(action: int, table: str | None, name: str | None, database: str | None, _by: str | None) -> int:
-            if action == _FUNCTION and name in denied_functions:
-                return _DENY
-            if action == _READ and table is not None:
-                reads.add(table)
-            # Reading a virtual table, such as a search index, also needs the actions in `_VIRTUAL_TABLE`.
-            return _OK if action in _READING or (action, table, database) in _VIRTUAL_TABLE else _DENY
-
-        with tx.authorizer(allow):
-            return tx.execute(sql, parameters)
-
     def limit_values(self, size: int) -> None:
         """Make a statement fail before it builds a text or blob of more than `size` bytes, if the module can."""
         if hasattr(self._connection, "setlimit"):
             self._connection.setlimit(_LIMIT_LENGTH, size)
 
-    def shadow(self, tx: Tx, table: str, select: str) -> None:
-        """Make the quoted name `table` stand for a SELECT until the snapshot ends."""
-        tx.execute("PRAGMA query_only = OFF")  # the file itself is open read-only
-        try:
-            tx.execute(f"CREATE TEMP VIEW {table} AS {select}")
-        finally:
-            tx.execute("PRAGMA query_only = ON")
+    def abort_when(self, should_stop: Callable[[], bool]) -> None:
+        """Abort a long statement once `should_stop` returns true. It is asked rarely, since that takes the GIL."""
+        self._connection.set_progress_handler(should_stop, 10 * _PROGRESS_STEPS)
 
     def interrupt(self) -> None:
         """Abort the running statement from another thread."""
@@ -146,3 +125,21 @@ class Reader:
 
     def close(self) -> None:
         self._connection.close()
+
+
+def select(tx: Tx, sql: str, parameters: Any, reads: set[str], denied_functions: Collection[str] = ()) -> Any:
+    """Run an arbitrary SELECT and return its cursor, adding the tables that it reads to `reads`.
+
+    Any other statement raises the module's DatabaseError with the message "not authorized".
+    """
+
+    def allow(action: int, table: str | None, name: str | None, database: str | None, _by: str | None) -> int:
+        if action == _FUNCTION and name in denied_functions:
+            return _DENY
+        if action == _READ and table is not None:
+            reads.add(table)
+        # Reading a virtual table, such as a search index, also needs the actions in `_VIRTUAL_TABLE`.
+        return _OK if action in _READING or (action, table, database) in _VIRTUAL_TABLE else _DENY
+
+    with tx.authorizer(allow):
+        return tx.execute(sql, parameters)

@@ -1,4 +1,4 @@
-"""Count the rows that an adopted file shows, without opening it.
+"""Find and count the rows that an adopted file shows, without opening it.
 
 `meshnode_claims` indexes the file's rows by their unique values. A *claim* is one such value.
 """
@@ -6,6 +6,8 @@
 from __future__ import annotations
 
 from typing import Final
+
+import msgspec
 
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
@@ -15,6 +17,45 @@ KEY_CLAIMS: Final = b"\x00"
 
 HOLDER: Final = 0
 """The role of the row that holds a claim."""
+
+
+class _BaseRow(msgspec.Struct, array_like=True):
+    """The start of a stored base row, which the adoption feature defines."""
+
+    values: msgspec.Raw
+    claims: msgspec.Raw = msgspec.Raw()
+    parents: msgspec.Raw = msgspec.Raw()
+    order: msgspec.Raw = msgspec.Raw()
+    hidden: str = ""
+
+
+_decode = msgspec.msgpack.Decoder(_BaseRow).decode
+
+
+def shown_condition(tx: Tx, table_no: int, key: str) -> str:
+    """Return a condition that leaves out a table's hidden rows, or an empty string if it has none.
+
+    `key` is the SQL of a row's encoded key.
+    """
+    hidden = _hidden_rows(tx, table_no)
+    return f"NOT EXISTS (SELECT 1 {hidden} AND f.key = {key})" if tx.execute(f"SELECT 1 {hidden}").fetchone() else ""
+
+
+def is_hidden(tx: Tx, table_no: int, key: bytes) -> bool:
+    return bool(tx.execute(f"SELECT 1 {_hidden_rows(tx, table_no)} AND f.key = ?", (key,)).fetchall())
+
+
+def count_hidden(tx: Tx, table_no: int) -> int:
+    return int(tx.execute(f"SELECT count(DISTINCT f.key) {_hidden_rows(tx, table_no)}").fetchone()[0])
+
+
+def _hidden_rows(tx: Tx, table_no: int) -> str:
+    """Return FROM and WHERE clauses. Each hidden row has an active conflict, as has one shown in an older version."""
+    tx.define({}, {"meshnode_is_hidden": lambda base: bool(_decode(base).hidden)})
+    return (
+        "FROM main.meshnode_file_conflicts AS f CROSS JOIN main.meshnode_base AS b USING (table_no, key)"
+        f" WHERE f.table_no = {table_no} AND f.active AND meshnode_is_hidden(b.row)"
+    )
 
 
 def count_shown(tx: Tx, table_no: int, most: int = -1) -> int:

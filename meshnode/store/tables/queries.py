@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from copy import copy
+from operator import length_hint
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -15,7 +17,7 @@ from msgspec.structs import replace
 from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.limits import MIB
+from meshnode.limits import KIB
 from meshnode.merge.rows import RowState
 from meshnode.model.blobs import LargeValue
 from meshnode.model.event import KeyValue
@@ -26,16 +28,17 @@ from meshnode.store.log import event_counts as log_event_counts
 from meshnode.store.log.changes import RowEffect
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry, TableNumbers
-from meshnode.store.tables import row_states
+from meshnode.store.tables import file_rows, row_states
 from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.eligibility import open_replicated_table
+from meshnode.store.tables.key_sql import KeySql
 from meshnode.store.tables.row_states import unpack_state
 from meshnode.store.tables.token_keys import complete_key, is_plain_key, rows_with_key
 from meshnode.store.tables.value_lookup import lookup_values
 from meshnode.store.tables.whole_rows import WholeRows
 
 _PAGE: Final = 1000
-_KEYS_PER_QUERY: Final = 128
+_PAGE_BYTES: Final = 64 * KIB
 ROWS_COUNTED: Final = 10_000  # limit across all tables, because counting rows needs a scan
 
 
@@ -83,6 +86,16 @@ class Table:
         names = ", ".join(map(quote, destination.columns)) or "1"  # a table may have only key columns
         self._select = f"SELECT {names} FROM {destination.quoted} WHERE {where}"  # noqa: S608
 
+    def in_snapshot(self, tx: Tx) -> Table:
+        """Return the view of another snapshot, in which the table's definition is the same."""
+        table = copy(self)
+        table._tx, table._whole_rows = tx, WholeRows(tx, self.entry, self.destination)
+        return table
+
+    def is_hidden(self, key: Mapping[str, KeyValue]) -> bool:
+        """Return whether an adopted file hides the row with this full key."""
+        return file_rows.is_hidden(self._tx, self.destination.no, cbor.encode(dict(key)))
+
     def get(self, key: Mapping[str, KeyValue]) -> Row | None:
         """Return the live row with this key, or None. Raises UsageError for an invalid key."""
         found = self.find(key)
@@ -101,11 +114,7 @@ class Table:
 
     def find(self, key: Mapping[str, KeyValue]) -> StoredRow | None:
         """Return the row with this key, live or not, or None. Raises UsageError for an invalid key."""
-        key = complete_key(self._tx, self.destination, key)
-        if not self.destination.resolves(key):
-            named = ", ".join(column.name for column in self.destination.key if not is_internal(column.name))
-            raise UsageError(f"a key of table {self.entry.text!r} must have exactly the columns {named}")
-        key_bytes = cbor.encode(dict(key))
+        key_bytes = cbor.encode(dict(valid_key(self._tx, self.destination, key)))
         found = row_states.load(self._tx, self.destination.no, [key_bytes]).get(key_bytes)
         return None if found is None else self._stored(key_bytes, *found)
 
@@ -122,77 +131,49 @@ class Table:
         values = large_values.load_available(self._tx, lookup_values(self._tx, SiteNumbers(), known))
         return {name: presentable(value) for name, value in values.items()}
 
-    def rows(self, after: bytes = b"") -> Iterator[Row]:
-        """Yield live rows in encoded key order, starting after `after`."""
-        found = self._tx.execute(
-            "SELECT key, state FROM meshnode_rows WHERE table_no = ? AND key > ? AND reason IS NULL ORDER BY key",
-            (self.destination.no, after),
-        )
-        return self._live(found)
+    def rows(self, after: bytes = b"", *, backward: bool = False, hidden: bool = True) -> Iterator[Row]:
+        """Yield the live rows that follow the encoded key `after`, in the order of those keys or `backward`.
 
-    def rows_back(self, before: bytes) -> Iterator[Row]:
-        """Yield live rows in reverse encoded key order, starting before `before`."""
-        found = self._tx.execute(
-            "SELECT key, state FROM meshnode_rows WHERE table_no = ? AND key < ? AND reason IS NULL ORDER BY key DESC",
-            (self.destination.no, before),
-        )
-        return self._live(found)
+        Unless `hidden`, leave out the rows that an adopted file hides.
+        """
+        key_names, columns = sorted(self.destination.key_names, key=cbor.encode), self.destination.columns
+        for key_bytes, packed, *cells in self._scan([*key_names, *columns], after, backward=backward, hidden=hidden):
+            if (state := unpack_state(packed)).exists:
+                key = dict(zip(key_names, cells, strict=False))
+                yield self.row_of(key, state, dict(zip(columns, cells[len(key) :], strict=True)), key_bytes)
 
     def sql_values(self, key: Mapping[str, KeyValue]) -> dict[str, Any]:
         """Return a live row's columns as SQL shows them, including the defaults of those that were never written."""
         found = self._tx.execute(self._select, [key[column.name] for column in self.destination.key]).fetchone()
         return {name: presentable(value) for name, value in zip(self.destination.columns, found, strict=False)}
 
-    def sql_rows(self, names: Sequence[str]) -> Iterator[Sequence[Any]]:
-        """Yield these columns of each live row, in the order of `rows`, but with one query for many rows.
+    def sql_pages(self, names: Sequence[str]) -> Iterator[list[Sequence[Any]]]:
+        """Yield these columns of the rows of `rows(hidden=False)`, in pages, without building a `Row` for each.
 
         A column that was never written has its default, as in `sql_values`. Values are not yet `presentable`.
         """
+        for page in _pages(self._scan(names, b"", backward=False, hidden=False)):
+            rows = [each[2:] for each in page]
+            for index in reversed(row_states.irregular([each[1] for each in page], frozenset())):
+                state = unpack_state(page[index][1])
+                cleared = state.cleared(self.destination.columns)
+                cells = [None if name in cleared else cell for name, cell in zip(names, rows[index], strict=True)]
+                rows[index : index + 1] = [cells] if state.exists else []
+            yield rows
+
+    def _scan(self, names: Sequence[str], after: bytes, *, backward: bool, hidden: bool) -> Any:
+        """Return a cursor over the encoded key, packed state and named columns of the rows that the table has."""
         table = self.destination
-        key_names = [column.name for column in table.key]
-        selected = ", ".join(["wanted.column1", *(f"shown.{quote(name)}" for name in names)])
-        match = " AND ".join(f"shown.{quote(name)} = wanted.column{index}" for index, name in enumerate(key_names, 2))
-        placeholders = f"(?{', ?' * len(key_names)})"
-        for page in self._live_keys():
-            wanted = ", ".join([placeholders] * len(page))
-            found = self._tx.execute(
-                f"SELECT {selected} FROM (VALUES {wanted}) AS wanted"  # noqa: S608
-                f" CROSS JOIN {table.quoted} AS shown ON {match}",  # a cross join keeps the order of `wanted`
-                [value for index, (key, _) in enumerate(page) for value in (index, *map(key.get, key_names))],
-            )
-            for index, *values in found:
-                # A delete has cleared the columns that were not written again after it.
-                if cleared := page[index][1].cleared(table.columns):
-                    values = [None if name in cleared else value for name, value in zip(names, values, strict=True)]
-                yield values
-
-    def _live_keys(self) -> Iterator[list[tuple[dict[str, Any], RowState]]]:
-        """Yield the keys and states of live rows in pages, without those left over from an earlier primary key."""
-        sql = "SELECT key, state FROM meshnode_rows WHERE table_no = ? AND reason IS NULL ORDER BY key"
-        page, size = [], 0
-        for key_bytes, packed in self._tx.execute(sql, (self.destination.no,)):
-            state = unpack_state(packed)
-            if state.exists and self.destination.resolves(key := cbor.load_untrusted(key_bytes)):
-                page.append((key, state))
-                size += len(key_bytes)
-            if len(page) == _KEYS_PER_QUERY or size > MIB:
-                yield page
-                page, size = [], 0
-        if page:
-            yield page
-
-    def with_cleared_columns(self) -> Iterator[Row]:
-        """Yield the live rows that have a column which a delete cleared."""
-        for key_bytes, state in row_states.resurrected(self._tx, self.destination.no):
-            if state.cleared(self.destination.columns) and (row := self._row(key_bytes, state)) is not None:
-                yield row
-
-    def _live(self, found: Iterable[tuple[bytes, bytes]]) -> Iterator[Row]:
-        """Yield rows one at a time, since a single key can be a megabyte."""
-        for key_bytes, state in found:
-            row = self._row(key_bytes, unpack_state(state))
-            if row is not None:
-                yield row
+        selected = ", ".join(f"{table.quoted}.{quote(name)}" for name in names)
+        shown = "" if hidden else file_rows.shown_condition(self._tx, table.no, "meshnode_state.key")
+        return self._tx.execute(
+            f"SELECT meshnode_state.key, meshnode_state.state, {selected} FROM meshnode_rows AS meshnode_state"  # noqa: S608
+            f" CROSS JOIN {table.quoted} ON {KeySql(self._tx, table).matches('meshnode_state.key')}"
+            f" WHERE meshnode_state.table_no = ? AND meshnode_state.key {'<' if backward else '>'} ?"
+            f" AND meshnode_state.reason IS NULL AND {shown or 1}"
+            f" ORDER BY meshnode_state.key {'DESC' if backward else 'ASC'}",
+            (table.no, after),
+        )
 
     def digest(self) -> tuple[bytes, int]:
         """Return the BLAKE3-256 of the live rows, as a CBOR array of `[key, columns]`, and the row count."""
@@ -213,12 +194,37 @@ class Table:
         found = self._tx.execute(self._select, [key[column.name] for column in self.destination.key]).fetchone()
         if found is None:
             return None
-        shown = {name: presentable(value) for name, value in zip(self.destination.columns, found, strict=False)}
-        cleared, unmaterialized = state.cleared(shown), state.unmaterialized(shown)
+        return self.row_of(key, state, dict(zip(self.destination.columns, found, strict=False)), key_bytes)
+
+    def row_of(self, key: dict[str, Any], state: RowState, cells: Mapping[str, Any], key_bytes: bytes = b"") -> Row:
+        """Combine a live row's state with the cells that SQL has for it."""
+        columns, key_bytes = self.destination.columns, key_bytes or cbor.encode(key)
+        cleared, unmaterialized = state.cleared(columns), state.unmaterialized(columns)
+        # SQL shows NULL or the default for an unmaterialized column.
+        shown = {name: presentable(value) for name, value in cells.items() if name not in unmaterialized}
         shown.update(dict.fromkeys(cleared))
-        for name in unmaterialized:  # SQL shows NULL or the default for these
-            del shown[name]
         return Row(key, shown, key_bytes, cleared, unmaterialized, self._whole_rows.is_incomplete(key_bytes, state))
+
+
+def _pages(rows: Iterable[Any]) -> Iterator[list[Any]]:
+    """Group rows by their size, since one can be megabytes."""
+    page, size = [], 0
+    for row in rows:
+        page.append(row)
+        size += sum(map(length_hint, row))
+        if size > _PAGE_BYTES:
+            yield page
+            page, size = [], 0
+    yield page
+
+
+def valid_key(tx: Tx, table: ReplicatedTable, key: Mapping[str, KeyValue]) -> Mapping[str, KeyValue]:
+    """Return a key with its token, if the table has one. Raises UsageError for an invalid key."""
+    key = complete_key(tx, table, key)
+    if not table.resolves(key):
+        named = ", ".join(column.name for column in table.key if not is_internal(column.name))
+        raise UsageError(f"a key of table {table.text!r} must have exactly the columns {named}")
+    return key
 
 
 def key_of(key_bytes: bytes) -> dict[str, Any]:
@@ -236,6 +242,13 @@ def presentable(value: Any) -> Any:
     if isinstance(value, float) and not math.isfinite(value):
         return "Infinity" if value > 0 else "-Infinity"
     return int(value) if isinstance(value, bool) else value
+
+
+def presentable_column(cells: Sequence[Any], kinds: set[type] | None = None) -> Sequence[Any]:
+    """Make a column `presentable`, quickly if it already is. `kinds` has the types of its cells."""
+    kinds = kinds or set(map(type, cells))
+    has_infinity = float in kinds and (math.inf in cells or -math.inf in cells)
+    return list(map(presentable, cells)) if has_infinity or UnreadableText in kinds else cells
 
 
 def registered_tables(tx: Tx) -> list[tuple[TableEntry, ReplicatedTable | str]]:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from operator import itemgetter
 from typing import Final, TypeAlias
 
 import msgspec
 
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError
-from meshnode.merge.rows import RowState
+from meshnode.merge.rows import RowState, clock_groups
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import pending_rows, row_checksums
 from meshnode.store.tables.withholding import Cause
@@ -21,6 +22,9 @@ _DELETED_BYTES: Final = len(RowState(bytes(64)).pack())
 # A packed state is the MessagePack array [tombstone or nil, groups], and a deleted row has no groups.
 _RESURRECTED: Final = f"state >= x'92c4' AND length(state) > {_DELETED_BYTES} AND reason IS NULL"
 _RESURRECTED_INDEX: Final = "meshnode_rows_resurrected"
+_ONE_WRITE: Final = bytes.fromhex("92 c0 91 92 c4 40")  # no tombstone, and one group, up to its rank
+_AFTER_ONE_RANK: Final = len(_ONE_WRITE) + 64
+_NAMES: Final = itemgetter(1)  # of a group
 
 
 def load(tx: Tx, table_no: int, keys: Sequence[bytes]) -> dict[bytes, tuple[RowState, str | None]]:
@@ -50,9 +54,24 @@ def unpack_state(stored: bytes) -> RowState:
     try:
         return RowState.unpack(stored)
     except msgspec.DecodeError as error:
-        raise CorruptStateError(
-            f"the clocks of a row in the database cannot be read: {error}; {REPAIR_ADVICE}"
-        ) from error
+        raise _corrupt(error) from error
+
+
+def irregular(states: Sequence[bytes], columns: frozenset[str]) -> list[int]:
+    """Return the indexes of the packed states that have a tombstone, or lack one of these columns."""
+    # Rows that were written once differ only in that rank, so one of them stands for all with the same columns.
+    shapes = [each[_AFTER_ONE_RANK:] if each.startswith(_ONE_WRITE) else each for each in states]
+    examples = dict(zip(shapes, states, strict=True))
+    try:
+        decoded = zip(examples, clock_groups(list(examples.values())), strict=True)
+    except msgspec.DecodeError as error:
+        raise _corrupt(error) from error
+    found = {shape for shape, (tombstone, groups) in decoded if tombstone or columns.difference(*map(_NAMES, groups))}
+    return [index for index, shape in enumerate(shapes) if shape in found] if found else []
+
+
+def _corrupt(error: Exception) -> CorruptStateError:
+    return CorruptStateError(f"the clocks of a row in the database cannot be read: {error}; {REPAIR_ADVICE}")
 
 
 def save(tx: Tx, rows: Sequence[StoredRow]) -> None:

@@ -12,7 +12,7 @@ from support.table_mesh import run_sql
 from support.verbs import done
 
 from meshnode import RegistrationError, RowError, UsageError, backup, restore
-from meshnode.store.tables import queries
+from meshnode.store.tables import queries, row_states
 from meshnode.testing import LocalMesh
 
 Note = make_dataclass("Note", [("id", str), ("title", str, ""), ("due", int, 0)])
@@ -130,9 +130,9 @@ async def test_incomplete_rows_are_found_without_a_scan(node):
     notes = await node.table("notes", Note).create(key="id")
 
     def steps(tx):
-        table, counted = queries.Table(tx, "main", "notes"), []
+        table, counted = queries.Table(tx, "main", "notes").destination, []
         tx._connection.set_progress_handler(lambda: counted.append(1), 1)
-        assert list(table.with_cleared_columns()) == []
+        assert row_states.resurrected(tx, table.no) == []
         tx._connection.set_progress_handler(None, 0)
         return len(counted)
 

@@ -92,7 +92,7 @@ async def test_unreplicated_tables_are_polled(node: LocalNode, monkeypatch: pyte
 
 
 async def test_only_a_select_can_be_live(node: LocalNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(live_query, "LIVE_ROWS", 3)
+    monkeypatch.setattr("meshnode.features.tables.sql_query.LIVE_ROWS", 3)
     for text, why in (
         ("DELETE FROM t", "only a SELECT can be run"),
         ("PRAGMA user_version", "only a SELECT can be run"),

@@ -31,8 +31,8 @@ def configure(parser: argparse.ArgumentParser) -> None:
         action="append",
         default=[],
         metavar="NAME",
-        help="scenario to run (repeatable): ceilings, goodput, author, apply, start, catch-up, live, attachment, "
-        "fan-out, idle, growth or iroh",
+        help="scenario to run (repeatable): ceilings, goodput, author, apply, reads, start, catch-up, live, "
+        "attachment, fan-out, idle, growth or iroh",
     )
     parser.add_argument(
         "--dir", metavar="DIR", help="working folder, on the disk to measure (default: a temporary folder)"

@@ -79,7 +79,7 @@ async def _selected_pages(
     )
     page = None
     try:
-        keeps_stored_order = is_plain and options.output in ("json", "jsonl")
+        keeps_stored_order = is_plain and not options.hidden and options.output in ("json", "jsonl")
         # A query for no rows still warns if an adopted file hides some.
         needs_find_rows = not keeps_stored_order or any([each.warnings async for each in find(limit=0)])
         if needs_find_rows:

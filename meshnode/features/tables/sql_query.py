@@ -1,0 +1,195 @@
+"""Run an application's SELECT, with each replicated table replaced by its typed view where that would differ."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from contextlib import closing
+from itertools import islice
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from meshnode.api.interface import values_size
+from meshnode.errors import NotFoundError, UsageError
+from meshnode.features.tables.field_types import to_column_value
+from meshnode.features.tables.read_cache import ReadCache
+from meshnode.features.tables.row_types import Page, RowType
+from meshnode.features.tables.typed_sql import STATES_TABLE, TypedView, mentions
+from meshnode.limits import MIB
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.reader import select
+from meshnode.store.tables.definition import ReplicatedTable, quote
+from meshnode.store.tables.queries import presentable
+
+LIVE_ROWS: Final = 100_000  # limit per result, which stays in memory while the query runs
+RESULT_VALUES: Final = 5_000_000  # under a size limit, which counts only text and blobs
+_SHOWN_CHARACTERS: Final = 80
+_GAP: Final = r"(?:[\s;]|--[^\n]*|/\*.*?\*/)*+"
+# The start of a SELECT, up to where a common table expression can be added.
+_START: Final = re.compile(
+    rf"({_GAP}(?:explain{_GAP}(?:query{_GAP}plan{_GAP})?)?)(?:(with\b{_GAP}(?:recursive\b)?)|(?=select|values))",
+    re.IGNORECASE | re.DOTALL,
+)
+
+Params: TypeAlias = Sequence[Any] | Mapping[str, Any]
+
+
+class QueryLimits(NamedTuple):
+    seconds: float
+    bytes: int
+    value_bytes: int | None = None  # for one value, if less than `bytes`
+    denied_functions: frozenset[str] = frozenset()
+
+
+class _Statement(NamedTuple):
+    """A statement that SQLite's authorizer has accepted. Running it again needs no check, and so no compilation."""
+
+    sql: str
+    reads: frozenset[str]  # tables
+    columns: list[str]
+    fields: list[str]  # the same, with a renamed column under the name that the row type has for it
+
+
+class _Plan:
+    """The replicated tables that a query may read. It is valid until the schema changes."""
+
+    def __init__(self, tx: Tx, cache: ReadCache, sql: str, row_type: RowType[Any]) -> None:
+        self.key_names: Sequence[str] = ()  # of the table that the row type describes
+        self.statement: _Statement | None = None
+        self._sql = sql
+        self._views: list[tuple[ReplicatedTable, TypedView]] = []
+        self._aliases: set[str] = set()  # the former column names that the query uses
+        for entry in cache.entries:
+            # Dict rows need a view only for former names and hidden rows.
+            may_differ = row_type.fields or entry.no in cache.renamed or entry.no in cache.adopted
+            if not (may_differ and mentions(sql, entry.text)) or _defines(sql, entry.text):
+                continue
+            try:
+                table = cache.table(tx, (entry.schema, entry.name))
+            except NotFoundError:  # it is unusable for replication, but SQL may still read it
+                continue
+            self._views.append((table.definition, TypedView(tx, table, row_type, sql)))
+            if row_type.fields and row_type.describes(table.definition):
+                self.key_names = [column.name for column in table.definition.key]
+
+    def sql(self, tx: Tx) -> str:
+        """Return the query for this snapshot, with each view as a common table expression of its table's name."""
+        views = [
+            f"{quote(table.text)} AS NOT MATERIALIZED ({text})"
+            for table, view in self._views
+            if (text := view.select(tx, self._aliases))
+        ]
+        if not views or not (start := _START.match(self._sql)):
+            return self._sql
+        return f"{start[1]}WITH {', '.join(views)}{',' if start[2] else ''} {self._sql[start.end() :]}"
+
+    def add_aliases(self, error_text: str) -> bool:
+        """Expose the former column names that an SQLite error mentions. Return whether to retry the query.
+
+        A query may use a column's name from before a rename. Exposing all such names could make a join ambiguous.
+        """
+        known = {name for table, _ in self._views for name in table.aliases}
+        missed = {name for name in known - self._aliases if mentions(error_text, name)}
+        self._aliases |= missed
+        return bool(missed)
+
+    def field_names(self, columns: Sequence[str], row_type: RowType[Any]) -> list[str]:
+        fields = {field.column for field in row_type.fields}
+        missing = fields.difference(columns)
+        renamed = {table.aliases[name]: name for table, _ in self._views for name in missing & table.aliases.keys()}
+        return [name if name in fields else renamed.get(name, name) for name in columns]
+
+
+class SqlQuery:
+    """A SELECT with its parameters and row type. Raises UsageError if one of them is invalid."""
+
+    def __init__(self, sql: str, params: Params, row: type[Any], limits: QueryLimits | None = None) -> None:
+        self.columns: list[str] = []  # of the last result
+        self.reads: frozenset[str] = frozenset()  # the tables that the last run read
+        self._sql = sql
+        self._params = _convert_params(sql, params)
+        self._row_type: RowType[Any] = RowType.of(_short(sql), row)
+        self._limits = limits
+
+    def run(self, tx: Tx, cache: ReadCache) -> Page:
+        """Raises UsageError if SQLite rejects the query, or its result exceeds a limit."""
+        plan = cache.plan((self._sql, self._row_type.python), lambda: _Plan(tx, cache, self._sql, self._row_type))
+        while True:
+            sql = plan.sql(tx)
+            try:
+                statement, cursor = self._execute(tx, plan, sql)
+                with closing(cursor):
+                    rows = self._fetch(cursor, statement.columns)
+            except Exception as error:
+                if not type(error).__module__.startswith(("sqlite3", "sqlcipher3")):
+                    raise
+                if not plan.add_aliases(str(error)):
+                    what = "only a SELECT can be run here" if "not authorized" in str(error) else str(error)
+                    raise UsageError(f"{short_sql(self._sql)}: {what}") from error
+            else:
+                self.columns, self.reads = statement.columns, statement.reads
+                return Page(self._row_type, statement.fields, plan.key_names, rows)
+
+    def _execute(self, tx: Tx, plan: _Plan, sql: str) -> tuple[_Statement, Any]:
+        """Start the SELECT, checking it unless it has run before, and return it with its cursor."""
+        if plan.statement is not None and plan.statement.sql == sql:
+            return plan.statement, tx.execute(sql, self._params)
+        reads: set[str] = set()
+        cursor = select(tx, sql, self._params, reads, self._limits.denied_functions if self._limits else ())
+        if cursor.description is None:
+            raise UsageError(f"{short_sql(self._sql)} is not a SELECT statement")
+        names = [column[0] for column in cursor.description]
+        if duplicates := {name for name in names if names.count(name) > 1}:
+            cursor.close()
+            raise UsageError(
+                f"{short_sql(self._sql)} has several columns named {min(duplicates)!r}; rename them with AS"
+            )
+        # If only the typed views read this internal table, it must not make a live query rerun at every commit.
+        if sql != self._sql and not mentions(self._sql, STATES_TABLE):
+            reads.discard(STATES_TABLE)
+        plan.statement = _Statement(sql, frozenset(reads), names, plan.field_names(names, self._row_type))
+        return plan.statement, cursor
+
+    def _fetch(self, cursor: Any, names: Sequence[str]) -> list[tuple[Any, ...]]:
+        rows: list[tuple[Any, ...]] = []
+        if self._limits is None:
+            rows = cursor.fetchmany(LIVE_ROWS + 1)
+        else:
+            size = 0
+            for values in islice(cursor, LIVE_ROWS + 1):  # singly, because each row may be as large as the limit
+                rows.append(values)
+                size += values_size(dict(zip(names, map(presentable, values), strict=True)))
+                if size > self._limits.bytes:
+                    raise UsageError(f"{short_sql(self._sql)} returns more than {self._limits.bytes // MIB} MiB")
+                if len(rows) * len(names) > RESULT_VALUES:
+                    raise UsageError(f"{short_sql(self._sql)} returns more than {RESULT_VALUES} values; add a LIMIT")
+        if len(rows) > LIVE_ROWS:
+            raise UsageError(f"{short_sql(self._sql)} returns more than {LIVE_ROWS} rows; add a LIMIT")
+        return rows
+
+
+def _defines(sql: str, name: str) -> bool:
+    """Return whether a query has its own common table expression of this name."""
+    after_name = r"""["'`\]\s]*(\([^()]*\)\s*)?AS\s*(NOT\s+)?(MATERIALIZED\s*)?\("""
+    return re.search(rf"(?<!\w){re.escape(name)}{after_name}", sql, re.IGNORECASE) is not None
+
+
+def _convert_params(sql: str, params: Params) -> Any:
+    if not isinstance(sql, str):
+        raise UsageError(f"the query must be a string containing a SELECT, got {sql!r}")
+    try:
+        if isinstance(params, Mapping):
+            return {name: to_column_value(value) for name, value in params.items()}
+        if isinstance(params, str | bytes) or not isinstance(params, Sequence):
+            raise UsageError(f"the parameters of {short_sql(sql)} must be a sequence or a mapping")
+        return tuple(map(to_column_value, params))
+    except ValueError as error:
+        raise UsageError(f"invalid parameter for {short_sql(sql)}: {error}") from error
+
+
+def short_sql(sql: str) -> str:
+    return repr(_short(sql))
+
+
+def _short(sql: str) -> str:
+    text = " ".join(sql.split())
+    return text if len(text) <= _SHOWN_CHARACTERS else f"{text[:_SHOWN_CHARACTERS]}…"

@@ -1,0 +1,121 @@
+"""Reads cost what their answers do, and what a connection remembers between them is never outdated."""
+
+import random
+from dataclasses import dataclass
+
+import pytest
+from support.embedded import embedded
+
+from meshnode import Where
+from meshnode.codec import cbor
+from meshnode.features.tables.read_cache import ReadCache
+from meshnode.features.tables.sql_query import SqlQuery
+from meshnode.store.tables import queries
+from meshnode.store.tables.key_sql import KeySql
+
+
+@dataclass
+class Note:
+    id: str
+    title: str
+    rank: int = 7
+    tag: str | None = "new"
+
+
+@pytest.fixture
+async def node(tmp_path):
+    async with embedded(tmp_path / "n") as opened:
+        yield opened
+
+
+async def steps(node, read):
+    """Return how many instructions SQLite runs for a read."""
+
+    def run(tx):
+        counted = []
+        tx._connection.set_progress_handler(lambda: counted.append(1), 1)
+        read(tx, ReadCache.of(tx))
+        tx._connection.set_progress_handler(None, 0)
+        return len(counted)
+
+    return await node.storage.read(run)
+
+
+async def test_a_query_by_key_after_a_write_does_not_depend_on_the_table_or_its_reinserted_rows(node):
+    notes = await node.table("notes", Note).create(key="id")
+    query = SqlQuery("SELECT id, title, rank, tag FROM notes WHERE id = '1' AND rank > 0", (), Note)
+    costs = []
+    for size in (3, 300):
+        rows = [Note(str(number), "a") for number in range(size)]
+        await notes.upsert(*rows)
+        await notes.delete_where({})
+        await notes.upsert(*rows)
+        await steps(node, query.run)
+        await notes.patch("1", title="b")
+        costs.append(await steps(node, query.run))
+    assert costs[0] == costs[1]
+
+
+async def test_skipped_rows_cost_what_they_do_in_sqlite(node):
+    notes = await node.table("notes", Note).create(key="id")
+    await notes.upsert(*(Note(f"{number:03}", "a") for number in range(500)))
+    await steps(node, notes._pages(None, limit=1).read)
+    ours = await steps(node, notes._pages(None, limit=1, offset=490).read)
+    plain = await steps(node, lambda tx, _: tx.execute("SELECT * FROM notes ORDER BY id LIMIT 1 OFFSET 490").fetchall())
+    assert ours < 1.2 * plain
+
+
+@pytest.mark.slow
+async def test_all_reads_agree_after_each_random_write(node):
+    notes, dice = await node.table("notes", Note).create(key="id"), random.Random(5)
+    expected = {}
+    for _ in range(120):
+        key = dice.choice("abcd")
+        if expected.get(key) and dice.random() < 0.3:
+            await node.remove("notes", {"id": key})
+            expected[key] = {}
+        else:
+            cells = {"title": "t", "rank": dice.choice([1, 9]), "tag": dice.choice([None, "x"])}
+            # Without a title, a row that was deleted reads as absent.
+            cells = {
+                name: cells[name] for name in cells if dice.random() < 0.5 or (name == "title" and key not in expected)
+            }
+            await node.put("notes", {"id": key}, cells or (cells := {"rank": 1}))
+            expected[key] = expected.get(key, {}) | cells
+        rows = [Note(key, **cells) for key, cells in sorted(expected.items()) if "title" in cells]
+        assert [row async for row in notes.rows()] == rows
+        assert [row async for row in notes.rows(offset=1, limit=2)] == rows[1:3]
+        assert await notes.get(key) == next((row for row in rows if row.id == key), None)
+        assert await notes.count(Where("rank > 5 AND tag = 'new'")) == sum(r.rank > 5 and r.tag == "new" for r in rows)
+        assert await node.query("SELECT * FROM notes ORDER BY rank, id", row=Note) == sorted(rows, key=lambda r: r.rank)
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "-- first\n/* second */ select * from notes where rank = 7;",
+        "WITH RECURSIVE n(x) AS (SELECT 7) SELECT notes.* FROM notes JOIN n ON rank = x",
+        "with/**/sevens as (select * from notes where rank = 7) select * from sevens",
+        "WITH notes AS (SELECT id, title FROM main.notes) SELECT * FROM notes",
+    ],
+)
+async def test_any_form_of_select_sees_defaults(node, sql):
+    await node.table("notes", Note).create(key="id")
+    await node.put("notes", {"id": "a"}, {"title": "t"})
+    assert await node.query(sql, row=Note) == [Note("a", "t")]
+
+
+@pytest.mark.parametrize("names", [["id"], ["long", "b"]])
+async def test_sql_converts_keys_as_the_encoder_does(node, names):
+    await node.add_table("t", dict.fromkeys(names, "BLOB"), {"n": "INTEGER"})
+    texts = ["é" * 12, "a\0b", "1", *("x" * size for size in (0, 23, 24, 127, 128, 255, 256))]
+    values = [*texts, b"", b"1", b"\xff" * 30, 0, 1, 24, -1, -25, 2**63 - 1, -(2**63)]
+    keys = [dict.fromkeys(names, "k") | {names[0]: value} for value in values]
+    await node.table("t").upsert(*(key | {"n": 1} for key in keys))
+
+    def read(tx):
+        table = queries.Table(tx, "main", "t")
+        encoded = tx.execute(f"SELECT {KeySql(tx, table.destination).encoded()} FROM t ORDER BY 1").fetchall()
+        return [key for (key,) in encoded], [row.key for row in table.rows()]
+
+    assert await node.storage.read(read) == (sorted(map(cbor.encode, keys)), sorted(keys, key=cbor.encode))
