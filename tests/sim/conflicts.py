@@ -25,13 +25,14 @@ class _Written(NamedTuple):
 
     copy: Held
     position: int
+    unmerged: frozenset[bytes]  # the ranks of the logged events that were waiting, which the writer had not seen
 
 
 class ConflictsTrue(Checker):
     """A conflict marked as certain is real, and a value that lost without being seen is in a conflict at its author.
 
-    In a real conflict, neither author had the other's event when it wrote. Acks and frames can prove this only for
-    databases that were not lost (profile §5.9).
+    In a real conflict, neither author had merged the other's event when it wrote. Acks and frames can prove this only
+    for databases that were not lost (profile §5.9).
     """
 
     def __init__(self, world: World) -> None:
@@ -61,7 +62,7 @@ class ConflictsTrue(Checker):
 
     def _check_real(self, node: Node, ours: Event, theirs: Event) -> None:
         excuses = {"acknowledged by a lost disk": lambda: self._hidden(node, ours, theirs)}
-        if self._had(ours, theirs) or (self._had(theirs, ours) and not self.excused(excuses)):
+        if self._saw(ours, theirs) or (self._saw(theirs, ours) and not self.excused(excuses)):
             self.fail(f"node {node.number} calls it certain that {name_of(ours)} and {name_of(theirs)} conflict")
 
     def _unseen_losers(self, node: Node) -> Iterator[tuple[Event, str, Event]]:
@@ -102,10 +103,11 @@ class ConflictsTrue(Checker):
         authored, held = books.authored.get(node.site, []), books.held[node.number]
         for event in authored[self._seen.get(node.site, 0) :]:
             position = held.events.get(event.data)
+            unmerged = frozenset(rank for (rank,) in node.query("SELECT rank FROM meshnode_waiting"))
             if event.data in books.reissued:  # a reissued event counts as written at its original's position
-                position = self._written[self._original(node, event).event_id].position
+                _, position, unmerged = self._written[self._original(node, event).event_id]
             if position is not None:
-                self._written[event.event_id] = _Written(held, position)
+                self._written[event.event_id] = _Written(held, position, unmerged)
         self._seen[node.site] = len(authored)
 
     def _original(self, node: Node, event: Event) -> Event:
@@ -122,6 +124,10 @@ class ConflictsTrue(Checker):
             return True
         in_backup = books.held[node.number].positions.get(self._written[ours.event_id].position) == ours.data
         return in_backup and ours.data in books.at_risk
+
+    def _saw(self, event: Event, other: Event) -> bool:
+        """Return whether the author of `event` had `other` when it wrote, and had merged it into its row."""
+        return self._had(event, other) and other.rank not in self._written[event.event_id].unmerged
 
     def _had(self, event: Event, other: Event) -> bool:
         """Return whether the author of `event` had `other` when it wrote."""
