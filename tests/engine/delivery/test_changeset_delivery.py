@@ -14,6 +14,7 @@ from meshnode.engine.delivery import catch_up
 from meshnode.engine.delivery.relay_watermarks import save_peer_watermarks_untrusted
 from meshnode.engine.schema import registry
 from meshnode.features.bundles import ingest
+from meshnode.features.retention import eviction
 from meshnode.model.policy import TableClass
 from meshnode.model.scope import Scope
 from meshnode.sync.send_window import SendWindow
@@ -170,3 +171,29 @@ def test_a_bundle_shows_whole_transactions_between_its_frames(tmp_path, monkeypa
     carry(author, reader, tmp_path / "transfers.bundle")
     assert (set(sums), reader.rows()) == ({0}, author.rows())
     assert len(sums) > 12
+
+
+def test_another_member_finishes_the_catch_up_of_a_sender_that_went_away(tmp_path, monkeypatch):
+    author, other, reader = mesh(tmp_path, 3)
+    transfer_often(author)
+    run(earlier := Wire(author, other))
+    earlier.cut()
+    monkeypatch.setattr(catch_up, "CATCH_UP_BACKLOG", 8)
+    wire = Wire(author, reader)
+    next(None for _ in steps(wire) if reader.events())
+    wire.cut()
+    assert reader.rows() == {}
+    assert set(map(sum, states_shown(reader, Wire(other, reader)))) == {0}
+    assert reader.rows() == author.rows()
+
+
+def test_the_wait_for_compacted_events_ends(tmp_path):
+    author, reader = mesh(tmp_path, 2)
+    for number, payee in enumerate("bcde", 1):
+        commit(author, {"a": str(-number), payee: "1"})
+    sweep = eviction.compaction(author.context, *NOTES)
+    while sweep.step():
+        pass
+    assert len(author.events()) == 5
+    run(Wire(author, reader))
+    assert reader.rows() == author.rows()
