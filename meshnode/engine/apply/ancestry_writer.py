@@ -265,7 +265,7 @@ class AncestryWriter:
         self, row: _Row, change: LocalChange, view: View, written: Mapping[str, object]
     ) -> dict[str | None, Claim]:
         """Return what a change includes in each column that it writes, and in those whose conflicts it ends."""
-        heads = self._heads(row, written, whole=change.columns is None or bool(view.stale))
+        heads = self._heads(row, written, view.stale, whole=change.columns is None)
         replaced: list[str | None] = [None, *heads.columns, *written] if change.columns is None else [*written]
         seen = self._seen_in_conflicts(row, heads, view, replaced)
         for column in replaced:
@@ -316,11 +316,15 @@ class AncestryWriter:
                 ours, theirs = (Ranges.up_to(side.rank, reading_of(side.rank)) for side in (each.ours, each.theirs))
                 yield claimed_column(row.table, each), ours | theirs
 
-    def _heads(self, row: _Row, columns: Iterable[str], *, whole: bool) -> RowHeads:
-        """Load a row's heads. Read its whole history if asked to, or if a winner in `columns` has no ancestry."""
+    def _heads(self, row: _Row, columns: Iterable[str], stale: Mapping[str, object], *, whole: bool) -> RowHeads:
+        """Load a row's heads, and the writes of the `stale` values.
+
+        Read its whole history if asked to, or if a winner in `columns` has no ancestry.
+        """
         with suppress(CorruptStateError, EnvelopeError):  # a damaged event must not keep its row from being written
             if not whole:
-                heads = row.reader.among(row.state, row.non_winners or ())
+                reader, ranks = row.reader, row.non_winners or ()
+                heads = reader.back_to(row.key, row.state, ranks, stale) if stale else reader.among(row.state, ranks)
                 if all(each is None or each.claims is not None for each in map(heads.winner, columns)):
                     return heads
             return row.reader.of_history(row.key, row.state)

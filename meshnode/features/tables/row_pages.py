@@ -123,6 +123,7 @@ class _Selection:
         self._after = f" AND ({', '.join(key)}) > ({', '.join('?' * len(key))})"
         self._order = ", ".join((*terms, *key))
         self._where = f"({condition.sql}\n)" if condition.sql else "1"  # the condition may end in a comment
+        self._has_clauses = bool(condition.sql or order)
         self._page: tuple[object, str] | None = None
 
     def source(self, tx: Tx) -> str:
@@ -130,6 +131,19 @@ class _Selection:
         definition = self.layout.table.definition
         view = self._view.select(tx, definition.aliases, self._extra)
         return f"FROM {f'({view})' if view else definition.quoted} AS {quote(definition.text)} WHERE {self._where}"
+
+    def key_before(self, tx: Tx, offset: int) -> list[Scalar]:
+        """Return the key of the last row that an offset skips, if it is quicker to find from the end of the table."""
+        definition = self.layout.table.definition
+        # SQLite counts a whole table without visiting its rows.
+        if offset <= _PAGE or self._has_clauses or self._view.select(tx, ()):
+            return []
+        ((total,),) = tx.fetch_all(f"SELECT count(*) FROM {definition.quoted}")  # noqa: S608
+        if offset <= total // 2:
+            return []
+        key = [quote(column.name) for column in definition.key]
+        sql = f"SELECT {', '.join(key)} FROM {definition.quoted} ORDER BY {' DESC, '.join(key)} DESC LIMIT 1 OFFSET ?"  # noqa: S608
+        return list(next(iter(tx.fetch_all(sql, (max(total - offset, 0),))), ()))
 
     def page(self, tx: Tx, *, resumes: bool) -> str:
         """Return a page's SELECT. Its last parameters are the previous key if it `resumes`, limit and offset."""
@@ -193,6 +207,8 @@ class RowPages:
         size = -1 if self._remaining is None else self._remaining  # SQLite takes -1 for no limit
         if not self._order and not 0 <= size <= _PAGE:
             size = _PAGE
+        if key := selection.key_before(tx, self._skip):
+            self._after, self._skip = key, 0
         sql = selection.page(tx, resumes=bool(self._after))
         with reporting_invalid(self._condition):
             records = tx.fetch_all(sql, (*self._condition.parameters, *self._after, size, self._skip))

@@ -13,6 +13,7 @@ from meshnode.merge.heads import KEY_ONLY, Kind, RowHeads, Write
 from meshnode.merge.rows import RowState
 from meshnode.model import ancestry
 from meshnode.model.ancestry import Claim, Claims, Periods
+from meshnode.model.conflict import same_value
 from meshnode.model.event import Cell, Event
 from meshnode.model.hlc import RANK_BYTES, Rank, hlc_of_rank
 from meshnode.model.tokens import with_lost_values, without_internal
@@ -103,16 +104,36 @@ class HeadReader:
 
     def of_history(self, key: bytes, state: RowState) -> RowHeads:
         """Return the heads among a row's logged events, except those that await a large value or do not apply."""
-        waiting = set(waiting_rows.ranks(self._tx, self._table.no, key))
-        logged = (event for _, event in event_log.of_row(self._tx, self._table.no, key, annotations=True))
-        return self.of_events(state, [each for each in logged if each.rank not in waiting and self._table.takes(each)])
+        return self.of_events(
+            state, self._applied(key, event_log.of_row(self._tx, self._table.no, key, annotations=True))
+        )
+
+    def back_to(self, key: bytes, state: RowState, ranks: Collection[Rank], values: Mapping[str, object]) -> RowHeads:
+        """Return the heads of `among`, with the history back to the latest replaced write of each of these values.
+
+        That history is complete if it has a delete or a write without ancestry, whose claims depend on earlier events.
+        """
+        events, missing = [], dict(values)
+        for event in self._applied(key, event_log.newest_of_row(self._tx, self._table.no, key, annotations=True)):
+            write = self.write_of(event)
+            if write.kind is Kind.DELETE or write.claims is None:
+                return self.of_history(key, state)
+            events.append(event)
+            for name in missing.keys() & write.cells if write.kind is Kind.UPSERT else ():
+                if write.rank < state.columns.get(name, b"") and same_value(write.cells[name], missing[name]):
+                    del missing[name]
+            if not missing:
+                break
+        return self.among(state, ranks, events)
 
     def writes_below(self, key: bytes, rank: Rank) -> Iterator[Write]:
         """Yield the writes and deletes that `of_history` has below a rank, latest first, reading each when reached."""
+        logged = event_log.newest_of_row(self._tx, self._table.no, key, up_to=hlc_of_rank(rank))
+        return (self.write_of(event) for event in self._applied(key, logged) if event.rank < rank)
+
+    def _applied(self, key: bytes, logged: Iterable[tuple[int, Event]]) -> Iterator[Event]:
         waiting = set(waiting_rows.ranks(self._tx, self._table.no, key))
-        for _, event in event_log.newest_of_row(self._tx, self._table.no, key, up_to=hlc_of_rank(rank)):
-            if event.rank < rank and event.rank not in waiting and self._table.takes(event):
-                yield self.write_of(event)
+        return (event for _, event in logged if event.rank not in waiting and self._table.takes(event))
 
     def of_events(self, state: RowState, events: Iterable[Event]) -> RowHeads:
         """Return the heads among these events, with stand-ins for the winners that are not among them."""

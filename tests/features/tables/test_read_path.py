@@ -7,9 +7,11 @@ import pytest
 from support.embedded import embedded
 
 from meshnode import Where
+from meshnode.api.views.common import RowChange
 from meshnode.codec import cbor
 from meshnode.features.tables.read_cache import ReadCache
 from meshnode.features.tables.sql_query import SqlQuery
+from meshnode.store.log import event_log
 from meshnode.store.tables import queries
 from meshnode.store.tables.key_sql import KeySql
 
@@ -56,13 +58,25 @@ async def test_a_query_by_key_after_a_write_does_not_depend_on_the_table_or_its_
     assert costs[0] == costs[1]
 
 
-async def test_skipped_rows_cost_what_they_do_in_sqlite(node):
+async def test_an_offset_is_counted_by_sqlite_from_the_nearer_end(node):
     notes = await node.table("notes", Note).create(key="id")
-    await notes.upsert(*(Note(f"{number:03}", "a") for number in range(500)))
+    await notes.upsert(*(Note(f"{number:03}", "a") for number in range(600)))
     await steps(node, notes._pages(None, limit=1).read)
-    ours = await steps(node, notes._pages(None, limit=1, offset=490).read)
-    plain = await steps(node, lambda tx, _: tx.execute("SELECT * FROM notes ORDER BY id LIMIT 1 OFFSET 490").fetchall())
-    assert ours < 1.2 * plain
+    plain = await steps(node, lambda tx, _: tx.execute("SELECT * FROM notes ORDER BY id LIMIT 1 OFFSET 290").fetchall())
+    assert await steps(node, notes._pages(None, limit=1, offset=290).read) < 1.2 * plain
+    assert await steps(node, notes._pages(None, limit=1, offset=599).read) < plain / 4
+    for offset in (0, 257, 300, 301, 599, 600, 601):
+        assert [row.id async for row in notes.rows(offset=offset)] == [f"{number:03}" for number in range(offset, 600)]
+
+
+async def test_saving_from_a_base_one_edit_old_parses_only_the_latest_events(node, monkeypatch):
+    await node.add_table("t", {"id": "TEXT"}, {"v": "INTEGER"})
+    await node.import_rows("t", [RowChange(key={"id": "a"}, columns={"v": number}) for number in range(200)])
+    parse, parsed = event_log.parse, []
+    monkeypatch.setattr(event_log, "parse", lambda data: parsed.append(1) or parse(data))
+    await node.put("t", {"id": "a"}, {"v": -1}, base={"v": 198})
+    assert 0 < len(parsed) < 20
+    assert len(await node.conflicts()) == 1
 
 
 @pytest.mark.slow
