@@ -1,4 +1,4 @@
-"""Benchmark one row's history in a long log, and the cost of the index by row.
+"""Benchmark one row's history in a long log, the cost of the index by row, and the space that autosave takes.
 
     python tests/bench/history.py [--events 1000000]
 
@@ -8,6 +8,7 @@ directly, which is faster than applying them. The write rates are then measured 
 
 import argparse
 import asyncio
+import random
 import statistics
 import tempfile
 import time
@@ -17,6 +18,7 @@ from unittest.mock import patch
 from meshnode.bench import workload
 from meshnode.bench.homes import create_founder_home
 from meshnode.bench.workload import TABLE
+from meshnode.features.retention.space_queries import usage
 from meshnode.model.event import author_event
 from meshnode.node.local import open_local
 from meshnode.store.log import event_log
@@ -60,7 +62,25 @@ async def write_round(node, first):
     return ROUND_ROWS / (time.process_time() - started)
 
 
+async def autosave(folder, size, edits=500):
+    """Type single characters at random places of a note, on a device without peers."""
+    rng = random.Random(0)
+    text = "".join(rng.choices("etaoin shrdlu", k=size))
+    async with open_local(await create_founder_home(folder / str(size)), writing=True) as node:
+        await node.add_table("long_notes", {"id": "TEXT"}, {"body": "TEXT"})
+        await node.put("long_notes", KEY, {"body": text})
+        before = await node.storage.read(usage)
+        for _ in range(edits):
+            at = rng.randrange(size)
+            text = text[:at] + "x" + text[at:]
+            await node.put("long_notes", KEY, {"body": text})
+        after = await node.storage.read(usage)
+    print(f"a note of {size:,} bytes: {(after.total_bytes - before.total_bytes) / edits:,.0f} bytes per edit")
+
+
 async def measure(folder, events):
+    for size in (3000, 50_000, 500_000):
+        await autosave(folder, size)
     async with open_local(await create_founder_home(folder / "node"), writing=True) as node:
         step = events // CHANGES
         for first in range(0, step * CHANGES, step):

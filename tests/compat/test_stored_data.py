@@ -9,7 +9,18 @@ from support.command import start
 from support.ports import free_port
 from support.verbs import call, done
 
-from compat.builds import FORMATS, PASSPHRASE, ROOT, TIMEOUT_S, WORKING_COPY_FORMAT, Device, python, sql
+from compat.builds import (
+    FORMATS,
+    LATEST_RELEASE,
+    PASSPHRASE,
+    RELEASES,
+    ROOT,
+    TIMEOUT_S,
+    WORKING_COPY_FORMAT,
+    Device,
+    python,
+    sql,
+)
 from compat.generate import ATTACH, ENCRYPTED_FORMATS, LATER
 from meshnode import Config, Node
 
@@ -99,6 +110,19 @@ def test_migration_keeps_everything_and_unsent_writes_arrive(number, unpack, tmp
     if number >= 5:
         items = dict(sql(laptop / "meshnode.db", "SELECT * FROM items"))
         assert items == {"signed": b"\x00\xff", "unsigned": 0.1, "upgraded": 1}
+
+
+def test_the_latest_release_refuses_a_database_with_deltas(build_of, unpack, tmp_path):
+    unpack(f"format-{RELEASES[LATEST_RELEASE]}")
+    desk = tmp_path / "desk"
+    done(desk, "retire", "laptop", "--yes")  # unacknowledged events would stay whole
+    for number in range(4):
+        done(desk, "put", "notes", "id=long", f"title={'text ' * 1000}{number}")
+    assert sql(desk / "meshnode.db", "SELECT count(base) FROM meshnode_large_events") == [(2,)]
+    for command in ("history notes id=long", "put notes id=other", "check --repair"):
+        refused = Device(desk, build_of(LATEST_RELEASE)).attempt(*command.split())
+        assert (refused.code, "upgrade meshnode" in refused.err) == (1, True), command
+    assert len(ask(desk, "history", "notes", "id=long")) == 4
 
 
 async def sync(desk, laptop):

@@ -3,6 +3,7 @@
 import asyncio
 import random
 import sqlite3
+import tracemalloc
 from contextlib import closing
 
 import pytest
@@ -105,6 +106,24 @@ def test_edits_in_an_adopted_file_are_as_small(tmp_path):
         sync(*members)
     assert b.bench.sql(USED)[0][0] - before < 100 * 2000
     assert agreed(members, "SELECT body FROM notes") == [(versions[-1],)]
+
+
+async def test_a_long_history_is_never_in_memory_whole(devices, clock):
+    (a,) = await start(devices)
+    versions = typed(200, 100_000)
+    await save(a, versions[:1])
+    then = clock.mark()
+    for body in versions[1:]:
+        clock.mark()
+        await save(a, [body])
+    tracemalloc.start()
+    try:
+        assert (await a.history(T, KEY)).more
+        assert len((await a.activity()).transactions) > 10
+        assert (await a.preview_revert(T, to_ms=then)).rows[0].changes[0].new == versions[0]
+        assert tracemalloc.get_traced_memory()[1] < sum(map(len, versions)) / 3
+    finally:
+        tracemalloc.stop()
 
 
 async def test_the_change_feed_and_the_listed_sizes_are_unchanged(devices):
