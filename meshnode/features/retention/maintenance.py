@@ -49,7 +49,6 @@ async def run_maintenance(storage: Storage, read_mesh: Callable[[Tx], MeshSnapsh
         await asyncio.sleep(SCHEMA_POLL_S)
         try:
             due = await storage.read(erasure_due)
-            await shrink_old_versions(storage)
             if loop.time() >= collect_at:
                 collect_at = loop.time() + COLLECT_S
                 # Judge expiry by the time of the previous pass. After days asleep, an adopted file must be read before
@@ -63,14 +62,18 @@ async def run_maintenance(storage: Storage, read_mesh: Callable[[Tx], MeshSnapsh
         if due is not None and (due == EMPTY_WAL or loop.time() >= retry_at):
             await finish_erasure(storage)
             retry_at = loop.time() + ERASURE_RETRY_S
+        await shrink_old_versions(storage)
 
 
 async def shrink_old_versions(storage: Storage) -> None:
     """Store as deltas the old versions that waited for an acknowledgement, or that an earlier release wrote."""
-    if await storage.read(lambda tx: old_versions.ready(tx, storage.engine.context.membership, 1)):
-        for _ in range(SHRINK_STEPS):
-            if not await storage.transact(old_versions.shrink):
-                return
+    try:
+        if await storage.read(lambda tx: old_versions.ready(tx, storage.engine.context.membership, 1)):
+            for _ in range(SHRINK_STEPS):
+                if not await storage.transact(old_versions.shrink):
+                    return
+    except MeshError as error:
+        log_deferred("shrinking old versions", error)
 
 
 async def finish_erasure(storage: Storage) -> None:

@@ -162,13 +162,16 @@ def resurrected(tx: Tx, table_no: int) -> list[tuple[bytes, RowState]]:
 
 def withheld(tx: Tx, table_no: int) -> list[bytes]:
     found = tx.execute(
-        "SELECT key FROM meshnode_rows WHERE table_no = ? AND reason IS NOT NULL ORDER BY key", (table_no,)
+        "SELECT key FROM meshnode_rows INDEXED BY meshnode_rows_withheld"
+        " WHERE table_no = ? AND reason IS NOT NULL ORDER BY key",
+        (table_no,),
     )
     return [key for (key,) in found]
 
 
 def any_withheld(tx: Tx, table_no: int) -> bool:
-    found = tx.execute("SELECT 1 FROM meshnode_rows WHERE table_no = ? AND reason IS NOT NULL LIMIT 1", (table_no,))
+    sql = "SELECT 1 FROM meshnode_rows INDEXED BY meshnode_rows_withheld WHERE table_no = ? AND reason IS NOT NULL"
+    found = tx.execute(f"{sql} LIMIT 1", (table_no,))
     return found.fetchone() is not None
 
 

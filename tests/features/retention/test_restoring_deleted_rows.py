@@ -5,11 +5,11 @@ from contextlib import suppress
 import pytest
 from support.working_copies import adopted, agreed, migrate, open_conflicts, sync, with_profile
 
+from meshnode.engine.apply.changesets import GIVE_UP_MS
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.engine.delivery.relay_watermarks import apply_relay_watermarks_untrusted
 from meshnode.engine.members.history_cuts import announce_cut
 from meshnode.errors import UsageError
-from meshnode.features.adoption.sync.batches import GIVE_UP_MS
 from meshnode.features.retention import deleted_rows, eviction, sweep
 from meshnode.features.retention.deleted_rows import DeletedRows
 from meshnode.model.hlc import Hlc
