@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -284,7 +284,8 @@ class Plan:
             if isinstance(entry.record, Conflict):
                 chosen = resolution.chosen_cells(self._scope.context, self._tx, entry.record, choice)
             else:
-                chosen = choice if isinstance(choice, dict) else {entry.column or "": choice.value}
+                value: Any = None if isinstance(choice, dict) else choice.value
+                chosen = choice if isinstance(choice, dict) else {entry.column or "": value}
             if chosen is None:
                 return None
             cells = chosen | cells
