@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from meshnode.api.views.history import RevertReport
-from meshnode.errors import BusyError, MeshError, NotFoundError
+from meshnode.errors import BusyError, MeshError, NotFoundError, UsageError
 from meshnode.features.adoption.recent_commits import Span
 from meshnode.features.history import transactions
 from meshnode.features.tables.live_query import Params, live_rows, query_rows
@@ -85,8 +85,8 @@ class Database:
     async def undo(self) -> RevertReport:
         """Revert the last commit to the file's synced tables that is not undone yet. Later changes are kept.
 
-        Raises NotFoundError if there is none since the node started, joined a mesh, or saw the schema change, and
-        BusyError if the file is paused.
+        Raises NotFoundError if there is none since the node started, joined a mesh, or saw the schema change,
+        BusyError if the file is paused, and UsageError if only some of the commit's rows could be reverted.
         """
         self._node.refuse_ended()
         follower = await self._file.settle()
@@ -99,6 +99,8 @@ class Database:
         span = spans.pop()
         try:
             ids = await self._node.storage.read(lambda tx: _transaction_ids(tx, site, span))
+            for each in ids:
+                _refuse_partial(await self._node.preview_revert(transaction=each))
             reports = [await self._node.revert(transaction=each) for each in ids]
         except MeshError:
             spans.append(span)  # so that the next call does not undo an earlier commit instead
@@ -114,6 +116,13 @@ class Database:
                 seen += changed
                 yield frozenset(changed)
             await notified.wait()
+
+
+def _refuse_partial(preview: RevertReport) -> None:
+    """Refuse an undo that would skip rows, because the application wrote them to hold together with the others."""
+    if preview.skipped:
+        reasons = (f"{row.table} {row.label}: {row.reason}" for row in preview.rows if row.action == "skip")
+        raise UsageError(f"the last commit cannot be undone: {next(reasons, 'some of its rows cannot be reverted')}")
 
 
 def _transaction_ids(tx: Tx, site: bytes, span: Span) -> list[str]:

@@ -114,6 +114,27 @@ def test_undo_takes_back_one_commit_at_a_time_and_only_this_device_s(mesh, desk,
     assert memos(here) == memos(there) == ["Theirs"]
 
 
+@pytest.mark.parametrize(
+    "later", ["UPDATE entries SET memo = 'Theirs'", "UPDATE legs SET cents = 6"], ids=["parent", "child"]
+)
+def test_undo_refuses_to_take_back_part_of_a_commit(mesh, desk, tmp_path, later):
+    here, there = ledger(desk, tmp_path / "a.db"), ledger(mesh.add("lap"), tmp_path / "b.db")
+    sql(here, "BEGIN", insert("Rent"), "INSERT INTO legs (entry, cents) VALUES (last_insert_rowid(), 5)")
+    mesh.wait_synced()
+    sql(there, later)
+    mesh.wait_synced()
+    rows = "SELECT memo, cents FROM legs JOIN entries ON entry = entries.id"
+    (row,) = sql(here, rows)
+    with pytest.raises(UsageError, match="changed again"):
+        here.undo()
+    mesh.wait_synced()
+    assert sql(here, rows) == sql(there, rows) == [row]
+
+    there.undo()
+    mesh.wait_synced()
+    assert here.undo().deleted == 2
+
+
 def test_undo_takes_back_all_of_a_slow_commit(desk, tmp_path):
     db = ledger(desk, tmp_path / "a.db")
     with closing(db.connect()) as connection, connection:
