@@ -56,7 +56,14 @@ class JointCard(Card):
             subject = f"different values for {', '.join(islice(columns, _DESCRIBED))}"
             subject += ", …" if len(columns) > _DESCRIBED else ""
         rows = self._causes.phrases(self._rows).removeprefix("the ")
-        return f"{rows[:1].upper()}{rows[1:]}: {subject}"
+        return f"{rows[:1].upper()}{rows[1:]}{self._shared_parent()}: {subject}"
+
+    def _shared_parent(self) -> str:
+        """Return ` of “Rent”` if all the rows refer to one row, because the legs of a transfer have no names."""
+        if not 1 < len(self._rows) <= _PREVIEWED:
+            return ""
+        first, *others = (self._causes.parent_names(row, {}).items() for row in self._rows)
+        return next((f" of {name}" for column, name in first if all((column, name) in each for each in others)), "")
 
     def _sentences(self) -> Iterator[str]:
         for group in self._groups[:_DESCRIBED]:

@@ -83,6 +83,7 @@ async def test_separate_transactions_get_separate_cards(tmp_path):
         cards = await k.lap.explain_conflicts(await k.ids())
         assert [len(each.conflicts) for each in cards] == [2, 2]
         (rent,) = (each for each in cards if "200" in each.summary)
+        assert rent.title == "2 legs (id=1, id=2) of “Rent”: different values for cents"
         await k.lap.settle_conflicts(rent.conflicts[:1], prefer="desk")
         await k.sync()
         assert (k.agreed(CENTS), len(await k.ids())) == ([-200, -9, 9, 200], 2)
