@@ -39,7 +39,8 @@ conflicts left at the desk: 0
 """,
 }
 TESTED_ELSEWHERE = {
-    ROOT / "examples" / f"{name}.py" for name in ("adopt_existing", "diary_qt", "django_users", "notes_tk", "todo_web")
+    ROOT / "examples" / f"{name}.py"
+    for name in ("adopt_existing", "django_users", "ledger", "ledger_qt", "notes_tk", "todo_web")
 }
 
 
