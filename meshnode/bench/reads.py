@@ -15,6 +15,7 @@ from meshnode.bench.plan import BenchPlan
 from meshnode.bench.results import Reads, median_result, safe_ratio
 from meshnode.features.tables.live_query import LiveQuery
 from meshnode.node.blocking import BlockingNode
+from meshnode.runtime.reader_pool import CACHE_KIB
 
 _SELECT: Final = "SELECT id, title, body, done, folder FROM notes"
 _BY_KEY: Final = f"{_SELECT} WHERE id = ?"
@@ -51,6 +52,7 @@ def measure_reads(node: BlockingNode, seconds: float) -> Reads:
     rows = notes.count()
     keys = [_note(number).id for number in range(0, rows, max(rows // 100, 1))]
     with open_read_only(file.path) as database:
+        database.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
 
         def plain(sql: str, *values: object) -> list[Note]:
             found = database.execute(sql, values)

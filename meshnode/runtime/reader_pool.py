@@ -12,7 +12,8 @@ from meshnode.store.sqlite.reader import Reader
 
 T = TypeVar("T")
 
-_IDLE_READERS: Final = 16
+_IDLE_READERS: Final = 8
+CACHE_KIB: Final = 8 * 1024  # per connection; SQLite's 2 MiB lose the indexes in a scan of 10,000 rows
 
 
 class Loan:
@@ -60,7 +61,7 @@ class ReaderPool:
                     raise ClosedError("this node is closed; open it again to use it")
                 self._loans.add(loan)
                 loan.reader = self._idle.pop() if self._idle else None
-            reader = loan.reader = loan.reader or self._open_reader()
+            reader = loan.reader = loan.reader or self._open()
             checks = loan.checks()
             next(checks)
             reader.abort_when(checks.__next__)
@@ -77,6 +78,12 @@ class ReaderPool:
         finally:
             # After an error, an unfinished statement could keep the connection on an old snapshot.
             self._end(loan, generation if succeeded else None)
+
+    def _open(self) -> Reader:
+        reader = self._open_reader()
+        with reader.snapshot() as tx:
+            tx.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
+        return reader
 
     def _end(self, loan: Loan, generation: int | None) -> None:
         """Keep a loan's connection if it belongs to the current generation, and otherwise close it."""

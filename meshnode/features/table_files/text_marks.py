@@ -20,16 +20,13 @@ TOTALS_LABEL: Final = re.compile(
 
 
 def may_need_marks(texts: Sequence[str], column: ColumnView, *, is_key: bool) -> bool:
-    """Return False if `needs_mark` is false for all these texts. This is much faster than asking for each."""
+    """Return whether `needs_mark` may be true for one of these texts. This is much faster than asking for each."""
     if affinity(column.type) not in ("text", "any"):
         return True
-    # A first character that is a letter or digit rules out a formula.
-    if not "".join([text[:1] for text in texts]).isalnum() and any(FORMULA.match(each.lstrip(MARK)) for each in texts):
+    if is_key and (column.name in texts or any(map(TOTALS_LABEL.fullmatch, texts))):
         return True
-    if not is_key:
-        return False
-    bare = [text.lstrip(MARK) for text in texts]
-    return not all(map(str.strip, bare)) or column.name in bare or any(map(TOTALS_LABEL.fullmatch, bare))
+    # A first character that is a letter or digit rules out a formula, a blank and an existing mark.
+    return any(needs_mark(text, column, is_key=is_key) for text in texts if not text[:1].isalnum())
 
 
 def needs_mark(text: str, column: ColumnView, *, is_key: bool) -> bool:

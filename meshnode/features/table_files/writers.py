@@ -33,9 +33,8 @@ def render_json(rows: Iterable[RowView], format: str) -> Iterator[str]:
 def render_delimited(
     table: TableView, pages: Iterable[Sequence[Sequence[Any]]], format: str, *, bom: bool
 ) -> Iterator[str]:
-    """Yield the text of a CSV or TSV file, a page of rows at a time.
+    """Yield the text of a CSV or TSV file, a page at a time. Each row has its key first, then the other columns.
 
-    Each row has the values of the key and then of the other columns.
     All text is quoted and nothing else, so that null differs from empty text. Python 3.11's `csv` cannot do this.
     """
     delimiter, columns = DELIMITERS[format], (*table.key, *table.columns)
@@ -55,7 +54,7 @@ def _column(values: Sequence[Any], column: ColumnView, is_key: bool) -> Iterable
     if kinds <= {int, float} and presentable_column(values, kinds) is values:
         return map(repr, values)
     if kinds == {str} and not may_need_marks(values, column, is_key=is_key):
-        return map(_quote, values)
+        return map(_quote, values) if '"' in "".join(values) else [f'"{text}"' for text in values]
     return [_cell(value, column, is_key) for value in values]
 
 

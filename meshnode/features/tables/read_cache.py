@@ -92,11 +92,21 @@ class CachedTable:
         self.definition = table.destination
         self.keys = KeySql(tx, table.destination)
         self.is_adopted = table.destination.no in cache.adopted
-        self.rows = table.in_snapshot
+        self._table = table
         self._last_change = cache.last_change
         self._matches = self.keys.matches("meshnode_keys.column1")
+        self._count: tuple[int | None, int] | None = None  # a commit, and the number of rows then
         self._examples: dict[str, bytes | None] = {}  # for each condition, the key of a matching row if there is one
         self._partial: dict[frozenset[str], set[bytes]] = {}  # by the required columns
+
+    def rows(self, tx: Tx) -> queries.Table:
+        return self._table.in_snapshot(tx)
+
+    def count(self, tx: Tx) -> int:
+        """Count the rows of the SQL table. SQLite visits only its pages for that."""
+        if self._count is None or self._count[0] != self.cache.commit:
+            self._count = self.cache.commit, tx.fetch_all(f"SELECT count(*) FROM {self.definition.quoted}")[0][0]  # noqa: S608
+        return self._count[1]
 
     def any_row(self, tx: Tx, condition: str) -> bool:
         """Return whether a row matches an SQL condition."""

@@ -68,15 +68,13 @@ class _Layout:
 
     def _irregular(self, tx: Tx, record: Sequence[Any]) -> list[Any] | None:
         """Return a record without the cells that no event has written, or None if the row reads as absent."""
-        state, missing = row_states.unpack_state(record[-1]), UNSET
+        state = row_states.unpack_state(record[-1])
+        is_typed, is_cleared = bool(self._row_type.fields), bool(state.cleared(self.table.definition.columns))
         if not state.exists:
             return None
-        is_typed = bool(self._row_type.fields)
-        if is_typed and state.cleared(self.table.definition.columns):
-            if self._row_type.hides(self.table.rows(tx).row_of(self.key(record), state, {})):
-                return None
-        elif state.tombstone is not None:
-            missing = None  # type: ignore[assignment]  # a dict shows a cleared cell as null
+        if is_typed and is_cleared and self._row_type.hides(self.table.rows(tx).row_of(self.key(record), state, {})):
+            return None
+        missing = None if is_cleared and not is_typed else UNSET  # a dict shows a cleared cell as null
         unwritten = self._values - state.columns.keys()
         return [missing if name in unwritten else cell for name, cell in zip(self.columns, record, strict=False)]
 
@@ -135,11 +133,9 @@ class _Selection:
     def key_before(self, tx: Tx, offset: int) -> list[Scalar]:
         """Return the key of the last row that an offset skips, if it is quicker to find from the end of the table."""
         definition = self.layout.table.definition
-        # SQLite counts a whole table without visiting its rows.
         if offset <= _PAGE or self._has_clauses or self._view.select(tx, ()):
             return []
-        ((total,),) = tx.fetch_all(f"SELECT count(*) FROM {definition.quoted}")  # noqa: S608
-        if offset <= total // 2:
+        if offset <= (total := self.layout.table.count(tx)) // 2:
             return []
         key = [quote(column.name) for column in definition.key]
         sql = f"SELECT {', '.join(key)} FROM {definition.quoted} ORDER BY {' DESC, '.join(key)} DESC LIMIT 1 OFFSET ?"  # noqa: S608

@@ -10,7 +10,8 @@ from support.nodes import free_port
 from support.verbs import call, done
 
 from meshnode import BlockingNode, FileFormatError, ImportOptions, RowChange, UsageError, open_database
-from meshnode.features.table_files import checked_file, export_service
+from meshnode.api.views.common import ColumnView
+from meshnode.features.table_files import checked_file, export_service, writers
 
 COLUMNS = {"t": "TEXT", "n": "INTEGER", "x": "REAL", "b": "BLOB", "d": "DECIMAL", "=any": ""}
 TEXTS = ["", " ", "=1+1", "'=1", "''@a", "'", "\t+1", " -1", 'a,"b";\tc', "a\r\nb\rc\n", "\\N", "007", "x'00'", "é\0"]
@@ -170,3 +171,13 @@ def test_atomic_and_dry_run_apply_the_tables_constraints(home, tmp_path, monkeyp
         '"b",2,"new"',
         '"c",3,"new"',
     ]
+
+
+@pytest.mark.parametrize("is_key", [False, True])
+@pytest.mark.parametrize("declared", ["TEXT", "", "INTEGER", "NUMERIC"])
+def test_a_column_is_formatted_like_its_single_cells(declared, is_key):
+    column = ColumnView(name="id", type=declared)
+    texts = ["", " ", "'", "id", "'id", "Total", " sum:", "=1", " +1", "'-1", "＝1", 'a"b', "7", "é"]
+    for odd in (*texts, None, b"", 1, 0.5, float("inf")):
+        for values in (("plain", odd), (2, odd)):
+            assert list(writers._column(values, column, is_key)) == [writers._cell(v, column, is_key) for v in values]
