@@ -1,7 +1,7 @@
 """The merge rules of SSP/1 §13 as pure functions over row state.
 
 `rows.py` decides what a row shows, and `covering_set.py` which of its events can still matter. `heads.py` finds its
-conflicts. `edits.py` finds the edits that a merge rule must apply, and `rules.py` applies them with `text.py` and
+conflicts. `edits.py` finds the edits that a merge rule must apply, and `rules.py` applies them with `text/` and
 `json_text.py`.
 
 - The *tombstone* is a row's last delete. A column is *cleared* if it lost its value to the tombstone, and

@@ -11,7 +11,7 @@ _CALL_STEPS: Final = 30  # the fixed cost of one search or hunk
 
 
 class UnmergeableError(Exception):
-    """Two edits overlap, or cannot be compared within the limits."""
+    """Two edits cannot be merged. The message completes "The edits were not merged, because"."""
 
 
 class Budget:
@@ -24,7 +24,7 @@ class Budget:
         """Account for work before it is done. Raises UnmergeableError if it is too much."""
         self._left -= steps
         if self._left < 0:
-            raise UnmergeableError
+            raise UnmergeableError("comparing them would take too long")
 
 
 class Hunk(NamedTuple):

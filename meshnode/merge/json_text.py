@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
+from decimal import Decimal
 from typing import Any, Final, NoReturn
 
 import msgspec
@@ -12,7 +13,24 @@ from meshnode.limits import MERGE_JSON_ITEMS
 from meshnode.merge.differences import UnmergeableError
 
 _ABSENT: Final = object()
-_canonical: Final = msgspec.json.Encoder(order="sorted").encode
+
+
+class _Number:
+    """A number that keeps its spelling, and is compared by its exact value. Unlike in Python, 1 differs from true."""
+
+    __slots__ = ("text",)
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, _Number) and (self.text == other.text or Decimal(self.text) == Decimal(other.text))
+
+    def __hash__(self) -> int:
+        return hash(float(self.text))
+
+
+_encode: Final = msgspec.json.Encoder(enc_hook=lambda number: msgspec.Raw(number.text)).encode
 
 
 def merge_set(ancestor: str, edit: str, winner: str) -> str:
@@ -30,20 +48,26 @@ def _merge_parsed(merge: Callable[[Any, Any, Any], Any], ancestor: str, edit: st
     try:
         old, edited, winning = map(_parse_untrusted, (ancestor, edit, winner))
         merged = merge(old, edited, winning)
-        return winner if merged == winning else edit if merged == edited else msgspec.json.encode(merged).decode()
-    except (ValueError, RecursionError) as error:
-        raise UnmergeableError from error
+        return winner if merged == winning else edit if merged == edited else _encode(merged).decode()
+    except (ValueError, ArithmeticError, RecursionError) as error:
+        raise UnmergeableError("a version is not valid JSON") from error
+
+
+def _hashable(item: Any) -> Hashable:
+    if isinstance(item, dict):
+        return frozenset((name, _hashable(each)) for name, each in item.items())
+    return tuple(map(_hashable, item)) if isinstance(item, list) else item
 
 
 def _merge_elements(old: Any, edited: Any, winning: Any) -> list[Any]:
     """Apply the elements that `edited` has added to or removed from `old` to `winning`, keeping its order."""
     if not all(isinstance(each, list) for each in (old, edited, winning)):
-        raise UnmergeableError
-    before = set(map(_canonical, old))
-    after = {_canonical(item): item for item in edited}
-    present = {_canonical(item): item for item in winning}
+        raise UnmergeableError("a version is not a JSON array")
+    before = set(map(_hashable, old))
+    after = {_hashable(item): item for item in edited}
+    present = {_hashable(item): item for item in winning}
     if (len(before), len(after), len(present)) != (len(old), len(edited), len(winning)):
-        raise UnmergeableError  # not a set: a change in the number of copies would be lost
+        raise UnmergeableError("a version repeats an element")  # a change in the number of copies would be lost
     kept = [item for name, item in present.items() if name in after or name not in before]
     known = before.union(present)
     return kept + [item for name, item in after.items() if name not in known]
@@ -62,17 +86,17 @@ def _merge_members(old: Any, edited: Any, winning: Any) -> Any:
         return winning
     if winning == old:
         return edited
-    raise UnmergeableError
+    raise UnmergeableError("both changed the same JSON member")
 
 
 def _parse_untrusted(text: str) -> Any:
-    """Parse JSON of limited size. Numbers stay text, so that none is rounded and 1 differs from true."""
+    """Parse JSON of limited size, without rounding its numbers."""
     if sum(map(text.count, ",[{")) > MERGE_JSON_ITEMS:
-        raise UnmergeableError
+        raise UnmergeableError(f"a version has more than {MERGE_JSON_ITEMS:,} JSON items")
     return json.loads(
         text,
-        parse_int=msgspec.Raw,
-        parse_float=msgspec.Raw,
+        parse_int=_Number,
+        parse_float=_Number,
         parse_constant=_reject_nan,
         object_pairs_hook=_object_without_duplicates,
     )
@@ -81,9 +105,9 @@ def _parse_untrusted(text: str) -> Any:
 def _object_without_duplicates(members: list[tuple[str, Any]]) -> dict[str, Any]:
     """Build a JSON object. A repeated name is unmergeable, because only one of its values would survive."""
     if len(unique := dict(members)) < len(members):
-        raise UnmergeableError
+        raise UnmergeableError("a version repeats the name of a JSON member")
     return unique
 
 
 def _reject_nan(_constant: str) -> NoReturn:
-    raise UnmergeableError
+    raise ValueError

@@ -6,8 +6,10 @@ import random
 from collections import Counter
 
 import pytest
+from support.edited_notes import STYLES, Author, mistake
 
 from meshnode.merge.rules import CONFLICT, merge_values
+from meshnode.merge.text import merge_text
 from meshnode.model.schema_records import MergeRule
 
 EXAMPLES = {
@@ -18,7 +20,7 @@ EXAMPLES = {
         ("a\n", "a\n\nb\n", "a\n\nc\n", "a\n\nc\n\nb\n"),
         (None, "b", "c", "c\nb"),
         ("meet Ann at noon", "meet Bob at noon", "meet Ann at six", "meet Bob at six"),
-        ("buy", "buy milk", "buy eggs", "buy eggs milk"),
+        ("buy", "buy milk", "buy eggs", CONFLICT),
         ("[ ] milk\n", "[x] milk\n", "[ ] eggs\n[ ] milk\n", "[ ] eggs\n[x] milk\n"),
         ("[ ] milk\n", "[x] milk\n", "[ ] eggs\n", CONFLICT),
         ("pay them 100", "pay them 150", "pay them 200", CONFLICT),
@@ -26,7 +28,42 @@ EXAMPLES = {
         ("a\nb\nc", "a\nc", "a\nb too\nc", CONFLICT),
         ("x\nx\nx\n", "x\nx\n", "y\nx\nx\n", CONFLICT),
         ("m\na\nb\nc\nd\n", "a\nb\nm\nc\nd\n", "a\nb\nc\nd\nm\n", CONFLICT),
-        ("a\n", "a\nb\n", "A\nb\n", CONFLICT),
+        ("a\n", "a\nb\n", "A\nb\n", "A\nb\n"),
+        ("Transfer EUR today", "Transfer 100 EUR today", "Transfer 250 EUR today", CONFLICT),
+        (
+            "1. [ ] Call Ann\n2. [ ] Call Bob",
+            "1. [x] Call Ann\n2. [ ] Call Bob",
+            "1. [ ] Call Bob\n2. [ ] Call Ann",
+            "1. [ ] Call Bob\n2. [x] Call Ann",
+        ),
+        ("- [ ] Call the dentist", "- [x] Call the dentist", "- [ ] Call the plumber", CONFLICT),
+        ("- [ ] milk", "- [x] milk", "- [ ] oat milk", "- [x] oat milk"),
+        ("1. a\n2. b", "1. c\n2. a\n3. b", "1. a\n2. b\n3. d", "1. c\n2. a\n3. b\n4. d"),
+        ("# A\na\n\n# B\nb\n", "# A\na\nc\n\n# B\nb\n", "# B\nb\n\n# A\na\n", "# B\nb\n\n# A\na\nc\n"),
+        ("# A\na\n\n# B\nb\n", "# A\na\n\n# B\nb\nc\n", "# A\na\n", CONFLICT),
+        (
+            "Mon\n- [ ] gym\nTue\n- [ ] gym",
+            "Mon\n- [x] gym\nTue\n- [ ] gym",
+            "Tue\n- [ ] gym\nMon\n- [ ] gym",
+            "Tue\n- [ ] gym\nMon\n- [x] gym",
+        ),
+        ("- a\n- b", "- a\n  - step\n- b", "- a\n- c\n- b", "- a\n  - step\n- c\n- b"),
+        ("- a", "- a\n- b", "# Title\n- a", "# Title\n- a\n- b"),
+        ("[ ] a\n[ ] b\n", "[ ] a\n[x] b\n[ ] c\n", "[ ] a\n[x] b\n", "[ ] a\n[x] b\n[ ] c\n"),
+        ("milk\nbread\n", "milk\r\nbread\r\ntea\r\n", "oat milk\nbread\n", "oat milk\r\nbread\r\ntea\r\n"),
+        (
+            "We met at noon today.",
+            "We met at six today.\n\nMore.",
+            "They met at noon today.",
+            "They met at six today.\n\nMore.",
+        ),
+        (
+            "今天天气很好。晚上回家吃饭。",
+            "今天天气不错。晚上回家吃饭。",
+            "今天天气很好。晚上出去吃饭。",
+            "今天天气不错。晚上出去吃饭。",
+        ),
+        ("我们一共付一百五十元。", "我们一共付二百五十元。", "我们一共付一百八十元。", CONFLICT),
         ("a", None, "b", CONFLICT),
         (b"a", b"b", b"c", CONFLICT),
     ],
@@ -41,6 +78,7 @@ EXAMPLES = {
     ],
     "set": [
         ('["old"]', '["old","work"]', '["family"]', '["family","work"]'),
+        ("[1.0,2]", "[1,2,3]", "[2]", "[2,3]"),
         (None, "[1]", "[true]", "[true,1]"),
         ("[]", '[{"a":1,"b":2}]', '[ {"b":2,"a":1} ]', '[ {"b":2,"a":1} ]'),
         ("[1]", "[1,1]", "[1,2]", CONFLICT),
@@ -51,6 +89,9 @@ EXAMPLES = {
     ],
     "json": [
         ("{}", '{"a":{"x":1.10}}', '{"a":{"y":1e999}}', '{"a":{"y":1e999,"x":1.10}}'),
+        ('{"z": 1.0, "t": 0}', '{"z":1,"t":2}', '{"z": 1.5, "t": 0}', '{"z":1.5,"t":2}'),
+        ('{"a":1}', '{"a":true}', '{"a":2}', CONFLICT),
+        ('{"a":1}', '{"a":1e99999999999999999999}', '{"a":2}', CONFLICT),
         ('{"a":1}', "{}", '{"a":1,"b":null}', '{"b":null}'),
         ('{"a":{"x":1}}', "{}", '{"a":{"x":2}}', CONFLICT),
         ('{"a":[]}', '{"a":[1]}', '{"a":[2]}', CONFLICT),
@@ -69,11 +110,11 @@ def rng():
     return random.Random(os.environ.get("MESHNODE_SEED", "1"))
 
 
-@pytest.mark.parametrize("rule", EXAMPLES)
-def test_examples(rule):
-    for ancestor, edit, winner, expected in EXAMPLES[rule]:
-        assert merge(rule, ancestor, edit, winner) == expected, (ancestor, edit, winner)
-        assert (merge(rule, ancestor, winner, edit) is CONFLICT) == (expected is CONFLICT)
+@pytest.mark.parametrize(("rule", "example"), [(rule, each) for rule in EXAMPLES for each in EXAMPLES[rule]])
+def test_examples(rule, example):
+    ancestor, edit, winner, expected = example
+    assert merge(rule, ancestor, edit, winner) == expected
+    assert (merge(rule, ancestor, winner, edit) is CONFLICT) == (expected is CONFLICT)
 
 
 def edited(rng, items, side):
@@ -96,6 +137,27 @@ def test_no_line_or_word_is_lost_doubled_or_reordered(rng, separator):
             for side in (one, other):
                 assert [each for each in merged if each in side] == [each for each in side if each in merged]
     assert merges > 150
+
+
+@pytest.mark.parametrize("style", STYLES)
+def test_edits_of_lines_with_hidden_identities_land_where_they_were_meant_or_conflict(rng, style):
+    merges = 0
+    for _ in range(150):
+        author = Author(rng, style)
+        old = author.note()
+        sides = author.edited(old), author.edited(old)
+        texts = [author.text(each) for each in (old, sides[0][0], sides[1][0])]
+        if (text := merge("text", *texts)) is not CONFLICT:
+            assert mistake(old, sides, text) is None, texts
+            merges += 1
+    assert merges > 95
+
+
+def test_a_text_that_only_one_side_has_changed_comes_out_exactly(rng):
+    pieces = ["a", "b c", "1. ", "2) ", "- ", "# ", "[x] ", "  ", "\t", "\n", "\n", "\n\n", "\0", "字"]
+    for _ in range(500):
+        old, new = ("".join([*rng.choices(pieces, k=rng.randint(0, 12)), "z", rng.choice(pieces)]) for _ in range(2))
+        assert merge_text(old, new, old) == merge_text(old, old, new) == new
 
 
 def test_repeated_lines_are_deleted_no_more_and_no_less_than_the_sides_did(rng):

@@ -1,0 +1,136 @@
+"""Merge the content of each line, and check that it ends up under the parent that its author meant."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final, TypeVar
+
+from meshnode.limits import MERGE_STEPS
+from meshnode.merge.differences import Budget, UnmergeableError
+from meshnode.merge.text.order import arrange
+from meshnode.merge.text.outline import TOP, Line, Outline, parents_of, render
+from meshnode.merge.text.pairing import Side
+from meshnode.merge.text.words import check_copies, merge_words
+
+T = TypeVar("T")
+
+_LINE_STEPS: Final = 10
+
+
+def merge_text(ancestor: str, edit: str, winner: str) -> str:
+    """Apply the changes from `ancestor` to `edit` to `winner`. Raises UnmergeableError."""
+    texts, budget = (ancestor, winner, edit), Budget(MERGE_STEPS)
+    budget.spend(_LINE_STEPS * sum(text.count("\n") for text in texts))
+    endings = [_ending(text) for text in texts]
+    old, *new = (Outline(text.replace(ending or "\n", "\n")) for text, ending in zip(texts, endings, strict=True))
+    winning = Side(old, new[0], len(old.lines), budget)
+    edited = Side(old, new[1], len(old.lines) + len(new[0].lines), budget)
+    merged = _Merge(winning, edited, budget).text()
+    if _changed(endings[0], *(each or endings[0] for each in endings[1:])) == "\r\n":
+        return merged.replace("\r\n", "\n").replace("\n", "\r\n")
+    return merged
+
+
+def _ending(text: str) -> str | None:
+    """Return a text's line ending, or None if it has one line. If they are mixed, each CR stays part of its line."""
+    lines = text.count("\n")
+    return None if not lines else "\r\n" if text.count("\r\n") == lines else "\n"
+
+
+def _changed(old: T, winning: T, edited: T) -> T:
+    """Return the version that has changed, or the winner's if both have."""
+    return edited if winning == old else winning
+
+
+def _agreed(old: T, winning: T, edited: T) -> T:
+    if old != winning != edited != old:
+        raise UnmergeableError("both changed the same line")
+    return _changed(old, winning, edited)
+
+
+class _Merge:
+    def __init__(self, winner: Side, edit: Side, budget: Budget) -> None:
+        self._old, self._sides, self._budget = winner.old, (winner, edit), budget
+        self._both_ways = (winner, edit), (edit, winner)
+
+    def text(self) -> str:
+        self._check_deletes()
+        ids, twins = arrange(*self._sides)
+        lines = [self._line(each) for each in ids]
+        parents = parents_of(lines)
+        self._check_parents(ids, [TOP if at == TOP else ids[at] for at in parents], twins)
+        outlines = (self._old, *(each.new for each in self._sides))
+        check_copies(*([line.text for line in each] for each in (*(each.lines for each in outlines), lines)))
+        if not ids:
+            return ""
+        gaps = [_changed(*("".join(each.gaps[:1]) for each in outlines)), *map(self._gap, ids, ids[1:], lines[1:])]
+        body = "\n".join(gap + line for gap, line in zip(gaps, render(lines, parents), strict=True))
+        return body + _changed(*(each.tail if each.lines else self._old.tail for each in outlines))
+
+    def _check_deletes(self) -> None:
+        """Refuse to delete a line that the other side has changed or moved, or may have."""
+        for side, other in self._both_ways:
+            texts = {line.text for line in other.new.lines}
+            for line_id in (each for each in range(len(self._old.lines)) if each not in side.index):
+                if line_id in other.index:
+                    is_clear = not (other.has_changed(line_id) or line_id in other.moved)
+                    is_clear = is_clear and not other.is_doubtful(line_id)
+                else:
+                    is_clear = not side.is_doubtful(line_id) and texts.issuperset(side.successors(line_id))
+                if not is_clear:
+                    raise UnmergeableError("one deleted a line that the other changed or moved")
+
+    def _line(self, line_id: int) -> Line:
+        versions = [side.new.lines[side.index[line_id]] for side in self._sides if line_id in side.index]
+        if line_id >= len(self._old.lines):
+            return versions[0]
+        old, (winning, edited) = self._old.lines[line_id], versions
+        if winning == edited:
+            return winning
+        for side, other in self._both_ways:
+            if (other.has_changed(line_id) or other.may_have_moved(line_id)) and not side.is_certain(line_id):
+                raise UnmergeableError("one changed or moved a line that the other may have replaced")
+        if len({old.text, winning.text, edited.text}) == 3:
+            text = merge_words(old.text, edited.text, winning.text, self._budget)
+        else:
+            text = _changed(old.text, winning.text, edited.text)
+        return Line(
+            _agreed(old.indent, winning.indent, edited.indent),
+            _agreed(old.marker, winning.marker, edited.marker),
+            _agreed(old.box, winning.box, edited.box),
+            text,
+        )
+
+    def _check_parents(self, ids: Sequence[int], parents: Sequence[int], twins: dict[int, int]) -> None:
+        """Refuse a result in which a line is not under the parent that a side has given it, or else its former one."""
+        found = dict(zip(ids, parents, strict=True))
+        former = self._old.parents
+        for side, other in self._both_ways:
+            for line_id in side.ids:
+                meant, actual = side.parent(line_id), found.get(twins.get(line_id, line_id))
+                is_chosen = line_id >= len(former) or meant != former[line_id]
+                if actual is None or not (is_chosen or other.parent(line_id) == meant):
+                    continue  # the other side has deleted the line, or chosen its parent
+                if twins.get(meant, meant) == actual:
+                    is_right = not (is_chosen and TOP < meant < len(former)) or other.is_same_parent(meant)
+                else:
+                    is_right = other.has_replaced_parent(meant, actual)
+                if not is_right:
+                    raise UnmergeableError("a line would have ended up under another heading or item")
+
+    def _gap(self, above: int, below: int, line: Line) -> str:
+        """Return the gap between two lines: that of a side in which they are neighbors, or else one of their own."""
+        known = [
+            side.new.gaps[at] for side in self._sides if (at := side.index.get(below)) and side.ids[at - 1] == above
+        ]
+        if len(known) == 2 and below == above + 1:
+            return _changed(self._old.gaps[below], *known)
+        choose = max if line.depth < 0 else min  # a heading keeps its distance
+        return known[0] if known else choose(self._gaps_beside(above, below), key=len, default="")
+
+    def _gaps_beside(self, above: int, below: int) -> Iterator[str]:
+        """Yield the gap after one line and the gap before the other, unless the line is at an end of the text."""
+        for line_id, step in (above, 1), (below, 0):
+            places = [(each.new.gaps, each.index[line_id] + step) for each in self._sides if line_id in each.index]
+            if gaps := [each[at] for each, at in places if 0 < at < len(each)]:
+                yield max(gaps, key=len)

@@ -1,0 +1,91 @@
+"""Split a text into lines with their markers and parents, and put it together again."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import msgspec
+
+TOP: Final = -1  # the parent of a line that is under no other, and the id of the text's start
+
+_LINE: Final = re.compile(r"(\s*)((?:[-*+•]|\d{1,4}[.)]|#{1,6})(?:\s+|$))?(\[[ xX]\](?:\s+|$))?(.*)", re.DOTALL)
+_NUMBER: Final = re.compile(r"^(?:\d+|\0)")
+_ORDINAL: Final = "\0"  # stands for a number that only counts the items of its list
+
+
+class Line(msgspec.Struct, frozen=True, gc=False):
+    """A line that is not blank."""
+
+    indent: str
+    marker: str  # a bullet, a number or a heading's signs, with the space after it
+    box: str  # a checkbox
+    text: str
+
+    @property
+    def is_item(self) -> bool:
+        return bool(self.box or self.marker) and not self.marker.startswith("#")
+
+    @property
+    def depth(self) -> int:
+        """Headings are above all other lines, and a plain line is above the items that follow it."""
+        if self.marker.startswith("#") and not self.indent:
+            return self.marker.count("#") - 7
+        return 2 * len(self.indent.expandtabs(4)) + self.is_item
+
+    def with_number(self, number: str) -> Line:
+        return Line(self.indent, _NUMBER.sub(number, self.marker), self.box, self.text)
+
+    def says_the_same(self, other: Line) -> bool:
+        """Return whether two lines differ at most in their numbers, which an editor changes by itself."""
+        return self == other or self.with_number("0") == other.with_number("0")
+
+
+class Outline:
+    def __init__(self, text: str) -> None:
+        self.lines: list[Line] = []
+        self.gaps: list[str] = []  # before each line
+        blank = list[str]()
+        for each in text.split("\n"):
+            if each.strip() and (parts := _LINE.match(each)):
+                self.lines.append(Line(*parts.groups("")))
+                self.gaps.append("".join(f"{line}\n" for line in blank) if blank else "")
+                blank.clear()
+            else:
+                blank.append(each)
+        self.tail = "".join(f"\n{line}" for line in blank) if self.lines else ""
+        self.parents = parents_of(self.lines)
+        for at, ordinal in _ordinals(self.lines, self.parents):
+            if self.lines[at] == self.lines[at].with_number(ordinal):
+                self.lines[at] = self.lines[at].with_number(_ORDINAL)
+
+
+def parents_of(lines: Sequence[Line]) -> list[int]:
+    """Return the index of each line's parent."""
+    parents, above = [], list[tuple[int, int]]()
+    for at, line in enumerate(lines):
+        depth = line.depth
+        while above and above[-1][1] >= depth:
+            above.pop()
+        parents.append(above[-1][0] if above else TOP)
+        above.append((at, depth))
+    return parents
+
+
+def render(lines: Sequence[Line], parents: Sequence[int]) -> list[str]:
+    """Return the text of each line, with the lists numbered afresh."""
+    texts = [each.indent + each.marker + each.box + each.text for each in lines]
+    for at, ordinal in _ordinals(lines, parents):
+        if lines[at].marker.startswith(_ORDINAL):
+            texts[at] = texts[at].replace(_ORDINAL, ordinal, 1)
+    return texts
+
+
+def _ordinals(lines: Sequence[Line], parents: Sequence[int]) -> Iterator[tuple[int, str]]:
+    """Yield the index of each numbered line, and its place in its list."""
+    counts = dict[int, int]()
+    for at, (line, parent) in enumerate(zip(lines, parents, strict=True)):
+        counts[parent] = counts.get(parent, 0) + 1 if line.marker and _NUMBER.match(line.marker) else 0
+        if counts[parent]:
+            yield at, str(counts[parent])
