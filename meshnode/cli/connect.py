@@ -16,9 +16,8 @@ from meshnode.cli.output import print_warnings
 from meshnode.cli.passphrase import passphrase_from_options
 from meshnode.control.address import control_address
 from meshnode.errors import BusyError, MeshError, UsageError
-from meshnode.home.app_home import app_home
+from meshnode.home.app_home import app_home, default_home
 from meshnode.home.config import Config
-from meshnode.home.default_path import default_home
 from meshnode.home.directory import Home
 from meshnode.home.lock import acquire_lock, acquire_lock_or, unreachable_node, unreachable_text
 

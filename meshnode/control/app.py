@@ -5,18 +5,21 @@ from __future__ import annotations
 import asyncio
 import hmac
 import logging
+import os
 from collections.abc import Callable, Mapping
 from functools import partial
 from importlib.resources import files
 from typing import Any, Final
 
+import msgspec
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from meshnode.api.interface import Operations
+from meshnode.api.interface import LEAVE_S, ROWS_PER_IMPORT, ROWS_PER_PAGE, Operations
+from meshnode.api.views.events import EVENTS_PER_PAGE
 from meshnode.api.views.metrics import CONTENT_TYPE, exposition
-from meshnode.control.dispatch import dispatch
+from meshnode.control import requests, routes
 from meshnode.control.error_mapping import RefusedError
 from meshnode.control.request_parser import BodyBudget
 from meshnode.control.requests import API
@@ -116,3 +119,47 @@ def _check_method(request: Request, *methods: str) -> None:
     if request.method not in methods:
         wrong = UsageError(f"{request.method} is not allowed here: use {' or '.join(methods)}")
         raise RefusedError(405, wrong, {"Allow": ", ".join(methods)})
+
+
+def dispatch(route: Route, node: Operations, request: requests.Arguments) -> Any:
+    """Start an operation, and return its awaitable or async iterator."""
+    arguments = msgspec.structs.asdict(request)
+    _apply_limits(route, arguments)
+    match route.name:
+        case "ping":
+            return _pong()
+        case "open-dashboard":  # a server that has a dashboard overrides this route
+            raise NotFoundError("this node does not serve a dashboard: start it with `meshnode up`")
+        case "stop":  # and so does the server of `meshnode up`
+            raise UsageError("this node runs inside an application: quit that application to stop it")
+        case "verify":
+            # A progress callback cannot reach another process, so its calls become lines of a stream.
+            return routes.lines(node, arguments)
+    return getattr(node, route.operation.name)(**arguments)
+
+
+def _apply_limits(route: Route, arguments: dict[str, Any]) -> None:
+    """Clamp a request's waiting time and page size in place. Raises UsageError for what cannot be clamped."""
+    match route.name:
+        case "wait" | "invited" | "nearby":
+            arguments["timeout_s"] = min(arguments["timeout_s"], requests.WAIT_SLICE_S)
+        case "discover":
+            arguments["seconds"] = min(max(0.0, arguments["seconds"]), requests.WAIT_SLICE_S)
+        case "leave":
+            arguments["timeout_s"] = min(arguments["timeout_s"], LEAVE_S)
+        case "rows":
+            arguments["limit"] = max(1, min(arguments["limit"], ROWS_PER_PAGE))
+        case "events":
+            arguments["limit"] = max(1, min(arguments["limit"], EVENTS_PER_PAGE))
+        case "import-rows" if len(arguments["rows"]) > ROWS_PER_IMPORT:
+            raise UsageError(f"one call can import at most {ROWS_PER_IMPORT} rows")
+        case _ if _is_relative(arguments.get("file")):
+            raise UsageError("`file` must be an absolute path, because the node has its own working directory")
+
+
+def _is_relative(path: str | None) -> bool:
+    return path is not None and not os.path.isabs(path)
+
+
+async def _pong() -> requests.Pong:
+    return requests.Pong()

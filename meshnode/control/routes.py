@@ -5,15 +5,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import asyncio
+from collections.abc import AsyncIterator, Mapping
 from functools import cached_property
 from typing import Any, Final, get_args, get_type_hints
 
+import msgspec
+
 from meshnode.api.interface import OPERATIONS, Operations
 from meshnode.api.operation import Operation, declared_in, operation
-from meshnode.control import requests, verify_stream
+from meshnode.api.views.reconcile import VerifyProgress, VerifyReport
+from meshnode.control import requests
 from meshnode.control.dashboard_view import DashboardView
 from meshnode.errors import NotFoundError
+from meshnode.util.tasks import cancel_and_wait
 
 
 class ControlOperations(Operations):
@@ -51,7 +56,7 @@ class Route:
     def gives(self) -> Any:
         """The type of the response body, or of each line of a stream."""
         if self.name == "verify":  # its progress callback and its report become lines of one stream
-            return verify_stream.VerifyLine
+            return VerifyLine
         result = get_type_hints(self.operation.declaration)["return"]
         return get_args(result)[0] if self.streams else result
 
@@ -68,3 +73,34 @@ VERIFY: Final = _BY_NAME["verify"]
 
 def route_of(operation: Operation) -> Route:
     return _BY_NAME[operation.name]
+
+
+class VerifyLine(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A progress update or, in the last line, the report."""
+
+    progress: VerifyProgress | None = None
+    report: VerifyReport | None = None
+
+
+async def lines(operations: Operations, arguments: dict[str, Any]) -> AsyncIterator[VerifyLine]:
+    """Yield progress and then the report. Closing the generator cancels the comparison."""
+    updates: asyncio.Queue[VerifyProgress] = asyncio.Queue(1)
+
+    def tell(progress: VerifyProgress) -> None:
+        if updates.full():
+            updates.get_nowait()  # a slow client gets only the latest update
+        updates.put_nowait(progress)
+
+    work = asyncio.ensure_future(operations.verify(**arguments, tell=tell))
+    next_update: asyncio.Future[VerifyProgress] | None = None
+    try:
+        while not work.done():
+            next_update = asyncio.ensure_future(updates.get())
+            await asyncio.wait({work, next_update}, return_when=asyncio.FIRST_COMPLETED)
+            if next_update.done():
+                yield VerifyLine(progress=next_update.result())
+            else:
+                next_update.cancel()
+        yield VerifyLine(report=work.result())
+    finally:
+        await cancel_and_wait(work, next_update)

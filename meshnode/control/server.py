@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 import os
 import secrets
 import socket
@@ -13,24 +14,37 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from types import TracebackType
+from typing import TYPE_CHECKING
+
+from starlette.applications import Starlette
+from starlette.middleware import Middleware
+from starlette.middleware.trustedhost import TrustedHostMiddleware
+from starlette.requests import Request
+from starlette.responses import PlainTextResponse, Response
+from starlette.routing import Route
 
 from meshnode.api.interface import Operations
+from meshnode.api.views.metrics import CONTENT_TYPE, exposition
 from meshnode.control.address import control_address, unix_socket_usable
 from meshnode.control.app import Handler, control_app
-from meshnode.control.dashboard_port import DashboardPort
-from meshnode.control.dashboard_view import login_page_path
+from meshnode.control.dashboard_view import DashboardView, login_page_path
 from meshnode.control.http_client import Exchange
 from meshnode.control.http_server import BACKLOG, loopback_listener, serve_http
-from meshnode.control.metrics_port import metrics_port
 from meshnode.control.requests import Pong
 from meshnode.control.routes import OPEN_DASHBOARD, PING, STOP
 from meshnode.errors import BusyError, ConfigError, MeshError
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
-from meshnode.util.file_replace import replace_file
+from meshnode.util.disk_sync import replace_file
+from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.private_files import write_private
 
+if TYPE_CHECKING:
+    from meshnode.control.web.dashboard import Dashboard
+
 ANSWER_S = 2.0  # timeout for probing an existing server
+LOG = logging.getLogger("meshnode.metrics")
+HOSTS = ("127.0.0.1", "localhost")
 
 
 @asynccontextmanager
@@ -141,3 +155,93 @@ def _unix_listener(path: Path) -> socket.socket:
         raise ConfigError(f"cannot create the control socket {path}: {error}") from error
     listener.setblocking(False)
     return listener
+
+
+def metrics_app(operations: Operations) -> Starlette:
+    """Build an application that serves only `GET /metrics`.
+
+    Metrics contain no secrets, so any local program may read them without a token. The `Host` check keeps web pages
+    from reading them through DNS rebinding.
+    """
+
+    async def scrape(_request: Request) -> Response:
+        try:
+            return Response(exposition(await operations.metrics()), media_type=CONTENT_TYPE)
+        except MeshError as error:
+            return PlainTextResponse(f"{error}\n", 503)
+
+    guard = Middleware(TrustedHostMiddleware, allowed_hosts=list(HOSTS), www_redirect=False)
+    return Starlette(routes=[Route("/metrics", scrape, methods=["GET"])], middleware=[guard])
+
+
+@asynccontextmanager
+async def metrics_port(operations: Operations, port: int) -> AsyncIterator[None]:
+    """Serve metrics inside the context, unless `port` is 0.
+
+    A port that is in use is only logged, because it must not keep the node from syncing.
+    """
+    try:
+        listener = loopback_listener(port, "metrics_port") if port else None
+    except ConfigError as error:
+        log_event(LOG, logging.WARNING, LogEvent.PORT_REFUSED, port=port, reason=str(error))
+        listener = None
+    if listener is None:
+        yield
+        return
+    async with serve_http(metrics_app(operations), listener, asyncio.Event()):
+        yield
+
+
+class DashboardPort:
+    """Serves the dashboard from the first `open` until `close`.
+
+    If `port` is 0, the port recorded in `last` is reused when free, so that open pages find a restarted node. `page` is
+    the login file written by the CLI, which is deleted when its ticket expires.
+    """
+
+    def __init__(self, operations: Operations, port: int, page: Path, last: Path) -> None:
+        self._operations = operations
+        self._port = port
+        self._login_file = page
+        self._port_file = last
+        self._opening = asyncio.Lock()
+        self._entered = AsyncExitStack()
+        self._dashboard: Dashboard | None = None
+        self._expiry_timer: asyncio.TimerHandle | None = None
+
+    async def open(self) -> DashboardView:
+        """Return a single-use login URL. Raises ConfigError if the port is unavailable."""
+        async with self._opening:
+            if self._dashboard is None:
+                from meshnode.control.web.dashboard import serve_dashboard
+
+                served = serve_dashboard(self._operations, self._port, last=_read_port(self._port_file))
+                self._dashboard = await self._entered.enter_async_context(served)
+                with suppress(ConfigError):  # the dashboard must open even if the disk is full
+                    write_private(self._port_file, f"{self._dashboard.port}\n".encode())
+        # The login file is deleted (`clear`) only when the newest ticket expires.
+        if self._expiry_timer is not None:
+            self._expiry_timer.cancel()
+        view, lifetime_s = self._dashboard.grant_access()
+        self._expiry_timer = asyncio.get_running_loop().call_later(lifetime_s, self.clear)
+        return view
+
+    async def close(self) -> None:
+        if self._expiry_timer is not None:
+            self._expiry_timer.cancel()
+        self.clear()
+        await self._entered.aclose()
+
+    def clear(self) -> None:
+        """Delete the login file, including one left by a killed node."""
+        with suppress(OSError):
+            self._login_file.unlink(missing_ok=True)
+
+
+def _read_port(path: Path) -> int:
+    """Return the recorded port, or 0 if it is missing or invalid."""
+    try:
+        port = int(path.read_text(encoding="ascii"))
+    except (OSError, ValueError):
+        return 0
+    return port if 0 < port < 1 << 16 else 0

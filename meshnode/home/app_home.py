@@ -1,19 +1,34 @@
-"""The separate home of each application. Shell completion uses this module, so it must import quickly."""
+"""The default home, and the separate home of each application. Shell completion needs this to import quickly."""
 
 from __future__ import annotations
 
+import os
 import re
 from pathlib import Path
 from typing import Final
 
 from meshnode.errors import UsageError
-from meshnode.home.default_path import platform_home
 
+HOME_VARIABLE = "MESHNODE_HOME"
+DATABASE = "meshnode.db"
 # Lower case only, because some file systems would give "Diary" and "diary" the same folder.
 _NAME: Final = re.compile(r"[a-z0-9]([a-z0-9._-]{0,62}[a-z0-9])?")
 _WINDOWS_DEVICE: Final = re.compile(r"(con|prn|aux|nul|com\d|lpt\d)(\..*)?")
 # Beside the default home, so that restoring or deleting that home does not affect applications.
 _FOLDER: Final = "meshnode-apps"
+
+
+def default_home() -> Path:
+    """Return `MESHNODE_HOME` if it is set, otherwise meshnode's folder in the user's data directory."""
+    configured = os.environ.get(HOME_VARIABLE)
+    return Path(configured).expanduser().absolute() if configured else platform_home()
+
+
+def platform_home() -> Path:
+    """Return the platform's default home, ignoring `MESHNODE_HOME`."""
+    import platformdirs  # imported late to keep startup fast
+
+    return platformdirs.user_data_path("meshnode", appauthor=False)
 
 
 def app_home(app: str) -> Path:

@@ -15,7 +15,7 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, BinaryIO
 
 from meshnode.errors import DamagedError, StoreError, UsageError, unreadable_file
-from meshnode.home.default_path import default_home
+from meshnode.home.app_home import default_home
 from meshnode.home.directory import Home
 from meshnode.home.sqlcipher import sqlcipher
 from meshnode.model.collations import Collation, define_collations

@@ -14,11 +14,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from meshnode.errors import ConfigError, IdentityError, NotFoundError, UsageError, reason_of
-from meshnode.home.app_home import is_app_home
+from meshnode.home.app_home import DATABASE, is_app_home
 from meshnode.home.config import Config
 from meshnode.home.config_file import change_settings, load_config
 from meshnode.home.config_toml import config_text
-from meshnode.home.default_path import DATABASE
 from meshnode.home.key_file import is_protected, keyring_entry_name, read_key, write_key
 from meshnode.home.lock import TOKEN_FILE
 from meshnode.home.passphrase import Passphrase

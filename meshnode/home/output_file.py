@@ -9,9 +9,8 @@ from pathlib import Path
 from meshnode.errors import UsageError, reason_of
 from meshnode.home.database_file import adopted_paths
 from meshnode.home.directory import Home
-from meshnode.util.disk_sync import sync_to_disk
+from meshnode.util.disk_sync import replace_file, sync_to_disk
 from meshnode.util.file_guard import SUFFIXES, is_open_database
-from meshnode.util.file_replace import replace_file
 from meshnode.util.private_files import sync_folder
 from meshnode.util.temp_files import TempFile
 

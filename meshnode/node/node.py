@@ -32,9 +32,8 @@ from meshnode.features.retention.maintenance import follow_purges, follow_reques
 from meshnode.features.settings.service import store_policy
 from meshnode.features.status.overview import SOFTWARE
 from meshnode.home import location
-from meshnode.home.app_home import app_home
+from meshnode.home.app_home import app_home, default_home
 from meshnode.home.config import Config, require_enabled
-from meshnode.home.default_path import default_home
 from meshnode.home.directory import Home
 from meshnode.home.lock import EMBEDDED, LOCK_WAIT_S, HomeLock, acquire_lock, holder_of
 from meshnode.home.move_marker import check_not_moved

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from meshnode.features.joining.service import JoinService
     from meshnode.features.members.queries import MemberQueries
     from meshnode.features.members.service import MemberService
-    from meshnode.features.mismatches.service import TableDetailService
+    from meshnode.features.mismatches.report import TableDetailService
     from meshnode.features.pairing.service import PairingService
     from meshnode.features.reconcile.service import ReconcileService
     from meshnode.features.replication.service import ReplicationService
@@ -50,15 +50,14 @@ if TYPE_CHECKING:
     from meshnode.features.table_files.import_service import ImportService
     from meshnode.features.tables.queries import TableQueries
     from meshnode.features.tables.service import TableService
-    from meshnode.features.whole_files.routing import FileRouter
-    from meshnode.features.whole_files.service import WholeFileService
+    from meshnode.features.whole_files.service import FileRouter, WholeFileService
 
 OCCASIONAL: Final = {
     "adoption": "meshnode.features.adoption.service",
     "bundles": "meshnode.features.bundles.service",
     "conflicts": "meshnode.features.conflicts.service",
     "doctor": "meshnode.features.doctor.service",
-    "files": "meshnode.features.whole_files.routing",
+    "files": "meshnode.features.whole_files.service",
     "history_queries": "meshnode.features.history.queries",
     "integrity": "meshnode.features.integrity.service",
     "joining": "meshnode.features.joining.service",
@@ -182,7 +181,7 @@ class Services:
 
     @cached_property
     def table_details(self) -> TableDetailService:
-        from meshnode.features.mismatches.service import TableDetailService
+        from meshnode.features.mismatches.report import TableDetailService
 
         return TableDetailService(self.mesh)
 
@@ -201,7 +200,7 @@ class Services:
 
     @cached_property
     def files(self) -> FileRouter:
-        from meshnode.features.whole_files.routing import FileRouter
+        from meshnode.features.whole_files.service import FileRouter
 
         return FileRouter(self._runtime, self.adoption, self.whole_files)
 

@@ -14,9 +14,9 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.members.authority import issue_initial_records
 from meshnode.engine.members.membership import add_records
 from meshnode.errors import PairingError, UsageError
+from meshnode.home.app_home import DATABASE
 from meshnode.home.config import Config
 from meshnode.home.database_file import DatabaseFile, create_private, database_of, encrypted_file, is_encrypted
-from meshnode.home.default_path import DATABASE
 from meshnode.home.directory import INCARNATION_BYTES, Home, choose_port
 from meshnode.limits import LABEL_BYTES
 from meshnode.model.site import SiteKey, mesh_tag, short_text, site_text

@@ -21,8 +21,7 @@ from meshnode.engine.members.membership import load_membership
 from meshnode.engine.schema import merge_rules, registry, schema_changes
 from meshnode.engine.schema.alter import declare_renames
 from meshnode.engine.schema.claiming import claim
-from meshnode.engine.schema.existing_rows import adopt_rows
-from meshnode.engine.schema.registry import TableSpec
+from meshnode.engine.schema.registry import TableSpec, adopt_rows
 from meshnode.errors import REPAIR_ADVICE, StoreError
 from meshnode.model.event import Event, KeyValue
 from meshnode.model.hlc import Hlc

@@ -8,9 +8,10 @@ import secrets
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
-from contextlib import closing, suppress
-from typing import TYPE_CHECKING, TypeVar
+from contextlib import closing, contextmanager, suppress
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
+import msgspec
 from msgspec.structs import replace
 
 from meshnode.engine.core.environment import Environment
@@ -21,15 +22,14 @@ from meshnode.limits import JOIN_S
 from meshnode.model.site import SiteKey, short_text
 from meshnode.runtime.meter import Meter
 from meshnode.runtime.notice_log import NoticeLog
-from meshnode.runtime.read_ahead import ReadAhead
 from meshnode.runtime.reader_pool import Loan, ReaderPool
 from meshnode.store.log.notices import StoredNotice
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.database import Database, Tx
 from meshnode.store.sqlite.migrations import check_readable
 from meshnode.store.sqlite.reader import Reader
 from meshnode.store.sqlite.writer import OWN, Job, Writer, writer_executor
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier
 
 if TYPE_CHECKING:
     from meshnode.engine.core.context import Context
@@ -43,6 +43,8 @@ REVIEW_S = 60  # how often waiting rows are reviewed while nothing arrives, to s
 CLOSED_MESSAGE = "this node is closed; open it again to use it"
 
 logger = logging.getLogger("meshnode.storage")
+FEW_CHANGES: Final = 8  # larger commits are skipped, so that readers do not slow a busy writer
+FEW_READERS: Final = 4  # queries run per commit, for the same reason
 
 
 def wall_ms() -> int:
@@ -380,3 +382,38 @@ def _submitted(submit: Callable[[], Future[T]]) -> Future[T]:
         return submit()
     except RuntimeError as error:  # the executor was shut down
         raise ClosedError(CLOSED_MESSAGE) from error
+
+
+class WaitingQuery(msgspec.Struct, Generic[T], eq=False):
+    query: Callable[[Tx], T]
+    found: T | None = None
+
+
+class ReadAhead:
+    """Queries registered by the event loop and run by the writer thread.
+
+    This saves a live write the round trip through the event loop and the reader thread. It is only an optimization: a
+    subscriber that finds no result runs the query itself, and sees any error then.
+    """
+
+    def __init__(self) -> None:
+        self._waiting: tuple[WaitingQuery[Any], ...] = ()  # replaced, never mutated, so no lock is needed
+
+    @contextmanager
+    def register(self, query: Callable[[Tx], T]) -> Iterator[WaitingQuery[T]]:
+        """Register a query that the writer may run once while the block is active."""
+        waiting = WaitingQuery(query)
+        self._waiting += (waiting,)
+        try:
+            yield waiting
+        finally:
+            self._waiting = tuple(each for each in self._waiting if each is not waiting)
+
+    def serve(self, database: Database, changes: int) -> None:
+        """Run waiting queries after a commit of `changes` changes. Never raises, because the write succeeded."""
+        if not 0 < changes <= FEW_CHANGES:  # reading a large commit would hold up the writer
+            return
+        for waiting in self._waiting[:FEW_READERS]:
+            if waiting.found is None:  # otherwise its subscriber has yet to take an earlier result
+                with suppress(Exception), database.snapshot() as tx:
+                    waiting.found = waiting.query(tx)

@@ -1,4 +1,4 @@
-"""Limit the frames in flight to about `WINDOW_MS` of the peer's work (profile §8.11). Pure.
+"""Pace the sender: limit the frames in flight, and delay offers of relayed events (profile §8.11, §14). Pure.
 
 A live event queues behind everything in flight. The protocol limits only the number of frames, so this module also
 limits their processing time, estimated from the rate of acks.
@@ -10,7 +10,9 @@ a fixed factor. Otherwise it moves towards what the peer processes in `WINDOW_MS
 
 from __future__ import annotations
 
-from meshnode.limits import BATCH_EVENTS, COMMIT_EVENTS, WINDOW_FRAMES, WINDOW_MS
+from typing import Final
+
+from meshnode.limits import BATCH_EVENTS, COMMIT_EVENTS, OFFER_WAIT_MS, WINDOW_FRAMES, WINDOW_MS
 
 FIRST_EVENTS = 128  # events per frame before the peer's rate is known
 LEAST_EVENTS = 128  # events per frame; a frame's overhead costs the sender about as much as this many
@@ -19,6 +21,8 @@ LEAST_FRAMES = 2  # even for the slowest peer, for the same reason
 SAMPLE_MS = 100  # shorter samples measure ack jitter, not the peer's rate
 _GAIN = 0.5  # weight of a new sample
 _GROWTH = 1.25  # growth factor for a window that ran empty
+EVERYTHING: Final = 2**63 - 1
+_SECOND_SIDE_FACTOR: Final = 4  # one side waits this much longer, so that the other side's offer arrives first
 
 
 class SendWindow:
@@ -109,3 +113,53 @@ class SendWindow:
         else:
             window += (rate * (WINDOW_MS + min_rtt_ms) - window) * _GAIN
         self._window = min(int(window), BATCH_EVENTS * WINDOW_FRAMES)
+
+
+class OfferDelay:
+    """Batches offers: events from the first half of a delay are due at its end, and the rest in the next round.
+
+    Each event therefore waits between 0.5 and 1.5 delays, which gives its author time to deliver it directly.
+    """
+
+    def __init__(self, *, first: bool) -> None:
+        self.due_to = 0  # events up to this log position are offered without further delay
+        self._wait_ms = OFFER_WAIT_MS if first else _SECOND_SIDE_FACTOR * OFFER_WAIT_MS
+        self._ends_at: int | None = None  # when the current delay ends
+        self._next_due_to = 0  # the log position that becomes due then
+        self._hurry = False
+
+    @property
+    def next_timer(self) -> int | None:
+        """The end of the current delay, if any."""
+        return self._ends_at
+
+    def hurry(self) -> None:
+        """Make every event due now."""
+        self._hurry = True
+        self.due_to = EVERYTHING
+
+    def log_scanned(self, scanned_to: int, now_ms: int, *, waiting: bool, more: bool) -> None:
+        """Update the delay after the log was scanned up to position `scanned_to`.
+
+        `waiting` says that the scan found events to offer later. `more` says that it ran out of room for frames, so a
+        `hurry` is not finished yet.
+        """
+        if self._hurry and not more:  # a caller asked to skip the delay
+            self._hurry = False
+            self.due_to = scanned_to
+        if not waiting:
+            self._ends_at = None
+            return
+        if self._ends_at is None:
+            self._ends_at = now_ms + self._wait_ms
+            self._next_due_to = scanned_to
+        elif now_ms <= self._ends_at - self._wait_ms // 2:  # these still get at least half of the delay
+            self._next_due_to = scanned_to
+
+    def end_if_due(self, now_ms: int) -> bool:
+        """End the delay if it has elapsed or the wall clock stepped back, and return whether it ended."""
+        if self._ends_at is None or (now_ms < self._ends_at <= now_ms + self._wait_ms):
+            return False
+        self._ends_at = None
+        self.due_to = max(self.due_to, self._next_due_to)
+        return True

@@ -24,7 +24,7 @@ streaming  otherwise        `Answer` each request, then `Advance`   with one of 
 ==========================================================  ========================================================
 input                                                       next phase
 ==========================================================  ========================================================
-a hello from which the stream can resume (`sync.resume`)    resending if frames are unsettled, otherwise streaming
+a hello from which the stream can resume (`sync.handshake`) resending if frames are unsettled, otherwise streaming
 any other hello                                             opening at genesis
 a nak for a settled frame: the peer has lost data           opening at genesis
 a nak for a staged frame                                    resending
@@ -46,9 +46,8 @@ from meshnode.codec.framing import frame
 from meshnode.errors import CloseCode, ProtocolError
 from meshnode.limits import CYCLE_MS, GENESIS_REWIND_MS, LIVE_FRAMES, REQUESTS_PER_PEER, WINDOW_FRAMES
 from meshnode.sync.effects import Advance, Answer, Close, Effect, NewEpoch, Resend, RewindPoint, SendEvents
-from meshnode.sync.offer_delay import OfferDelay
-from meshnode.sync.resume import rewind_wait_ms, same_stream
-from meshnode.sync.send_window import SendWindow
+from meshnode.sync.handshake import rewind_wait_ms, same_stream
+from meshnode.sync.send_window import OfferDelay, SendWindow
 from meshnode.wire.frames import Ack, Inbound, Nak, Open, Request, encode_frame
 from meshnode.wire.stream_state import AdvanceResult, OutboundStream, ReplacedEpoch, Settlement, Staged, StagedFrame
 

@@ -53,6 +53,7 @@ from meshnode.sync.handshake import (
     check_hello_untrusted,
     control_message,
     hello_effects,
+    holds_more,
     own_hello,
     truncate_label,
     without_covering,
@@ -61,7 +62,6 @@ from meshnode.sync.handshake import (
 from meshnode.sync.link_reports import LinkReporter
 from meshnode.sync.receiver import EarlyFrames, Receiver
 from meshnode.sync.restore_detection import RestoreDetector
-from meshnode.sync.resume import holds_more
 from meshnode.sync.sender import Sender
 from meshnode.sync.watermarks import ReceivedWatermarks, SentWatermarks
 from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted

@@ -1,4 +1,4 @@
-"""Detect writes to a SQLite database, with inotify if available and by polling otherwise."""
+"""Detect changes to files: writes to a SQLite database, with inotify if available, and saves of a text file."""
 
 from __future__ import annotations
 
@@ -6,17 +6,22 @@ import asyncio
 import ctypes
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
-from meshnode.limits import CAPTURE_POLL_S, CAPTURE_RETRY_S
+import msgspec
+from blake3 import blake3
+
+from meshnode.limits import CAPTURE_POLL_S, CAPTURE_RETRY_S, CONFIG_BYTES
+from meshnode.util.private_files import open_file
 
 _EVENTS: Final = 0x2 | 0x40 | 0x80 | 0x200  # IN_MODIFY, IN_MOVED_FROM, IN_MOVED_TO and IN_DELETE of <sys/inotify.h>
 _FLAGS: Final = getattr(os, "O_NONBLOCK", 0) | getattr(os, "O_CLOEXEC", 0)  # IN_NONBLOCK, IN_CLOEXEC
 _READ_BYTES: Final = 64 * 1024
 _DEBOUNCE_S: Final = 0.002  # one commit writes the WAL many times, and other files in the folder may be busy
+LOOK_S = 2.0  # polling interval
 
 
 class DatabaseWatch:
@@ -98,3 +103,59 @@ def _inotify(folder: Path) -> int:
         os.close(descriptor)
         return -1
     return descriptor
+
+
+class Fingerprint(msgspec.Struct, frozen=True):
+    """A file's fingerprint. It detects saves in place, by rename, and within one timestamp tick."""
+
+    device: int
+    inode: int
+    size: int
+    digest: bytes
+
+
+class Debouncer:
+    """Reports each version of a file once, after it has stopped changing."""
+
+    __slots__ = ("_previous", "_reported")
+
+    def __init__(self) -> None:
+        self._reported: Fingerprint | str = "never"
+        self._previous: Fingerprint | str = "never"
+
+    def should_report(self, stamp: Fingerprint | str) -> bool:
+        """Record a poll. Return True, once per version, when the file's `stamp` is the same as at the previous poll."""
+        is_stable = stamp == self._previous
+        self._previous = stamp
+        if not is_stable or stamp == self._reported:
+            return False
+        self._reported = stamp
+        return True
+
+    def report_again(self) -> None:
+        """Report the current version again on the next poll."""
+        self._reported = "never"
+
+
+def stamp_of(path: Path) -> Fingerprint | str:
+    """Return the file's fingerprint, or the error text if it cannot be read."""
+    try:
+        with open_file(path) as file:
+            status = os.fstat(file.fileno())
+            return Fingerprint(
+                status.st_dev, status.st_ino, status.st_size, blake3(file.read(CONFIG_BYTES + 1)).digest()
+            )
+    except OSError as error:
+        return str(error)
+
+
+async def watch_file(path: Path, settled: Callable[[], Awaitable[bool]], *, look_s: float = LOOK_S) -> None:
+    """Call `settled` at the start and after every save, until cancelled. Retry if it returns False.
+
+    The file is read in a thread, so a hung disk does not block the event loop.
+    """
+    debouncer = Debouncer()
+    while True:
+        if debouncer.should_report(await asyncio.to_thread(stamp_of, path)) and not await settled():
+            debouncer.report_again()
+        await asyncio.sleep(look_s)

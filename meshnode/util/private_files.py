@@ -12,8 +12,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from meshnode.errors import ConfigError, IdentityError, NotFoundError, reason_of
-from meshnode.util.disk_sync import sync_to_disk
-from meshnode.util.file_replace import replace_file
+from meshnode.util.disk_sync import replace_file, sync_to_disk
 
 _OTHERS = 0o077  # permission bits for group and others
 

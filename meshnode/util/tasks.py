@@ -1,10 +1,11 @@
-"""Background tasks that are kept alive until done, log their errors, and stop with their owner."""
+"""Helpers for asyncio: background tasks that stop with their owner, change notification, and a resettable timer."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
 from typing import Any, TypeVar
 
 from meshnode.errors import MeshError
@@ -72,3 +73,74 @@ async def run_in_thread_shielded(work: Callable[[], T]) -> T:
     except asyncio.CancelledError:
         await asyncio.wait({task})
         raise
+
+
+class ChangeNotifier:
+    """Notifications are not counted. A waiter calls `listen`, checks the state, then waits, so it misses none."""
+
+    def __init__(self) -> None:
+        self._event: asyncio.Event | None = None
+        self._conditions: dict[asyncio.Future[None], Callable[[], bool]] = {}
+
+    def notify(self) -> None:
+        """Wake all listeners, and the callers of `until` whose condition holds."""
+        event, self._event = self._event, None
+        if event is not None:
+            event.set()
+        for waiter, condition in self._conditions.items():
+            if not waiter.done():
+                try:
+                    if condition():
+                        waiter.set_result(None)
+                except Exception as error:
+                    waiter.set_exception(error)
+
+    def listen(self) -> asyncio.Event:
+        """Return an event that the next `notify` sets. Call this before checking the state."""
+        self._event = self._event or asyncio.Event()
+        return self._event
+
+    async def until(self, condition: Callable[[], bool]) -> None:
+        """Wait until a cheap condition holds. `notify` tests it, which costs far less than waking the task."""
+        while not condition():
+            waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            self._conditions[waiter] = condition
+            try:
+                await waiter
+            finally:
+                del self._conditions[waiter]
+
+    @staticmethod
+    async def wait(event: asyncio.Event, seconds: float | None) -> None:
+        """Wait up to `seconds` for an event, such as one from `listen`."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await event.wait()
+
+
+class EarliestTimer:
+    """Calls `action` at the earliest time that was set, or up to `tolerance_s` later.
+
+    A later time does not replace an earlier one, because a needless call is cheaper than rescheduling every time.
+    `action` must therefore check what is due, and set the timer again.
+    """
+
+    def __init__(self, action: Callable[[], None], tolerance_s: float = 0.0) -> None:
+        self._action = action
+        self._tolerance_s = tolerance_s
+        self._handle: asyncio.TimerHandle | None = None
+
+    def set(self, at: float) -> None:
+        """Call the action by this time of the event loop."""
+        if self._handle is None or self._handle.when() > at + self._tolerance_s:
+            self.cancel()
+            self._handle = asyncio.get_running_loop().call_at(at, self._fire)
+
+    def cancel(self) -> None:
+        if self._handle is not None:
+            self._handle.cancel()
+            self._handle = None
+
+    def _fire(self) -> None:
+        self._handle = None
+        self._action()

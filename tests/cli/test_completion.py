@@ -22,8 +22,7 @@ import pytest
 from support.command import TIMEOUT_S, meshnode
 from support.working_copies import listed, sync, with_profile
 
-from meshnode.cli.completion.kinds import ASKED
-from meshnode.cli.completion.scripts import CommandCompletion, entries, script
+from meshnode.cli.completion.scripts import ASKED, CommandCompletion, entries, script
 from meshnode.cli.completion.words import completion_words
 from meshnode.cli.help.command_tree import build_command_tree
 from meshnode.store.tables.completion_names import list_names

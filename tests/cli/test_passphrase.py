@@ -20,7 +20,7 @@ from meshnode.features.identity.key_encryption import protect
 from meshnode.home import key_file
 from meshnode.home.directory import Home as NodeHome
 from meshnode.home.key_file import is_protected, keyring_entry_name
-from meshnode.home.mnemonic import encode_mnemonic
+from meshnode.home.recovery_key import encode_mnemonic
 from meshnode.util.private_files import write_private
 
 SAID, OTHER = "correct horse battery", "\N{LATIN SMALL LETTER U WITH DIAERESIS}ber alles"

@@ -17,7 +17,7 @@ from meshnode.cli.logs import log_to_stderr
 from meshnode.cli.main import main
 from meshnode.cli.output import printable
 from meshnode.errors import IdentityError
-from meshnode.home.mnemonic import decode_mnemonic, encode_mnemonic
+from meshnode.home.recovery_key import decode_mnemonic, encode_mnemonic
 
 INVITE = "meshnode-invite:u5qxmalenvsxg2cqi5vzihe2vylcw3jedmkf2kefazshg2lumviigvq23m4y7wd7rz7nqmy374x4"
 

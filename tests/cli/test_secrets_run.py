@@ -19,8 +19,8 @@ from meshnode import Node
 from meshnode.api.views.metrics import exposition
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
 from meshnode.home.directory import Home
-from meshnode.home.mnemonic import encode_mnemonic
 from meshnode.home.passphrase import Passphrase
+from meshnode.home.recovery_key import encode_mnemonic
 
 SAID = "correct horse battery staple"
 FD = ("--passphrase-fd", "0")

@@ -14,10 +14,9 @@ from xml.etree import ElementTree
 import pytest
 from support.service_parsers import line_of, systemd_words, windows_words
 
-from meshnode.cli.service.description import Service, parse_service, program_command
 from meshnode.cli.service.installer import inspect
 from meshnode.cli.service.launchd import Launchd
-from meshnode.cli.service.manager import ToolResult
+from meshnode.cli.service.manager import Service, ToolResult, parse_service, program_command
 from meshnode.cli.service.systemd import Systemd
 from meshnode.cli.service.windows import Windows
 from meshnode.errors import ConfigError, UsageError

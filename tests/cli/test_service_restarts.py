@@ -8,9 +8,8 @@ import sys
 import pytest
 
 from meshnode.cli.service import installer, supervisor
-from meshnode.cli.service.description import Service, program_command
 from meshnode.cli.service.launchd import Launchd
-from meshnode.cli.service.manager import ToolResult
+from meshnode.cli.service.manager import Service, ToolResult, program_command
 from meshnode.cli.service.windows import Windows
 from meshnode.errors import MeshError
 

@@ -8,7 +8,7 @@ import pytest
 from support.terminal import at_terminal
 
 from meshnode.home.directory import Home as NodeHome
-from meshnode.home.mnemonic import decode_mnemonic
+from meshnode.home.recovery_key import decode_mnemonic
 
 pytestmark = pytest.mark.slow
 

@@ -14,10 +14,10 @@ from starlette.types import ASGIApp, Message
 from support.api import Answer, Api, ResponseValidator
 from support.memory_node import MemoryNode
 
-from meshnode.control import connection, http_server, request_parser
+from meshnode.control import http_server, request_parser
 from meshnode.control.app import control_app, document_bytes
-from meshnode.control.connection import LimitedConnection
 from meshnode.control.error_mapping import RefusedError
+from meshnode.control.http_server import LimitedConnection
 from meshnode.control.requests import BODY_BYTES
 from meshnode.control.responses import error_response
 from meshnode.control.routes import ROUTES
@@ -179,7 +179,7 @@ async def test_missing_body_times_out(api: Api, monkeypatch: pytest.MonkeyPatch)
 
 
 async def test_missing_headers_time_out(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection, "HEAD_S", 0.01)
+    monkeypatch.setattr(http_server, "HEAD_S", 0.01)
     for sent in (b"", b"G", b"GET /v1/status HTTP/1.1\r\nHost: x\r\n"):
         assert said(await api.send(sent)) == (408, "UsageError")
 
@@ -192,7 +192,7 @@ async def test_non_http_input_is_refused(api: Api) -> None:
 
 
 async def test_connection_count_is_limited(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection, "CONNECTIONS", 2)
+    monkeypatch.setattr(http_server, "CONNECTIONS", 2)
     lost = asyncio.Semaphore(0)
     losing = LimitedConnection.connection_lost
 
@@ -214,8 +214,8 @@ async def test_connection_count_is_limited(api: Api, monkeypatch: pytest.MonkeyP
 
 
 async def test_stalled_client_is_evicted(api: Api, node: MemoryNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection, "CONNECTIONS", 1)
-    monkeypatch.setattr(connection, "STALLED_S", 0.0)
+    monkeypatch.setattr(http_server, "CONNECTIONS", 1)
+    monkeypatch.setattr(http_server, "STALLED_S", 0.0)
     stalled = asyncio.Event()
     pause = LimitedConnection.pause_writing
 

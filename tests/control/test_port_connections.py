@@ -9,8 +9,8 @@ import pytest
 from support.memory_node import MemoryNode
 from support.ports import free_port
 
-from meshnode.control import connection
-from meshnode.control.metrics_port import metrics_port
+from meshnode.control import http_server
+from meshnode.control.server import metrics_port
 
 HEAD = b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n"
 
@@ -23,8 +23,8 @@ async def test_idle_connections_are_evicted_and_time_out() -> None:
     """Otherwise any local user could exhaust the descriptors needed for control, settings and peers."""
     port, most = free_port(), 8
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(connection, "CONNECTIONS", most)
-        patch.setattr(connection, "HEAD_S", 0.3)
+        patch.setattr(http_server, "CONNECTIONS", most)
+        patch.setattr(http_server, "HEAD_S", 0.3)
         async with metrics_port(MemoryNode(), port):
             before = open_files()
             slow = [await asyncio.open_connection("127.0.0.1", port) for _ in range(4 * most)]

@@ -13,10 +13,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshnode.errors import BusyError, ConfigError, IdentityError, NotFoundError, UsageError
+from meshnode.home.app_home import default_home
 from meshnode.home.config import Config, with_overrides
 from meshnode.home.config_file import load_config
 from meshnode.home.config_toml import config_text, parse_config
-from meshnode.home.default_path import default_home
 from meshnode.home.directory import Home
 from meshnode.home.lock import acquire_lock_or, holder_of, try_lock
 

@@ -11,7 +11,7 @@ from meshnode.errors import ConfigError, IdentityError, StoreError, UsageError
 from meshnode.features.bundles.bundle_file import BundleReader
 from meshnode.home.config_file import load_config
 from meshnode.home.database_file import is_encrypted
-from meshnode.util.file_poll import stamp_of
+from meshnode.util.file_watch import stamp_of
 from meshnode.util.private_files import open_file, read_private
 
 

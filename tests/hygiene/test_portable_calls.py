@@ -12,8 +12,8 @@ PACKAGE = Path(__file__).parents[2] / "meshnode"
     ("call", "modules"),
     [
         (r"os\.(fsync|fdatasync)\b", {"util/disk_sync.py"}),
-        (r"os\.(replace|rename)\b|\.(replace|rename)\([\w.]+\)", {"util/file_replace.py"}),
-        (r"\.as_uri\(|\?mode=", {"util/sqlite_uri.py", "cli/commands/monitor/dashboard.py"}),  # the latter: a web page
+        (r"os\.(replace|rename)\b|\.(replace|rename)\([\w.]+\)", {"util/disk_sync.py"}),
+        (r"\.as_uri\(|\?mode=", {"util/paths.py", "cli/commands/monitor/dashboard.py"}),  # the latter: a web page
         (r"O_EXCL", {"util/private_files.py"}),
         (r"create_subprocess_", {"util/child_processes.py"}),
     ],

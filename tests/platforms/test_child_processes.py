@@ -17,7 +17,7 @@ from meshnode.cli.service import manager
 from meshnode.errors import MeshError
 from meshnode.home.directory import Home
 from meshnode.net.host import system_commands
-from meshnode.runtime.verifier_client import VerifierProcess
+from meshnode.runtime.verifier_pool import VerifierProcess
 
 pytestmark = pytest.mark.windows
 

@@ -4,7 +4,7 @@ import pytest
 from support.verbs import call, done
 
 from meshnode.home.directory import Home
-from meshnode.util import file_replace
+from meshnode.util import disk_sync
 
 pytestmark = pytest.mark.windows
 
@@ -17,7 +17,7 @@ def home(tmp_path):
 
 def test_settings_are_saved_once_the_reader_closes_them(home, monkeypatch):
     with home.config_path.open("rb") as reader:
-        monkeypatch.setattr(file_replace, "sleep", lambda _: reader.close())
+        monkeypatch.setattr(disk_sync, "sleep", lambda _: reader.close())
         done(home.path, "config", "set", "name", "renamed")
         assert reader.closed
     assert home.reloaded().config.name == "renamed"
@@ -27,13 +27,13 @@ def test_a_backup_replaces_the_old_one_once_the_reader_closes_it(home, tmp_path,
     backup = tmp_path / "backup"
     backup.write_bytes(b"old")
     with backup.open("rb") as reader:
-        monkeypatch.setattr(file_replace, "sleep", lambda _: reader.close())
+        monkeypatch.setattr(disk_sync, "sleep", lambda _: reader.close())
         done(home.path, "backup", str(backup), "--force")
     assert backup.read_bytes() != b"old"
 
 
 def test_a_file_that_stays_open_is_unchanged_and_the_error_says_why(home, monkeypatch):
-    monkeypatch.setattr(file_replace, "sleep", lambda _: None)
+    monkeypatch.setattr(disk_sync, "sleep", lambda _: None)
     before = home.config_path.read_bytes()
     with home.config_path.open("rb"):
         result = call(home.path, "config", "set", "name", "renamed")

@@ -17,7 +17,7 @@ from meshnode import Node, join
 from meshnode.engine.delivery import outbox, session_setup
 from meshnode.features.replication.session_driver import SessionDriver
 from meshnode.runtime import storage
-from meshnode.runtime.read_ahead import FEW_CHANGES, FEW_READERS
+from meshnode.runtime.storage import FEW_CHANGES, FEW_READERS
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.queries import last_change
 from meshnode.sync.effects import Advance, RolledBack

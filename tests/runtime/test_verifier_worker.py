@@ -19,9 +19,15 @@ from support.records import MESH_ID, site_key
 from meshnode.engine.core.signature_verification import VerificationResult, VerifiedEvent, verify_untrusted
 from meshnode.model.event import author_event
 from meshnode.model.hlc import Hlc
-from meshnode.runtime import verifier_client, verifier_pool
-from meshnode.runtime.verifier_client import VerifierProcess, command
-from meshnode.runtime.verifier_pool import MANY_EVENTS, SOME_EVENTS, VerificationContext, VerifierPool
+from meshnode.runtime import verifier_pool
+from meshnode.runtime.verifier_pool import (
+    MANY_EVENTS,
+    SOME_EVENTS,
+    VerificationContext,
+    VerifierPool,
+    VerifierProcess,
+    command,
+)
 from meshnode.runtime.verifier_worker import VerifyRequest, encode
 
 AUTHOR, STRANGER = site_key(1), site_key(9)
@@ -63,7 +69,7 @@ def ordinary() -> VerifierProcess:
     return VerifierProcess(line)
 
 
-def saying(program: str, answer_s: float = verifier_client.ANSWER_S) -> VerifierProcess:
+def saying(program: str, answer_s: float = verifier_pool.ANSWER_S) -> VerifierProcess:
     """Start a worker process that runs a different program."""
     return VerifierProcess([sys.executable, "-I", "-S", "-c", program], answer_s=answer_s)
 
@@ -227,7 +233,7 @@ def test_a_worker_exits_when_the_node_is_killed() -> None:
     """The node cannot stop the worker, so the worker exits on EOF."""
     program = (
         "import sys\n"
-        "from meshnode.runtime.verifier_client import VerifierProcess, command\n"
+        "from meshnode.runtime.verifier_pool import VerifierProcess, command\n"
         "from meshnode.runtime.verifier_worker import VerifyRequest as Asked\n"
         "process = VerifierProcess(command())\n"
         "process.verify(Asked(b'', [], [b'']))\n"

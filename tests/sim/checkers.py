@@ -24,7 +24,7 @@ from meshnode.store.delivery.resend_queue import EVENT
 from meshnode.store.log.event_log import HELD
 from meshnode.store.sqlite.u64 import from_sql
 from meshnode.sync.effects import Advance, Commit
-from meshnode.sync.resume import holds_more
+from meshnode.sync.handshake import holds_more
 from meshnode.wire.frames import BatchFrame, Inbound, Live, Records
 from meshnode.wire.stream_state import PATH
 from sim.books import name_of

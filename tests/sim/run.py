@@ -16,8 +16,8 @@ from pathlib import Path
 from unittest.mock import patch
 
 from meshnode.codec import cose
-from meshnode.engine.delivery import catch_up, current_state, staging
-from meshnode.sync import offer_delay
+from meshnode.engine.delivery import catch_up, staging
+from meshnode.sync import send_window
 from sim.checkers import CHECKERS
 from sim.plan import Plan, plan_of
 from sim.tables import memory_folder
@@ -65,8 +65,8 @@ def bounds_of(plan: Plan) -> Iterator[None]:
     with (
         patch.object(staging, "LIVE_BACKLOG", plan.live_backlog),
         patch.object(catch_up, "CATCH_UP_BACKLOG", plan.catch_up_backlog),
-        patch.object(current_state, "GATHER_ROWS", 3),
-        patch.object(offer_delay, "OFFER_WAIT_MS", plan.offer_wait_ms),
+        patch.object(catch_up, "GATHER_ROWS", 3),
+        patch.object(send_window, "OFFER_WAIT_MS", plan.offer_wait_ms),
     ):
         yield
 

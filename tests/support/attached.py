@@ -10,7 +10,7 @@ from pathlib import Path
 
 from meshnode import Attached, Config, Home, Node, attach
 from meshnode.control.server import ControlServer
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier
 from support.nodes import PATIENCE_S, loopback
 
 

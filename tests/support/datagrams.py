@@ -8,7 +8,7 @@ import socket
 import sys
 from contextlib import suppress
 
-from meshnode.net.udp.readiness import watch
+from meshnode.net.udp.datagram_socket import watch_readable
 
 
 async def datagram_endpoint(protocol_factory, *, local_addr):
@@ -28,7 +28,7 @@ class UnbufferedTransport(asyncio.DatagramTransport):
         self._socket.setblocking(False)
         super().__init__({"sockname": self._socket.getsockname(), "socket": self._socket})
         self._protocol = protocol
-        self._stop = watch(self._socket, self._read)
+        self._stop = watch_readable(self._socket, self._read)
 
     def sendto(self, data, addr=None):
         with suppress(OSError):  # a lost datagram

@@ -21,8 +21,8 @@ from typing import Any
 
 from meshnode.errors import CloseCode
 from meshnode.features.discovery.dial_plan import DialPlan
+from meshnode.features.discovery.dial_plans import Dialer
 from meshnode.features.discovery.dial_state import Attempt
-from meshnode.features.discovery.dialer import Dialer
 from meshnode.model.record import EndpointAttestation, seal_record
 from meshnode.model.site import mesh_tag
 from meshnode.net.host.addresses import Address, parse_address

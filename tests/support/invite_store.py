@@ -9,7 +9,7 @@ from meshnode.features.pairing import approval, invite_store, invite_validation
 from meshnode.features.pairing.invite_validation import InviterReply, PendingApproval
 from meshnode.features.pairing.proofs import Proof
 from meshnode.store.sqlite.database import Tx
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier
 from support.mesh_context import Device
 
 

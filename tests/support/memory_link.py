@@ -10,7 +10,7 @@ from meshnode.errors import CloseCode
 from meshnode.features.pairing.invite_format import Invite
 from meshnode.features.pairing.proofs import PairingParties
 from meshnode.model.site import SiteKey
-from meshnode.net.transport.closing import CloseInfo
+from meshnode.net.transport.interface import CloseInfo
 
 
 class MemoryLink:

@@ -16,7 +16,7 @@ from meshnode.api.interface import Operations
 from meshnode.api.views.common import ChangeView
 from meshnode.control.client import ControlClient
 from meshnode.home.directory import Home
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier
 from support.forks import DEVNULL, PIPE, Running, fork
 from support.ports import free_port
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshnode.limits import GENESIS_REWIND_MS
-from meshnode.sync.resume import rewind_wait_ms, same_stream
+from meshnode.sync.handshake import rewind_wait_ms, same_stream
 from meshnode.wire.frames import Inbound
 from meshnode.wire.stream_state import ReplacedEpoch, Staged
 

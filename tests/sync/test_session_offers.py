@@ -13,7 +13,7 @@ from meshnode.limits import IDLE_WATERMARKS_MS, LINKED_SITES, LINKS_MS, OFFER_WA
 from meshnode.model.hlc import Hlc
 from meshnode.sync.effects import Advance, Close, Effect, PeerHello, RolledBack, SendControl
 from meshnode.sync.handshake import HelloInfo
-from meshnode.sync.offer_delay import EVERYTHING
+from meshnode.sync.send_window import EVERYTHING
 from meshnode.sync.session import SyncSession
 from meshnode.wire.frame_decoder import decode_control_untrusted
 from meshnode.wire.frames import (

@@ -25,9 +25,8 @@ from meshnode.model.iroh_address import IrohAddress
 from meshnode.model.record import seal_binding
 from meshnode.net.host.addresses import Address
 from meshnode.net.iroh import endpoint, library
-from meshnode.net.transport.closing import CloseInfo
 from meshnode.net.transport.config import ALPN_SYNC, IrohOptions
-from meshnode.net.transport.interface import Route
+from meshnode.net.transport.interface import CloseInfo, Route
 from meshnode.util.private_files import write_private
 
 assert TRANSPORT == "iroh"

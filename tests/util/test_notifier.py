@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier
 
 
 async def test_until_returns_after_the_first_ring_at_which_the_condition_holds():

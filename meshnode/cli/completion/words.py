@@ -10,8 +10,8 @@ import sqlite3
 from contextlib import closing
 from pathlib import Path
 
+from meshnode.home.app_home import DATABASE, default_home
 from meshnode.home.config_encoding import decode_config
-from meshnode.home.default_path import DATABASE, default_home
 from meshnode.store.tables.completion_names import list_names
 from meshnode.util.sqlite_uri import sqlite_uri
 

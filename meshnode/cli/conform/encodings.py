@@ -4,8 +4,15 @@ from __future__ import annotations
 
 from typing import Any
 
-from meshnode.cli.conform.report import CaseFailedError, VectorReport, expect, expect_raises
-from meshnode.cli.conform.values import decode_hlc, decode_value, same_value
+from meshnode.cli.conform.report import (
+    CaseFailedError,
+    VectorReport,
+    decode_hlc,
+    decode_value,
+    expect,
+    expect_raises,
+    same_value,
+)
 from meshnode.codec import cbor, ed25519
 from meshnode.errors import CodecError
 from meshnode.model import hlc

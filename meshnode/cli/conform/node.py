@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from meshnode.cli.conform.values import decode_hlc
+from meshnode.cli.conform.report import decode_hlc
 from meshnode.codec.digest import blake3_256, derive_key
 from meshnode.engine.apply.commit import commit_events
 from meshnode.engine.core.environment import Environment

@@ -8,8 +8,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from meshnode.cli.conform.node import deliver, fresh_engine
-from meshnode.cli.conform.report import CaseFailedError, VectorReport, expect
-from meshnode.cli.conform.values import decode_hlc, decode_value, same_value
+from meshnode.cli.conform.report import CaseFailedError, VectorReport, decode_hlc, decode_value, expect, same_value
 from meshnode.codec import cbor
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.model.scope import parse_scope_untrusted

@@ -5,8 +5,7 @@ from __future__ import annotations
 import random
 from typing import Any
 
-from meshnode.cli.conform.report import VectorReport, expect
-from meshnode.cli.conform.values import decode_hlc, decode_value
+from meshnode.cli.conform.report import VectorReport, decode_hlc, decode_value, expect
 from meshnode.codec import cbor, framing
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import EnvelopeError

@@ -5,8 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from meshnode.cli.conform.node import deliver, fresh_engine
-from meshnode.cli.conform.report import VectorReport, expect
-from meshnode.cli.conform.values import decode_hlc
+from meshnode.cli.conform.report import VectorReport, decode_hlc, expect
 from meshnode.codec import cbor, cose
 from meshnode.codec.digest import blake3_256
 from meshnode.engine.schema.registry import TableSpec

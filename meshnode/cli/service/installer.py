@@ -12,8 +12,7 @@ from functools import partial
 from pathlib import Path
 
 from meshnode.cli.output import print_note
-from meshnode.cli.service.description import Service
-from meshnode.cli.service.manager import Manager, ServiceCommand, ToolResult, ToolRunner
+from meshnode.cli.service.manager import Manager, Service, ServiceCommand, ToolResult, ToolRunner
 from meshnode.errors import ConfigError, MeshError, UsageError, reason_of
 from meshnode.util.private_files import open_file, write_private
 

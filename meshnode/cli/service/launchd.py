@@ -7,8 +7,14 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from meshnode.cli.service.description import Service, check_serializable, parse_service
-from meshnode.cli.service.manager import ServiceCommand, ServiceState, ToolRunner
+from meshnode.cli.service.manager import (
+    Service,
+    ServiceCommand,
+    ServiceState,
+    ToolRunner,
+    check_serializable,
+    parse_service,
+)
 
 RESTART_S = 30  # delay between restarts; launchd retries any failure forever
 # `bootout` returns before the old node has exited, and until then `bootstrap` fails with EIO or EALREADY.

@@ -12,7 +12,7 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 
-from meshnode.cli.service.description import program_command
+from meshnode.cli.service.manager import program_command
 from meshnode.util.child_processes import start_process
 
 RESTART_S = 10.0

@@ -6,8 +6,14 @@ import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from meshnode.cli.service.description import Service, check_serializable, parse_service
-from meshnode.cli.service.manager import ServiceCommand, ServiceState, ToolRunner
+from meshnode.cli.service.manager import (
+    Service,
+    ServiceCommand,
+    ServiceState,
+    ToolRunner,
+    check_serializable,
+    parse_service,
+)
 from meshnode.errors import UsageError
 
 _USER = ("systemctl", "--user")

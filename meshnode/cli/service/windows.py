@@ -9,8 +9,14 @@ from pathlib import Path
 from xml.etree import ElementTree
 from xml.sax.saxutils import escape
 
-from meshnode.cli.service.description import Service, check_serializable, parse_service
-from meshnode.cli.service.manager import ServiceCommand, ServiceState, ToolRunner
+from meshnode.cli.service.manager import (
+    Service,
+    ServiceCommand,
+    ServiceState,
+    ToolRunner,
+    check_serializable,
+    parse_service,
+)
 from meshnode.errors import UsageError
 
 _NAMESPACE = "http://schemas.microsoft.com/windows/2004/02/mit/task"

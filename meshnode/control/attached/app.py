@@ -35,8 +35,8 @@ from meshnode.features.tables.row_pages import matching_keys
 from meshnode.features.tables.row_writes import Intent, RequestedWrite, check_patches
 from meshnode.features.tables.table_access import TableAccess
 from meshnode.features.tables.transaction_scope import TransactionScope
+from meshnode.home.app_home import default_home
 from meshnode.home.database_file import DatabaseFile
-from meshnode.home.default_path import default_home
 from meshnode.home.directory import Home
 from meshnode.home.lock import HomeLock, acquire_lock, holder_of
 from meshnode.model.blobs import Attachment
@@ -44,7 +44,7 @@ from meshnode.runtime import row_queries
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier
 
 TIMEOUT_S: Final = 10.0  # how long to wait for a node that is down or restarting
 

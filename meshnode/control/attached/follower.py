@@ -16,7 +16,7 @@ from meshnode.features.tables.indexes import Indexes
 from meshnode.home.directory import Home
 from meshnode.home.lock import unreachable_node, unreachable_text
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier
 
 LOOK_S: Final = 0.25  # reconnect interval while the node is down
 REST_S: Final = 2.0  # retry delay after an error that is unlikely to be transient

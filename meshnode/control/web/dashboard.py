@@ -42,7 +42,7 @@ from meshnode.control.web.pages import EVERY, PAGES
 from meshnode.control.web.rendering import Renderer, named_home
 from meshnode.control.web.sessions import TICKET_S, SessionStore
 from meshnode.errors import ConfigError, MeshError
-from meshnode.home.default_path import platform_home
+from meshnode.home.app_home import platform_home
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.log_events import LogEvent, log_event
 

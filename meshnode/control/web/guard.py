@@ -16,7 +16,7 @@ from starlette.datastructures import Headers, MutableHeaders
 from starlette.responses import HTMLResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from meshnode.control.connection import KNOWN
+from meshnode.control.http_server import KNOWN
 from meshnode.control.web.sessions import SessionStore
 
 ENTER: Final = "/enter"

@@ -22,8 +22,7 @@ from meshnode.api.interface import Operations
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import MeshError
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.notifier import ChangeNotifier
-from meshnode.util.tasks import cancel_and_wait, shielded
+from meshnode.util.tasks import ChangeNotifier, cancel_and_wait, shielded
 
 LOG = logging.getLogger("meshnode.dashboard")
 COARSE_TICKS: Final = 30  # ticks between refreshes of relative times

@@ -1,4 +1,4 @@
-"""Record when a peer acknowledged our events, as evidence for conflict detection (`model/ack_ranges.py`).
+"""Record when peers acknowledged our events, and confirm or withdraw conflicts as acks arrive or events are purged.
 
 The peer has not seen an event that it rejected or dropped. An ack does not identify dropped events, so a frame with any
 drop gives no evidence.
@@ -9,9 +9,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.causality import Concurrency
+from meshnode.engine.conflicts.conflict_store import TAKEN_BACK, Conflict
 from meshnode.engine.core.context import Context
+from meshnode.errors import CorruptStateError
 from meshnode.model.ack_ranges import LIVE, MERGED, ORDERED, RESENT, SENT, AckRange
-from meshnode.model.hlc import Hlc, beyond_skew
+from meshnode.model.conflict import Relation, Status, has_reference
+from meshnode.model.hlc import Hlc, beyond_skew, hlc_of_rank
 from meshnode.store.delivery import ack_history, backfills, catch_ups, outbound_stream, resend_queue
 from meshnode.store.delivery.outbound_stream import Outbound, StagedRow, Stream
 from meshnode.store.sqlite.database import Tx
@@ -25,6 +30,7 @@ _EVIDENCE_FRAMES: Final = (
     outbound_stream.AHEAD,
     outbound_stream.STATE_SENT,
 )
+SEQUENTIAL: Final = "the other device had seen ours when it wrote"
 
 
 def record_acks(
@@ -102,3 +108,38 @@ def _resent_ranges(tx: Tx, stream: Stream, row: StagedRow, ack: Settlement, hlc:
         for index, position in enumerate(row.items.positions)
         if index not in rejected and any(each.first <= position <= each.last for each in unacked)
     ]
+
+
+def confirm_possible(context: Context, tx: Tx, stream: Stream, acked: Sequence[AckRange]) -> None:
+    """Re-evaluate the possible conflicts with this peer that the new acks cover."""
+    first = min(each.first for each in acked)
+    last = max(each.last for each in acked)
+    try:
+        _reevaluate(context, tx, conflict_store.possible(tx, stream.no, first, last))
+    except CorruptStateError as error:  # an unreadable conflict must not stall the stream
+        context.record_notice(tx, "unreadable-state", stream.peer, str(error))
+
+
+def _reevaluate(context: Context, tx: Tx, found: Sequence[Conflict]) -> None:
+    """Withdraw the possible conflicts that acks show to be sequential, and confirm the concurrent ones."""
+    evidence = Concurrency(context, tx)
+    for conflict in found:
+        entry = context.tables.numbered(tx, conflict.table_no)
+        relation = evidence.relation_to_later(entry, conflict.ours.rank, conflict.position, conflict.theirs.rank)
+        # A release without blobs acknowledges a large value, but never shows it. If our value was not
+        # stored with the conflict (`kept`), it may have been large.
+        may_be_unseen = evidence.may_ignore_blobs(conflict.theirs.rank) and (
+            not conflict.ours.kept or has_reference(conflict.ours.value)
+        )
+        if relation is Relation.SEQUENTIAL and not may_be_unseen:
+            conflict_store.end(tx, conflict, Status.WITHDRAWN, SEQUENTIAL)
+        elif relation is Relation.CONCURRENT:
+            conflict_store.mark_certain(tx, conflict.id)
+
+
+def withdraw_purged(context: Context, tx: Tx, sites: Sequence[bytes]) -> None:
+    """Withdraw the conflicts that involve a revoked event of these sites."""
+    for each in conflict_store.of_sites(tx, sites):
+        judge = context.membership.judge
+        if any(judge(side.site, hlc_of_rank(side.rank)) is not None for side in (each.ours, each.theirs)):
+            conflict_store.end(tx, each, Status.WITHDRAWN, TAKEN_BACK)

@@ -30,7 +30,7 @@ from meshnode.model.membership import Membership
 from meshnode.model.site import SiteKey
 from meshnode.store.blobs import references, waiting_rows
 from meshnode.store.delivery import policies
-from meshnode.store.log import event_log, notices, pending_purges
+from meshnode.store.log import event_log, history_gaps, notices, pending_purges
 from meshnode.store.log.notices import NoticeBuffer, StoredNotice
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Database, Tx
@@ -292,3 +292,16 @@ class Context:
         """Advance the clock and return its reading."""
         self.clock = self.next_hlc(now_ms)
         return self.clock
+
+
+class _SumsCache(Cache):
+    def __init__(self) -> None:
+        self.sums = history_gaps.LogSums()
+
+    def log_changed(self) -> None:
+        self.sums = history_gaps.LogSums()
+
+
+def log_sums(context: Context, tx: Tx) -> history_gaps.LogSums:
+    """Return the writer's cached checksums of the log, or new ones if this transaction has invalidated them."""
+    return history_gaps.LogSums() if tx.log_touched else context.cache(_SumsCache).sums

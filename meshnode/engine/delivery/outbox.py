@@ -24,8 +24,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from meshnode.engine.apply.changesets import closing_entries
-from meshnode.engine.conflicts.ack_tracking import record_acks
-from meshnode.engine.conflicts.confirmation import confirm_possible
+from meshnode.engine.conflicts.ack_tracking import confirm_possible, record_acks
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import resend_schema_records, restart_answers
 from meshnode.engine.delivery import catch_up

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from meshnode.engine.apply.rebuild import Rebuild, abandon
-from meshnode.engine.conflicts.confirmation import withdraw_purged
+from meshnode.engine.conflicts.ack_tracking import withdraw_purged
 from meshnode.engine.core.context import Context
 from meshnode.engine.members import refetch
 from meshnode.limits import BATCH_EVENTS

@@ -18,8 +18,8 @@ from meshnode.features.adoption.file import app_file, ledgers
 from meshnode.features.adoption.file.tables import AppTable, Values
 from meshnode.features.adoption.sync import limits
 from meshnode.features.adoption.sync.bindings import create_store_table, store_type
+from meshnode.home.app_home import DATABASE
 from meshnode.home.database_file import DatabaseFile, create_private, is_encrypted
-from meshnode.home.default_path import DATABASE
 from meshnode.home.directory import Home
 from meshnode.home.output_file import database_files
 from meshnode.limits import KIB, MIB

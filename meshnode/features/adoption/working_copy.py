@@ -60,7 +60,7 @@ from meshnode.features.adoption.sync.checkout import Plan
 from meshnode.features.adoption.sync.edits import keep_local_values
 from meshnode.features.adoption.sync.signing import Signed
 from meshnode.features.adoption.sync.workspace import Workspace
-from meshnode.features.retention import erasure_store
+from meshnode.features.retention import erasure
 from meshnode.limits import QUIET_WATERMARKS_MS
 from meshnode.model.collations import define_collations
 from meshnode.model.hlc import Rank
@@ -483,7 +483,7 @@ class WorkingCopy:
 
         def done(workspace: Workspace, state: FileState) -> None:
             state.erase = False
-            erasure_store.record_erasure(workspace.tx, erasure_store.REWRITE)
+            erasure.record_erasure(workspace.tx, erasure.REWRITE)
 
         # VACUUM must copy all triggers, but a checkout gives `db` a private schema that lacks some of them.
         with app_file.open_file(self._path) as other:

@@ -15,9 +15,9 @@ from meshnode.api.views.backup import BackupView, Progress, no_progress, reporti
 from meshnode.errors import BackupError, CodecError, DamagedError, IdentityError, UsageError, reason_of
 from meshnode.features.backup import archive
 from meshnode.features.backup.snapshots import check_snapshot, count_missing_blobs, take_snapshots
+from meshnode.home.app_home import default_home
 from meshnode.home.config_file import load_config
 from meshnode.home.database_file import adopted_paths, database_of
-from meshnode.home.default_path import default_home
 from meshnode.home.directory import Home
 from meshnode.home.key_file import is_protected
 from meshnode.home.move_marker import moved_text, read_move_marker

@@ -10,9 +10,9 @@ from pathlib import Path
 from meshnode.errors import UsageError
 from meshnode.features.adoption import status
 from meshnode.features.backup.unpack import unpacked_path
+from meshnode.home.app_home import DATABASE
 from meshnode.home.config import Config
 from meshnode.home.database_file import DatabaseFile, read_application_files
-from meshnode.home.default_path import DATABASE
 from meshnode.home.directory import Home
 from meshnode.home.output_file import state_files
 from meshnode.store.sqlite.database import Tx

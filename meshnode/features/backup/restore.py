@@ -27,9 +27,9 @@ from meshnode.features.backup.placement import Placement, place
 from meshnode.features.backup.restored_database import resume_from_backup
 from meshnode.features.backup.snapshots import check_adopted_copies, check_snapshot
 from meshnode.features.backup.unpack import NOT_IN_ARCHIVE, unpack, unpacked_path
+from meshnode.home.app_home import default_home
 from meshnode.home.config import Config
 from meshnode.home.database_file import DatabaseFile, database_of, open_input, read_application_files
-from meshnode.home.default_path import default_home
 from meshnode.home.directory import INCARNATION_BYTES, Home
 from meshnode.home.passphrase import Passphrase, Unseal
 from meshnode.home.temp_folders import scratch_folder

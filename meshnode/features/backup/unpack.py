@@ -25,9 +25,9 @@ from meshnode.features.backup.archive import (
     ArchiveReader,
     adopted_part,
 )
+from meshnode.home.app_home import DATABASE as DEFAULT_DATABASE
 from meshnode.home.config_file import load_config
 from meshnode.home.database_file import DatabaseFile, create_private, database_of, encrypted_file, is_encrypted
-from meshnode.home.default_path import DATABASE as DEFAULT_DATABASE
 from meshnode.home.directory import IMPORT, Home, choose_port
 from meshnode.home.key_file import write_key
 from meshnode.home.move_marker import COPY
@@ -39,8 +39,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.migrations import migrate
 from meshnode.store.tables import adopted_files, application_files
 from meshnode.store.tables.application_files import ApplicationFile
-from meshnode.util.disk_sync import sync_to_disk
-from meshnode.util.file_replace import replace_file
+from meshnode.util.disk_sync import replace_file, sync_to_disk
 from meshnode.util.private_files import sync_folder, write_private
 
 NOT_IN_ARCHIVE: Final = "it could not be copied when this file was written"

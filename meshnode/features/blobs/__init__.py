@@ -1,7 +1,7 @@
 """Attachments, and the transfer of blobs between members (profile §24).
 
-`exchange.py` runs a `server.py` and a `fetcher.py` on each connection. `outgoing.py` decides what a peer may get, and
-`wanted.py` what this node downloads.
+`exchange.py` answers requests and runs a `fetcher.py` on each connection. `outgoing.py` decides what a peer may get,
+and `wanted.py` what this node downloads.
 
 A blob travels in *parts*: part 0 lists the digests of the chunks, and part N is chunk N - 1. A peer *confirms* a blob
 by answering that it no longer needs it.

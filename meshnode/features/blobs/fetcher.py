@@ -10,8 +10,8 @@ from typing import Final, NamedTuple
 
 from meshnode.errors import MalformedError, NoRoomError, TransportError
 from meshnode.features.blobs import parts
-from meshnode.features.blobs.chunk_writes import write_part_untrusted
 from meshnode.features.blobs.streams import Requester
+from meshnode.features.blobs.upload import write_part_untrusted
 from meshnode.features.blobs.wanted import reserved_blobs, wanted_blobs
 from meshnode.limits import BLOB_CHUNK_BYTES, BLOBS_PER_QUESTION, PARTS_PER_REQUEST
 from meshnode.model.blobs import Blob

@@ -23,7 +23,7 @@ from meshnode.runtime.runtime import Runtime
 from meshnode.store.blobs import content
 from meshnode.store.blobs.content import StoredBlob
 from meshnode.store.sqlite.database import Tx
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier
 
 POLL_S: Final = 0.1  # minimum time between two looks at a download
 

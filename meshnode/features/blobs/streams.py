@@ -13,7 +13,7 @@ from meshnode.limits import BLOB_SILENCE_S, KIB
 from meshnode.model.blobs import Blob
 from meshnode.net.transport.interface import SideStream
 from meshnode.net.transport.link import Link
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier
 from meshnode.wire.blob_frames import Ask, Get, Holding
 
 _PIECE_BYTES: Final = 32 * KIB  # a pause begins between two pieces

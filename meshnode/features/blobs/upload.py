@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterable
-from contextlib import suppress
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Iterable
+from contextlib import nullcontext, suppress
 from functools import partial
-from typing import TYPE_CHECKING, BinaryIO, TypeAlias, cast
+from typing import TYPE_CHECKING, BinaryIO, Final, TypeAlias, TypeVar, cast
 
 from meshnode.errors import MeshError, UsageError, reason_of
-from meshnode.features.blobs import garbage
-from meshnode.features.blobs.chunk_writes import write_chunk
+from meshnode.features.blobs import garbage, parts
 from meshnode.features.blobs.parts import check_disk
 from meshnode.limits import ATTACHMENT_BYTES, BLOB_CHUNK_BYTES
 from meshnode.model.blobs import Blob
@@ -20,8 +19,12 @@ from meshnode.store.sqlite.database import Tx
 
 if TYPE_CHECKING:  # read-only commands do not load the engine
     from meshnode.engine.core.context import Context
+    from meshnode.runtime.engine import Engine
 
 Stream: TypeAlias = bytes | BinaryIO | Iterable[bytes] | AsyncIterable[bytes]
+T = TypeVar("T")
+
+_LANE: Final = b"blobs"  # all chunks share one turn at the writer, beside local writes and each peer's events
 
 
 class Upload:
@@ -110,3 +113,40 @@ async def _pieces(source: Stream) -> AsyncIterator[object]:
     else:
         # Plain bytes are one piece. `_chunks` rejects any other type.
         yield source
+
+
+async def write_chunk(
+    storage: Storage, job: Callable[[Context, Tx], T], size: int, completes: Callable[[Tx], bool] = lambda _tx: False
+) -> T:
+    """Run a transaction that stores `size` bytes. It is durable only if `completes` returns True just before it.
+
+    A checkpoint follows, after any jobs that are waiting by then. Left to itself, SQLite would checkpoint up to 16
+    chunks at once, which stalls the writer for about 100 ms.
+
+    A commit does not wait for the disk unless it may complete a blob. Nothing confirms an incomplete blob, so a power
+    cut only makes its last chunks arrive again. The final commit syncs the WAL, and with it every earlier chunk.
+    """
+
+    def commit(engine: Engine) -> tuple[T, bool]:
+        """Run the job. Return its result, and whether its WAL checkpoint was put off to let waiting jobs go first."""
+        context = engine.context
+        checkpoint_due = size > BLOB_CHUNK_BYTES // 2  # large chunks must not pile up into one slow checkpoint
+        with context.db.snapshot() as tx:
+            durable = completes(tx)
+        with nullcontext() if durable else context.db.unsynced(), context.transaction() as tx:
+            result = job(context, tx)
+        if checkpoint_due and not any(storage.jobs_waiting()):
+            context.db.checkpoint()
+            checkpoint_due = False
+        return result, checkpoint_due
+
+    result, checkpoint_due = await storage.write(commit, _LANE)
+    if checkpoint_due:
+        await storage.write(lambda engine: engine.context.db.checkpoint(), _LANE)
+    return result
+
+
+async def write_part_untrusted(storage: Storage, peer: bytes, blob: Blob, part: int, data: bytes) -> None:
+    """Verify and store a part that a peer sent. Raises MalformedError if it does not match the address."""
+    job = partial(parts.store_part_untrusted, peer, blob, part, data)
+    await write_chunk(storage, job, len(data), partial(parts.may_complete, blob=blob, part=part))

@@ -40,7 +40,7 @@ MAGIC: Final = b"meshnode bundle\n"
 BUNDLE_VERSION: Final = 1
 SEAL_TYPE: Final = "sovm/ssp-bundle-v1"
 SCHEMA_SITE: Final = bytes(16)  # `asks` frames for this site carry schema records, which older readers skip (§21)
-PROBE_SITE: Final = bytes(15) + b"\1"  # likewise for the clocks of `rollback_probes`
+PROBE_SITE: Final = bytes(15) + b"\1"  # likewise for the rollback probes of `peer_cursors`
 
 
 class Bundle(Frame, frozen=True, tag="bundle"):

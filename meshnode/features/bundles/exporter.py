@@ -16,7 +16,7 @@ from meshnode.engine.delivery.outbox import claimable, stream_of
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.engine.members.membership import load_introduction
 from meshnode.errors import MembershipError, StoreError, UsageError
-from meshnode.features.bundles import content, rollback_probes
+from meshnode.features.bundles import content, peer_cursors
 from meshnode.features.bundles.bundle_format import SCHEMA_SITE, Bundle, BundleRequests, encode_bundle_frame, seal
 from meshnode.features.bundles.decoder import FEATURES
 from meshnode.features.bundles.peer_cursors import BundleStart, received_positions, start_for, start_for_all
@@ -172,7 +172,7 @@ def _probes(context: Context, tx: Tx, recipients: Sequence[bytes]) -> tuple[Bund
     probed = (each for each in recipients if not _answered_request_ids(context, tx, [each]))
     starts = {each: start_for(context, tx, each) for each in probed}
     cursors = {peer: (start.cursor, start.record_cursor) for peer, start in starts.items()}
-    return rollback_probes.frames_for(context, tx, cursors)
+    return peer_cursors.frames_for(context, tx, cursors)
 
 
 def _with_schema_records(

@@ -14,7 +14,7 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerificationResult
 from meshnode.errors import BundleError, MalformedError, NoRoomError, ProtocolError
 from meshnode.features.blobs import parts
-from meshnode.features.blobs.chunk_writes import write_part_untrusted
+from meshnode.features.blobs.upload import write_part_untrusted
 from meshnode.features.blobs.wanted import wanted_blobs
 from meshnode.features.bundles import content
 from meshnode.features.bundles.bundle_file import BundleReader, VerifiedBundle

@@ -33,7 +33,7 @@ from meshnode.engine.delivery.relay_watermarks import (
 from meshnode.engine.members.membership import accept_introduction_untrusted, add_records
 from meshnode.engine.members.schema_ingest import add_schema_records_untrusted
 from meshnode.errors import BundleError, BusyError, MembershipError, ProtocolError
-from meshnode.features.bundles import rollback_probes
+from meshnode.features.bundles import peer_cursors
 from meshnode.features.bundles.bundle_format import Bundle, BundleRequests
 from meshnode.features.bundles.peer_cursors import apply_report, has_reached_any, record_requests
 from meshnode.limits import FRONTIER_SITES
@@ -122,7 +122,7 @@ def begin_untrusted(
         if received is not None and received.epoch == opened.epoch:
             return ImportStart(received.next, gap=False, membership_changed=generation != context.generation)
         # The bundle names some of our events that its writer has. If this store never had one, it was restored.
-        if rollback_probes.detect_rollback_untrusted(context, tx, asks):
+        if peer_cursors.detect_rollback_untrusted(context, tx, asks):
             request_lost_events(context, tx, stream)
         # The bundle may continue from a point that this device has not reached, as after a restore.
         gap = head.after is not None and not has_reached_any(context, tx, head.site, head.after)
@@ -213,7 +213,7 @@ def _commit(
         keep_hidden_values(context, tx, first)
         # The peer's new events could mask a rollback of its store, so ask whether it still has its previous newest.
         if newest is not None and newest != event_log.newest(tx, stream.no):
-            rollback_probes.add(tx, stream.peer, newest, content.epoch, first)
+            peer_cursors.add(tx, stream.peer, newest, content.epoch, first)
         frontier.merge(tx, context.site, content.clock)
         outcome.verdicts.update(each.text() for each in results)
         outcome.settled = not any(each.verdict is Verdict.REJECTED for each in results)

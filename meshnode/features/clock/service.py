@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 
 from meshnode.api.views.clock import ClockRepair, ClockStatus
 from meshnode.engine.members.authority import HOW_TO_REPAIR
-from meshnode.features.clock.future_data import FutureData
+from meshnode.features.clock.recovery import FutureData
 from meshnode.limits import EARLIEST_PLAUSIBLE_MS, SKEW_MS
 from meshnode.model.formatting import time_text
 from meshnode.model.membership import Membership

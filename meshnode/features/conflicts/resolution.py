@@ -16,8 +16,7 @@ from meshnode.engine.apply.local_writes import may_write, require_table
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.ancestry_periods import writes_ancestry
-from meshnode.engine.core.context import Context
-from meshnode.engine.core.log_sums import log_sums
+from meshnode.engine.core.context import Context, log_sums
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.adoption.sync.limits import payloads
 from meshnode.features.tables.reinserts import insert_over

@@ -21,8 +21,7 @@ from meshnode.engine.members.history_cuts import announce_unmeasured_gaps
 from meshnode.engine.schema import column_renames, merge_rules
 from meshnode.engine.schema.publishing import publish
 from meshnode.errors import CorruptStateError, MeshError
-from meshnode.features.definitions.compatibility import definition_of
-from meshnode.features.definitions.follow import DefinitionFollower, Sources, read_sources
+from meshnode.features.definitions.follow import DefinitionFollower, Sources, definition_of, read_sources
 from meshnode.home.config import Config
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.log import schema_records

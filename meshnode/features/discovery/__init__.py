@@ -1,7 +1,7 @@
 """Finding other members and deciding when to dial them.
 
-`peer_discovery.py` collects addresses, `dial_plan.py` decides what to dial, and `dialer.py` dials it. `dial_plans.py`
-keeps one plan and dialer per transport.
+`peer_discovery.py` collects addresses, `dial_plan.py` decides what to dial, and `dial_plans.py` dials it, with one
+plan per transport.
 
 A *target* is a member, or a *static* peer: an address in the setting `peers`, whose site may be unknown. An iroh
 address is a permanent id with *hints* of where to reach it: a relay and direct addresses.

@@ -18,8 +18,7 @@ from meshnode.engine.core.context import Context
 from meshnode.errors import EnvelopeError, MeshError, UnknownSignerError
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.limits import IROH_RECORDS
-from meshnode.model.iroh_address import IrohAddress
-from meshnode.model.iroh_record import IrohRecord, open_iroh_record_untrusted, seal_iroh_record
+from meshnode.model.iroh_address import IrohAddress, IrohRecord, open_iroh_record_untrusted, seal_iroh_record
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.delivery import iroh_records
 from meshnode.store.sqlite.database import Tx

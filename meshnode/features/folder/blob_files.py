@@ -13,7 +13,7 @@ from meshnode.engine.apply import deferred_merges
 from meshnode.engine.core.context import Context
 from meshnode.errors import MalformedError, NoRoomError
 from meshnode.features.blobs import parts
-from meshnode.features.blobs.chunk_writes import write_part_untrusted
+from meshnode.features.blobs.upload import write_part_untrusted
 from meshnode.features.folder.channel import Channel
 from meshnode.features.folder.encryption import EncryptedInput
 from meshnode.limits import BLOB_CHUNK_BYTES

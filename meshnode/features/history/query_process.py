@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from meshnode.errors import MeshError, StoreError, UsageError, reason_of
 from meshnode.features.tables.sql_query import short_sql
 from meshnode.limits import MIB
-from meshnode.runtime import verifier_client
+from meshnode.runtime import verifier_pool
 from meshnode.util.child_processes import NO_WINDOW, start_process
 
 HEAP_BYTES: Final = 256 * MIB
@@ -32,7 +32,7 @@ class Job(NamedTuple):
 
 def command() -> list[str] | None:
     """Return the child's command line, or None in a frozen program."""
-    return verifier_client.command(_START)
+    return verifier_pool.command(_START)
 
 
 async def run(command: list[str], job: Job) -> Any:

@@ -26,7 +26,7 @@ from meshnode.runtime.storage import environment, wall_ms
 from meshnode.store.delivery import peers
 from meshnode.store.sqlite import meta
 from meshnode.store.tables import adopted_files
-from meshnode.util.file_replace import replace_file
+from meshnode.util.disk_sync import replace_file
 
 if TYPE_CHECKING:
     from meshnode.features.pairing.invite_join import ProgressCallback

@@ -29,8 +29,7 @@ from meshnode.home.output_file import check_output_path
 from meshnode.home.passphrase import normalize_passphrase
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.site import SiteKey, short_text, site_text
-from meshnode.util.disk_sync import sync_to_disk
-from meshnode.util.file_replace import replace_file
+from meshnode.util.disk_sync import replace_file, sync_to_disk
 from meshnode.util.private_files import create_private_file, open_file, sync_folder
 
 

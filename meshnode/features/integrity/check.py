@@ -16,12 +16,11 @@ from meshnode.codec import cbor
 from meshnode.errors import CorruptStateError
 from meshnode.features.integrity.check_conflicts import check_conflicts
 from meshnode.features.integrity.check_file import check_file
-from meshnode.features.integrity.check_log import KeyLookup, check_held, check_log
+from meshnode.features.integrity.check_log import KeyLookup, RowEvents, check_held, check_log
 from meshnode.features.integrity.check_state import UNREADABLE, state_faults
 from meshnode.features.integrity.check_streams import check_streams
 from meshnode.features.integrity.check_watermarks import WatermarkChecker
 from meshnode.features.integrity.findings import Findings, append_bounded
-from meshnode.features.integrity.row_events import RowEvents
 from meshnode.merge.rows import RowMerge, RowState
 from meshnode.model.event import Event
 from meshnode.model.formatting import key_text, pluralize

@@ -23,17 +23,16 @@ from meshnode.errors import BusyError, DamagedError, StoreError, reason_of
 from meshnode.features.integrity.page_reader import Pages
 from meshnode.features.integrity.salvage import Rebuilder, SalvageReport
 from meshnode.features.integrity.salvage_reader import SCHEMA, Salvage
+from meshnode.home.app_home import DATABASE
 from meshnode.home.database_file import DatabaseFile, create_private, encrypted_file
-from meshnode.home.default_path import DATABASE
 from meshnode.home.directory import INCARNATION_BYTES, Home
 from meshnode.model.site import SiteKey
 from meshnode.runtime.storage import environment
 from meshnode.store.sqlite.connection import connect
 from meshnode.store.sqlite.database import Database
 from meshnode.store.tables.manifest import Manifest
-from meshnode.util.disk_sync import sync_to_disk
+from meshnode.util.disk_sync import replace_file, sync_to_disk
 from meshnode.util.file_locks import is_locked
-from meshnode.util.file_replace import replace_file
 from meshnode.util.private_files import sync_folder
 
 _SUFFIXES: Final = ("", "-wal", "-shm", "-journal")

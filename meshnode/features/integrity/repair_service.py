@@ -17,8 +17,8 @@ from meshnode.features.integrity.check_file import check_file
 from meshnode.features.integrity.check_state import UNREADABLE, state_faults
 from meshnode.features.integrity.database_rebuild import rebuild, relink, rescue_unlinked
 from meshnode.features.integrity.findings import Findings
-from meshnode.features.integrity.report import NOT_SALVAGED
 from meshnode.features.integrity.salvage import SalvageReport
+from meshnode.features.integrity.service import NOT_SALVAGED
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import Home

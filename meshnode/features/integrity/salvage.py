@@ -19,7 +19,8 @@ from meshnode.engine.core.missed_events import RESUMED
 from meshnode.engine.core.publish_guard import DUPLICATE_IDENTITY
 from meshnode.engine.members.membership import add_records, load_membership
 from meshnode.errors import CorruptStateError, StoreError
-from meshnode.features.integrity import salvage_adopted, salvage_blobs
+from meshnode.features.blobs.damage import refill_from_rows
+from meshnode.features.integrity import salvage_adopted
 from meshnode.features.integrity.check_conflicts import is_intact
 from meshnode.features.integrity.check_state import UNREADABLE, mistyped
 from meshnode.features.integrity.clock_stride import start_stride
@@ -27,11 +28,14 @@ from meshnode.features.integrity.repair import MENDED
 from meshnode.features.integrity.salvage_log import LogSalvage, LogTally
 from meshnode.features.integrity.salvage_reader import SCHEMA, Salvage, insert
 from meshnode.features.integrity.salvage_tables import TableCopier
+from meshnode.limits import ATTACHMENT_BYTES
+from meshnode.model.blobs import Blob
 from meshnode.model.formatting import pluralize
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.policy import TableClass
 from meshnode.model.site import SiteKey
 from meshnode.runtime.engine import Engine
+from meshnode.store.blobs import content
 from meshnode.store.delivery import bundles, policies
 from meshnode.store.log import event_log, history_gaps, own_events, relay_positions, removed_ranges, replay_bounds
 from meshnode.store.log.notices import NoticeBuffer
@@ -57,6 +61,7 @@ _NO_MEMBERSHIP: Final = (
     "neither the database nor the home has a readable copy of this device's membership, so nothing was changed: run "
     "`meshnode invite` on another device and `meshnode check --repair --rejoin` here, or use `meshnode restore FILE`"
 )
+_TABLES = ("meshnode_blobs", "meshnode_blob_chunks")
 
 
 @dataclass(slots=True)
@@ -98,9 +103,9 @@ class Rebuilder:
             copied = self._copier.copy_tables(tx)
             self._report.losses += self._copier.create_all(tx, "index") + self._copier.create_all(tx, "view")
         with context.transaction() as tx:
-            salvage_blobs.copy_blobs(context, tx, self._source)
+            copy_blobs(context, tx, self._source)
             self._restore_log(context, tx)
-            salvage_blobs.refill_values(context, tx)
+            refill_values(context, tx)
             self._restore_tables(context, tx, copied)
             self._restore_conflicts(context, tx)
             self._restore_adoption(context, tx)
@@ -344,3 +349,40 @@ class Rebuilder:
 
     def _report_loss(self, text: str) -> None:
         self._report.losses.append(text)
+
+
+def copy_blobs(context: Context, tx: Tx, source: Salvage) -> None:
+    """Copy the blobs. Call this before the log is replayed, which looks for them."""
+    for table in _TABLES:
+        for row in source.rows(tx, table):
+            if not insert(tx, context.env.sqlite, table, row):
+                source.damaged.add(table)
+        if tx.execute(f"DELETE FROM {table} WHERE {mistyped(tx, table)}").rowcount:  # noqa: S608
+            source.damaged.add(table)
+    tx.execute("DELETE FROM meshnode_blobs WHERE size NOT BETWEEN 0 AND ?", (ATTACHMENT_BYTES,))
+    _recreate_lost_entries(tx)
+    for stored in content.known(tx):
+        damaged = content.damaged_chunks(tx, stored)
+        content.drop_chunks(tx, stored, damaged)
+        if damaged:
+            source.damaged.add("meshnode_blob_chunks")
+
+
+def refill_values(context: Context, tx: Tx) -> None:
+    """Restore the missing large values that the tables still show."""
+    for stored in content.known(tx):
+        if stored.missing:
+            refill_from_rows(context, tx, stored)
+
+
+def _recreate_lost_entries(tx: Tx) -> None:
+    """Recreate lost blob entries by hashing their chunks. If a chunk is lost too, no event will match the hash."""
+    orphans = tx.execute(
+        "SELECT blob_no, total(length(data)) FROM meshnode_blob_chunks"
+        " WHERE blob_no NOT IN (SELECT no FROM meshnode_blobs) GROUP BY blob_no"
+    )
+    for number, size in orphans.fetchall():
+        blob = Blob.of_digests(content.listed_digests(tx, number), int(size))
+        sql = "INSERT INTO meshnode_blobs (no, hash, size, missing) VALUES (?, ?, ?, 0)"
+        # Hashes are unique. A duplicate gets none, like any blob that is being removed.
+        tx.execute(sql, (number, None if content.find(tx, blob) else blob.hash, blob.size))

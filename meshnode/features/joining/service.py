@@ -195,7 +195,7 @@ class JoinService:
 
     async def _switch(self, key: SiteKey, mesh: JoinedMesh, name: str, confirmed: _Confirmed) -> str:
         """Move the database into the new mesh while adoption is paused. Return the path of the backup, if any."""
-        from meshnode.features.joining.merge import merge_home  # loads the backup code
+        from meshnode.features.joining.switch import merge_home  # loads the backup code
 
         runtime, backups = self._runtime, list[str]()
 

@@ -1,8 +1,9 @@
-"""Move a database from its mesh to another, within one transaction (profile §10.5)."""
+"""Back a home up, and move its database to another mesh within one transaction (profile §10.5). This code blocks."""
 
 from __future__ import annotations
 
 from collections.abc import Collection
+from contextlib import closing
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -14,11 +15,17 @@ from meshnode.engine.core.ancestry_periods import announce_from_the_start
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import RESUMED
 from meshnode.errors import MembershipError
-from meshnode.features.joining import adopted, deleted_rows, left_behind, resign, winners
+from meshnode.features.backup.backup import backup
+from meshnode.features.joining import adopted, deleted_rows, home_files, left_behind, resign
+from meshnode.home.database_file import database_of
+from meshnode.home.directory import Home
 from meshnode.model.hlc import ZERO
 from meshnode.model.membership import evaluate_membership
 from meshnode.model.record import READER
+from meshnode.model.site import SiteKey
 from meshnode.runtime.bootstrap import JoinedMesh, store_admission
+from meshnode.runtime.engine import Engine
+from meshnode.runtime.storage import environment, wall_ms
 from meshnode.store.blobs import large_values
 from meshnode.store.delivery import outbound_stream
 from meshnode.store.log import changes, removed_ranges
@@ -66,7 +73,7 @@ def switch_mesh(context: Context, tx: Tx, mesh: JoinedMesh, rematched: Collectio
     deleted_rows.restore_incomplete(context, tx)
     progress.begin("reading", tx.execute("SELECT count(*) FROM meshnode_log").fetchone()[0])
     # Signatures are bound to a mesh. Set aside the writes that still decide a row, and the schema, to sign them again.
-    total = winners.collect(context, tx, progress.advance)
+    total = resign.collect(context, tx, progress.advance)
     schema = resign.own_schema(context, tx)
     _forget_mesh(context, tx)
     _enter_mesh(context, tx, mesh)
@@ -144,3 +151,37 @@ class JoinProgress:
 
     def backing_up(self, _step: str, done: int, total: int) -> None:
         self.status = JoinStatus(phase="backup", done=done, total=total)
+
+
+def merge_home(
+    home: Home,
+    key: SiteKey,
+    mesh: JoinedMesh,
+    rematched: Collection[int],
+    progress: JoinProgress,
+    *,
+    leave_content: bool,
+) -> str:
+    """Move the home to `mesh`. Return the path of the backup, or "" if the home had no rows and no other members.
+
+    `rematched` are the numbers of the adopted tables whose rows are read from their file again. `leave_content` allows
+    the move although large values or attachments have not arrived.
+    """
+    file, backup_file = database_of(home, key), ""
+    with closing(file.writer()) as database:
+        # The manifest names the mesh, so `begin_merge` deletes it. This engine must not write it again.
+        engine = Engine.open(database, replace(environment(file), manifests=None), key)
+        context = engine.context
+        while engine.follow_schema():  # row states must be final before they are signed
+            pass
+        if not leave_content:  # events kept arriving until the node paused
+            context.transact(lambda tx: left_behind.check_content_present(context, tx))
+        if context.transact(has_rows) or len(context.membership.members()) > 1:
+            backup_file = backup(home_files.backup_path(home, wall_ms()), home, progress=progress.backing_up).file
+        home_files.begin_merge(home, context.mesh_id)
+        try:
+            context.transact(lambda tx: switch_mesh(context, tx, mesh, rematched, progress))
+        finally:
+            # Sets the old mesh's recovery key aside, but only if the switch has committed.
+            home_files.finish_merge(home, key)
+    return backup_file

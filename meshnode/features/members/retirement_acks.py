@@ -13,7 +13,7 @@ from meshnode.features.members.record_acks import is_acknowledged
 from meshnode.features.replication.peer_status import MeshSnapshot
 from meshnode.model.progress_report import ID_BYTES
 from meshnode.model.record import Record
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier
 
 ACK_TIMEOUT_S: Final = 3.0
 

@@ -17,7 +17,7 @@ from meshnode.features.replication.mesh import Mesh
 from meshnode.features.replication.service import WAIT_POLL_S, ReplicationService
 from meshnode.model.site import site_text
 from meshnode.runtime.runtime import Runtime
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier
 
 
 class MemberService:

@@ -13,7 +13,7 @@ import msgspec
 
 from meshnode.api.views.common import table_text
 from meshnode.api.views.schema import MismatchView
-from meshnode.features.definitions.compatibility import affinity
+from meshnode.features.definitions.follow import affinity
 from meshnode.model.formatting import quoted
 from meshnode.model.schema_records import ColumnDefinition, TableDefinition
 from meshnode.model.tokens import is_internal

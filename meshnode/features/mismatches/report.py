@@ -12,22 +12,25 @@ from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
+from meshnode.api.views.common import TableDetails, parse_table
 from meshnode.api.views.schema import MismatchView
-from meshnode.errors import CorruptStateError
+from meshnode.errors import CorruptStateError, NotFoundError
 from meshnode.features.adoption.migrations.mesh_schema import MeshSchema
 from meshnode.features.adoption.migrations.report import is_behind
-from meshnode.features.definitions.compatibility import definition_of
+from meshnode.features.definitions.follow import definition_of
 from meshnode.features.mismatches.comparison import HERE, UPGRADE, MismatchBuilder, compare, describe, name_of
+from meshnode.features.replication.mesh import Mesh
 from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, offered_to
 from meshnode.model.formatting import pluralize, quoted
 from meshnode.model.policy import DAY_MS, TableClass
 from meshnode.model.schema_records import TableDefinition
 from meshnode.model.site import site_text
 from meshnode.model.tokens import is_internal
+from meshnode.runtime import row_queries
 from meshnode.store.delivery.schema_filter import replicates
 from meshnode.store.log import held, schema_records
 from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
-from meshnode.store.tables import pending_rows, queries
+from meshnode.store.tables import file_rows, pending_rows, queries, removed_tables
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.whole_files import TABLE as VERSION_TABLE
 from meshnode.wire.frames import FEATURE_SCHEMA
@@ -196,3 +199,28 @@ def _ignored_column(report: MismatchBuilder, ignored: held.IgnoredColumn) -> Mis
         message = f"{report.device} writes column {quoted(name)}, and {HERE} has ignored {values} of it"
         advice = f"run {report.command('alter', '--add-column', f'{name}:TYPE')} on {HERE}, or correct its name or type"
     return report.mismatch("column", message, advice, column=name, there=name)
+
+
+class TableDetailService:
+    def __init__(self, mesh: Mesh) -> None:
+        self._mesh = mesh
+
+    async def show_table(self, table: str) -> TableDetails:
+        schema, name = parse_table(table)
+        return await self._mesh.read(lambda mesh: _details(mesh, schema, name))
+
+
+def _details(mesh: MeshSnapshot, schema: str, name: str) -> TableDetails:
+    """Describe a table, even one that was removed or that only other members have. Raises NotFoundError otherwise."""
+    entry = TableNumbers().named(mesh.tx, schema, name)
+    # The adopted tables whose file has been compared with the mesh, so that the rows in the file can be counted.
+    in_files = file_rows.countable_tables(mesh.tx)
+    details = TableDetails(
+        table=entry.text,
+        definition=row_queries.table_view(mesh.tx, entry, in_files=in_files) if entry.registered else None,
+        removed=removed_tables.former_class(mesh.tx, entry.no) is not None,
+        mismatches=[each for each in find_mismatches(mesh) if each.table == entry.text],
+    )
+    if not (details.definition or details.removed or details.mismatches):
+        raise NotFoundError(f"table {entry.text!r} is not registered: `meshnode table list` shows the tables")
+    return details

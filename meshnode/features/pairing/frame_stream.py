@@ -8,7 +8,7 @@ from typing import Protocol
 
 from meshnode.codec.framing import FrameReader, frame
 from meshnode.errors import CloseCode, ProtocolError
-from meshnode.net.transport.closing import CloseInfo
+from meshnode.net.transport.interface import CloseInfo
 
 
 class PairingLink(Protocol):

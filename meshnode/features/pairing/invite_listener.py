@@ -15,7 +15,7 @@ from meshnode.home.network_settings import NetworkSettings
 from meshnode.net.transport.link import Link
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.sqlite.database import Tx
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier
 
 JOINERS = b""  # all joiners share one writer lane, so they cannot crowd out members
 

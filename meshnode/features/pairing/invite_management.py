@@ -14,8 +14,7 @@ from meshnode.features.pairing.invite_store import StoredInvite
 from meshnode.home.config import Config
 from meshnode.limits import INVITE_TRIES
 from meshnode.model.formatting import quoted
-from meshnode.model.iroh_address import IrohAddress, iroh_id
-from meshnode.model.iroh_record import open_iroh_record_untrusted
+from meshnode.model.iroh_address import IrohAddress, iroh_id, open_iroh_record_untrusted
 from meshnode.model.membership import Membership
 from meshnode.model.record import MEMBER
 from meshnode.model.site import short_text, site_id_of, site_text

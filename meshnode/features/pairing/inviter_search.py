@@ -28,8 +28,7 @@ from meshnode.net.transport.link import Link
 from meshnode.net.transports import Transports
 from meshnode.runtime.bootstrap import SEED_BYTES
 from meshnode.runtime.storage import wall_ms
-from meshnode.util.notifier import ChangeNotifier
-from meshnode.util.tasks import cancel_and_wait
+from meshnode.util.tasks import ChangeNotifier, cancel_and_wait
 
 ROUND_S = 1.0  # interval between attempts on one address
 DIAL_S = 4.0  # timeout per address

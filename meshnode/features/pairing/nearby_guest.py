@@ -26,7 +26,7 @@ from meshnode.net.mdns.discovery import Discovery
 from meshnode.net.quic.endpoint import ALPN_NEARBY, Admission, Endpoint, EndpointConfig, EndpointIdentity, Link
 from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, check_name, initialize_joined_home, join_view
 from meshnode.runtime.storage import wall_ms
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier
 from meshnode.wire.pairing_code import NO_MESH, NONCE_BYTES, NearbyParties, Party
 
 DIAL_S = 4.0  # timeout per address

@@ -15,7 +15,7 @@ from meshnode.model.iroh_address import IrohAddress
 from meshnode.model.transports import TRANSPORT_IROH, TRANSPORT_QUIC
 from meshnode.runtime.runtime import NOT_RUNNING, Runtime
 from meshnode.runtime.storage import wall_ms
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier
 
 if TYPE_CHECKING:
     from meshnode.features.pairing.nearby_host import PairingMode

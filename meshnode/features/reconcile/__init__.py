@@ -1,6 +1,6 @@
 """Range-based set reconciliation with another member (profile §15).
 
-For `verify`, `coordinator.py` runs an `initiator.py` on one member and a `responder.py` on the other. Each side scans
+For `verify`, `coordinator.py` runs an `initiator.py` on one member and answers it on the other. Each side scans
 its store (`scanner.py`), `range_search.py` narrows the differences down, and `classification.py` gives their causes.
 `wait` uses the cheaper `checksum_exchange.py` instead.
 

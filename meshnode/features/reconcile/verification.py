@@ -35,7 +35,7 @@ from meshnode.store.delivery.resend_queue import count as reoffers_of
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier
 from meshnode.wire import comparison
 from meshnode.wire.comparison import EventName, TableDescriptor, TableTotals
 from meshnode.wire.stream_state import PATH

@@ -28,7 +28,7 @@ from meshnode.store.log import schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import merge_queue
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier
 from meshnode.wire.stream_state import BUNDLE_PATH
 
 _RECONNECT_MS = 600_000  # a member that has been away for longer may sync only by bundle or folder

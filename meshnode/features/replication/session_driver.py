@@ -25,7 +25,7 @@ from meshnode.features.replication.session_jobs import OutboundJob, Reply, run_c
 from meshnode.features.replication.verify_ahead import PendingResults, VerifyAhead, verified, verify_frame
 from meshnode.limits import HANDSHAKE_S, UNCOMMITTED_BYTES
 from meshnode.model.site import short_text
-from meshnode.net.transport.closing import PEER_FULL, TOO_MANY_PEERS
+from meshnode.net.transport.interface import PEER_FULL, TOO_MANY_PEERS
 from meshnode.net.transport.link import Link
 from meshnode.runtime.storage import Storage
 from meshnode.store.delivery.backlog import backlog
@@ -49,8 +49,8 @@ from meshnode.sync.effects import (
 )
 from meshnode.sync.link_reports import BacklogReports
 from meshnode.sync.session import SyncSession
-from meshnode.util.earliest_timer import EarliestTimer
 from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.tasks import EarliestTimer
 from meshnode.wire.frames import FEATURE_BACKLOG, CompareFrame, IrohRecords, Progress
 from meshnode.wire.stream_state import PATH, CommitResult, GroupName, PeerWatermark
 

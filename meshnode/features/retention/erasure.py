@@ -11,7 +11,7 @@ maintenance task retries. Other devices, and copies that the application has mad
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -22,9 +22,8 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import request_table_history
 from meshnode.engine.delivery.outbox import reopen
-from meshnode.errors import NotFoundError, StoreError, UsageError
+from meshnode.errors import NotFoundError, ProtocolError, StoreError, UsageError
 from meshnode.features.blobs import garbage
-from meshnode.features.retention import erasure_store
 from meshnode.features.retention.space_queries import vacuum
 from meshnode.merge.rows import RowMerge, RowState
 from meshnode.model.event import KeyValue
@@ -33,8 +32,12 @@ from meshnode.model.hlc import Hlc
 from meshnode.model.origin_keys import ORIGIN, without_origin
 from meshnode.model.tokens import is_internal, without_internal
 from meshnode.store.blobs import waiting_rows
+from meshnode.store.delivery.outbound_stream import Stream, unpack_items
+from meshnode.store.delivery.resend_queue import EVENT, kind_of
 from meshnode.store.log import changes, event_log, held, notices, removed_ranges, replay_bounds
 from meshnode.store.log.changes import RowEffect
+from meshnode.store.log.notices import OTHER_TABLES
+from meshnode.store.sqlite import meta, stored_events
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, known_sites
 from meshnode.store.tables import (
@@ -49,8 +52,17 @@ from meshnode.store.tables import (
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.table_writer import MergedRow, TableWriter
 from meshnode.store.tables.token_keys import complete_key
+from meshnode.wire.frame_decoder import decode_events_untrusted
+from meshnode.wire.frames import FEATURE_DEFLATE, BatchFrame
 
 ERASURE_DUE: Final = "erasure-due"  # this notice stays active until the files are clean
+_DEFLATED: Final = cbor.encode("deflated")
+BLANKED = "(removed: a row was forgotten)"
+
+REWRITE: Final = "rewrite"  # rewrite the file, then empty the WAL
+EMPTY_WAL: Final = "empty the WAL"  # deleted data remains only in pages that a checkpoint will overwrite
+
+_ERASURE: Final = "erasure"
 
 
 def forget(context: Context, schema: str, name: str, key: Mapping[str, KeyValue]) -> int:
@@ -70,27 +82,27 @@ def erase(context: Context, wait_ms: int | None = None) -> None:
     On failure, such as a reader that stays for `wait_ms`, records a notice and raises StoreError.
     """
     with context.transaction() as tx:
-        due = erasure_store.erasure_due(tx)
+        due = erasure_due(tx)
     if due is None:
         return
     try:
-        if due == erasure_store.REWRITE:  # otherwise an earlier attempt has left only the WAL to empty
+        if due == REWRITE:  # otherwise an earlier attempt has left only the WAL to empty
             vacuum(context.db, context.transact)
-            context.transact(lambda tx: erasure_store.record_erasure(tx, erasure_store.EMPTY_WAL))
+            context.transact(lambda tx: record_erasure(tx, EMPTY_WAL))
         context.db.empty_wal(wait_ms)
     except StoreError as error:
         with suppress(StoreError):  # a full disk may have no room for the notice
             _record_due_notice(context, str(error))
         raise
     with context.transaction() as tx:
-        erasure_store.erasure_done(tx)
+        erasure_done(tx)
         notices.end(tx, ERASURE_DUE)
 
 
 def resume_erasure(context: Context, wait_ms: int) -> None:
     """Retry an unfinished erasure, keeping a notice active until it succeeds."""
     with context.transaction() as tx:
-        due = erasure_store.erasure_due(tx)
+        due = erasure_due(tx)
     if due is not None:
         _record_due_notice(context, "a row was forgotten, but the database files may still contain traces of it")
         erase(context, wait_ms)
@@ -140,8 +152,8 @@ def _forget(context: Context, tx: Tx, schema: str, name: str, key: Mapping[str, 
     keys = {cbor.encode(each): each for each in _of_every_origin(tx, key)}
     known = {*row_states.load(tx, destination.no, list(keys)), *(waiting_rows.keys(tx, destination.no) & keys.keys())}
     for key_bytes in keys:  # a conflict can hold values of a row that no longer has a state
-        erasure_store.remove_file_conflicts(tx, destination.no, key_bytes)
-    erasure_store.record_erasure(tx, erasure_store.REWRITE)
+        remove_file_conflicts(tx, destination.no, key_bytes)
+    record_erasure(tx, REWRITE)
     return sum(_forget_row(context, tx, entry, destination, keys[each]) for each in sorted(known))
 
 
@@ -169,9 +181,9 @@ def _forget_row(
     entry.forgotten = True
     was_visible = remove_row(context, tx, entry, destination, key_bytes, key)
     search_index.erase_deleted(tx, destination)
-    erasure_store.remove_file_conflicts(tx, destination.no, key_bytes)
+    remove_file_conflicts(tx, destination.no, key_bytes)
     adopted_files.request_erasure(tx, destination.no)  # an adopted file must be vacuumed too
-    erasure_store.remove_changes(tx, destination.no, key_bytes)
+    remove_changes(tx, destination.no, key_bytes)
     conflict_store.remove_row(tx, destination.no, key_bytes)
     merge_queue.remove(tx, destination.no, key_bytes)
     row_heads.remove(tx, destination.no, key_bytes)
@@ -183,8 +195,8 @@ def _forget_row(
         # Subscribers learn that a row is gone, but not its key.
         gone = RowEffect(changes.FORGET, cbor.encode({}), {}, [], context.site, *context.clock)
         changes.append(tx, [changes.row(context.counters.allocate_change(), destination.no, gone)])
-    erasure_store.blank_notices(tx, entry.text, _key_texts(without_internal(key)))
-    erasure_store.record_erasure(tx, erasure_store.REWRITE)
+    blank_notices(tx, entry.text, _key_texts(without_internal(key)))
+    record_erasure(tx, REWRITE)
     return events
 
 
@@ -200,7 +212,7 @@ def _remove_events(context: Context, tx: Tx, table_no: int, key_bytes: bytes) ->
     """Remove the row's applied, held and unresolved events, and the frames in flight that carry them."""
     receipts: dict[int, bytes] = {}
     clocks: list[tuple[bytes, Hlc]] = []
-    for position, site_no, state, data in erasure_store.events_about(tx, table_no, key_bytes):
+    for position, site_no, state, data in events_about(tx, table_no, key_bytes):
         event = event_log.parse(data)
         if event.key_bytes == key_bytes:  # the search also finds events that merely contain these bytes
             receipts[position] = event.event_id
@@ -214,7 +226,7 @@ def _remove_events(context: Context, tx: Tx, table_no: int, key_bytes: bytes) ->
     replay_bounds.record_removed(tx, context.site, clocks)
     abandon(context, tx)  # rebuilds in progress may have read these events
     held.save_receipts(tx, receipts.values())
-    for stream in erasure_store.streams_in_flight(tx, receipts, key_bytes):
+    for stream in streams_in_flight(tx, receipts, key_bytes):
         reopen(context, tx, stream)  # discards its stored frames, which contain copies of the events
     return len(receipts)
 
@@ -245,3 +257,83 @@ def _key_texts(key: Mapping[str, Any]) -> list[str]:
     forms = (value_text, repr)  # older notices used repr
     texts = [form(value)[:60].rstrip("'\"") for value in key.values() for form in forms]
     return list(dict.fromkeys(texts))
+
+
+def erasure_due(tx: Tx) -> str | None:
+    """Return the next erasure step: `REWRITE`, `EMPTY_WAL` or None."""
+    due: str | None = meta.read(tx, _ERASURE)
+    return due
+
+
+def record_erasure(tx: Tx, due: str) -> None:
+    meta.write(tx, _ERASURE, due)
+
+
+def erasure_done(tx: Tx) -> None:
+    meta.remove(tx, _ERASURE)
+
+
+def events_about(tx: Tx, table_no: int, key_bytes: bytes) -> Iterator[tuple[int, int, int, bytes]]:
+    """Yield `(position, site number, state, bytes)` of events containing the key bytes, with false positives."""
+    found = tx.execute(
+        "SELECT position, site_no, state, event FROM meshnode_log WHERE table_no = ? AND instr(event, ?) > 0",
+        (table_no, key_bytes),
+    )
+    for position, site_no, state, stored in found:
+        yield position, site_no, state, stored_events.load(tx, stored)
+
+
+def remove_file_conflicts(tx: Tx, table_no: int, key_bytes: bytes) -> None:
+    """Delete an adopted file's conflicts that have the row's values: its own, and those of rows that it displaced."""
+    sql = "DELETE FROM meshnode_file_conflicts WHERE table_no = ? AND (key = ? OR instr(detail, ?))"
+    tx.execute(sql, (table_no, key_bytes, key_bytes))
+
+
+def streams_in_flight(tx: Tx, positions: Container[int], key_bytes: bytes) -> list[Stream]:
+    """Return the streams with a frame in flight that carries one of these positions or contains the key bytes."""
+    found = tx.execute(
+        "SELECT s.site, f.site_no, f.path, f.items, instr(f.frame, ?) > 0,"
+        " CASE WHEN instr(f.frame, ?) > 0 THEN f.frame END"
+        " FROM meshnode_staged AS f JOIN meshnode_sites AS s ON s.no = f.site_no",
+        (key_bytes, _DEFLATED),
+    )
+    streams = {}  # SQL cannot search a compressed frame, so the query returns those whole
+    for site, site_no, path, packed, has_key, deflated in found:
+        stream = Stream(site, site_no, path)
+        items = unpack_items(stream, packed)
+        has_position = kind_of(items) == EVENT and any(each in positions for each in items.positions)
+        if has_key or has_position or (deflated is not None and _deflated_contains(deflated, key_bytes)):
+            streams[stream.key] = stream
+    return list(streams.values())
+
+
+def _deflated_contains(frame: bytes, key_bytes: bytes) -> bool:
+    try:
+        batch = decode_events_untrusted(frame, frozenset({FEATURE_DEFLATE}))
+    except ProtocolError:
+        return True  # an unreadable frame may contain the key
+    return isinstance(batch, BatchFrame) and any(key_bytes in event for event in batch.events)
+
+
+def remove_changes(tx: Tx, table_no: int, key_bytes: bytes) -> None:
+    candidates = tx.execute(
+        "SELECT seq, change FROM meshnode_changes WHERE table_no = ? AND instr(change, ?) > 0", (table_no, key_bytes)
+    )
+    # `instr` also matches entries that merely contain the key's bytes.
+    of_row = [(seq,) for seq, change in candidates if changes.unpack(change).key_bytes == key_bytes]
+    tx.executemany("DELETE FROM meshnode_changes WHERE seq = ?", of_row)
+
+
+def blank_notices(tx: Tx, table: str, words: Sequence[str]) -> None:
+    """Blank the text of the table's notices, and of notices about no single table that contain any of `words`."""
+    candidates = tx.execute(
+        "SELECT no, kind, table_name, sample FROM meshnode_notices WHERE table_name IN (?, ?, '')",
+        (table, OTHER_TABLES),
+    )
+    updates = [
+        (BLANKED, no)
+        for no, kind, name, sample in candidates
+        # A notice about the table itself does not normally mention a row.
+        if (name == table and kind != "table-unusable") or any(word in sample for word in words)
+    ]
+    tx.executemany("UPDATE meshnode_notices SET sample = ? WHERE no = ?", updates)

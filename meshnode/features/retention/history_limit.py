@@ -10,7 +10,7 @@ import msgspec
 
 from meshnode.errors import MeshError
 from meshnode.features.replication.mesh import Mesh
-from meshnode.features.retention import disk_space, maintenance, space_queries
+from meshnode.features.retention import maintenance, space_queries
 from meshnode.model.hlc import ZERO
 from meshnode.model.policy import DAY_MS
 from meshnode.runtime import row_queries
@@ -72,7 +72,7 @@ async def compact_if_due(storage: Storage, mesh: Mesh, now_ms: int) -> bool:
     total, free = await storage.read(space_queries.usage)
     if removed_bytes or free >= total * MIN_GAIN:
         for warning in await storage.write(
-            lambda engine: disk_space.shrink(engine.context, tables, removed_bytes, min_gain=MIN_GAIN)
+            lambda engine: maintenance.shrink(engine.context, tables, removed_bytes, min_gain=MIN_GAIN)
         ):
             maintenance.log_deferred("shrinking the database", warning)
     await storage.transact(lambda _context, tx: _save_pass(tx, days, now_ms))

@@ -4,21 +4,26 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import shutil
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
 
 from msgspec.structs import replace
 
 from meshnode.api.views.common import RetentionReport, parse_table, table_text
 from meshnode.engine.apply import old_versions
+from meshnode.engine.core.context import Context
 from meshnode.engine.members import refetch
-from meshnode.errors import MeshError
+from meshnode.errors import BusyError, MeshError, StoreError
 from meshnode.features.blobs import garbage
 from meshnode.features.replication.peer_status import MeshSnapshot
-from meshnode.features.retention import disk_space, eviction, risks
-from meshnode.features.retention.erasure import resume_erasure
-from meshnode.features.retention.erasure_store import EMPTY_WAL, erasure_due
+from meshnode.features.retention import eviction, risks, space_queries
+from meshnode.features.retention.erasure import EMPTY_WAL, erasure_due, resume_erasure
+from meshnode.features.retention.space_queries import vacuum
 from meshnode.features.retention.sweep import Sweep
-from meshnode.limits import ERASURE_RETRY_S, ERASURE_WAIT_MS, SCHEMA_POLL_S
+from meshnode.limits import ERASURE_RETRY_S, ERASURE_WAIT_MS, MIB, SCHEMA_POLL_S
 from meshnode.model.hlc import Hlc
 from meshnode.runtime import row_queries
 from meshnode.runtime.engine import Engine
@@ -33,6 +38,8 @@ LOG = logging.getLogger("meshnode.node")
 RETRY_S = 5.0
 SHRINK_STEPS = 64  # transactions per pass, so that a long backlog does not hold up the other work
 COLLECT_S = 60.0  # time between searches for blobs that a purge or an abandoned attachment left
+MIN_GAIN: Final = 0.05  # of the database; less does not justify blocking writers for a rewrite
+READER_WAIT_MS: Final = 2000
 
 
 async def run_maintenance(storage: Storage, read_mesh: Callable[[Tx], MeshSnapshot]) -> None:
@@ -157,7 +164,7 @@ async def evict(
 
     # Rows deleted here at or after `unconfirmed` may need their last values, in case a member has edited them.
     lacking, warning, unconfirmed = await storage.read(assess)
-    size_before = await asyncio.to_thread(disk_space.size_on_disk, storage.file.path)
+    size_before = await asyncio.to_thread(size_on_disk, storage.file.path)
     sweep = await storage.write(
         lambda engine: eviction.evict(
             engine.context, schema, name, horizon, everything=everything, warning=warning, unconfirmed=unconfirmed
@@ -188,7 +195,7 @@ async def compact(
 ) -> RetentionReport:
     """Remove superseded events from one table, or from all, and shrink the file."""
     names = await storage.read(row_queries.table_names) if table is None else [parse_table(table)]
-    size_before = await asyncio.to_thread(disk_space.size_on_disk, storage.file.path)
+    size_before = await asyncio.to_thread(size_on_disk, storage.file.path)
     sweeps = [await compact_table(storage, read_mesh, schema, name, before_ms=before_ms) for schema, name in names]
     return await _shrink(storage, names, sweeps, size_before)
 
@@ -219,8 +226,8 @@ async def _shrink(
     """Free the space that the sweeps of these tables left, and report it. `size_before` is in bytes on disk."""
     await collect_blobs(storage, wall_ms())
     removed = sum(each.bytes for each in sweeps)
-    warnings = await storage.write(lambda engine: disk_space.shrink(engine.context, names, removed))
-    size = await asyncio.to_thread(disk_space.size_on_disk, storage.file.path)
+    warnings = await storage.write(lambda engine: shrink(engine.context, names, removed))
+    size = await asyncio.to_thread(size_on_disk, storage.file.path)
     return RetentionReport(
         tables=[table_text(*each) for each in names],
         events=sum(each.events for each in sweeps),
@@ -260,3 +267,48 @@ async def run_sweep(storage: Storage, sweep: Sweep, is_cancelled: Callable[[], b
 def log_deferred(work: str, error: MeshError | str) -> None:
     """Log that background work failed and will be tried again."""
     log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work=work, reason=str(error))
+
+
+def size_on_disk(database: Path) -> int:
+    """Return the size of a database and its WAL in bytes."""
+    return sum(file.stat().st_size for file in (database, Path(f"{database}-wal")) if file.exists())
+
+
+def shrink(
+    context: Context,
+    tables: Sequence[tuple[str, str]],
+    removed_bytes: int,
+    *,
+    min_gain: float = MIN_GAIN,
+) -> list[str]:
+    """Trim the change feed, rewrite the file if that is worthwhile, and truncate the WAL.
+
+    A rewrite is worthwhile if the free pages or `removed_bytes` make up the fraction `min_gain` of the file.
+    Return warnings instead of raising: the events are already removed, and SQLite reuses their pages in any case.
+    """
+    try:
+        with context.transaction() as tx:
+            space_queries.trim_changes(
+                tx, [context.tables.number(tx, context.tables.named(tx, *name)) for name in tables]
+            )
+            total, free = space_queries.usage(tx)
+        context.db.empty_wal(READER_WAIT_MS)  # first, because a rewrite under a long reader would only grow the WAL
+        if max(free, removed_bytes) >= total * min_gain:
+            _require_room(context.db.path, total - free)
+            vacuum(context.db, context.transact)
+            context.db.empty_wal(READER_WAIT_MS)
+    except BusyError:
+        reason = "another connection has a transaction open; run the command again when it has finished"
+    except StoreError as error:
+        reason = str(error.__cause__ or error)
+        with suppress(StoreError):
+            context.db.empty_wal(0)  # a failed rewrite leaves its pages there
+    else:
+        return []
+    return [f"the freed space will be reused, but the database file did not shrink: {reason}"]
+
+
+def _require_room(database: Path, used_bytes: int) -> None:
+    needed = 2 * used_bytes  # a temporary copy, and the WAL
+    if shutil.disk_usage(database.parent).free < needed:
+        raise StoreError(f"that needs {needed // MIB + 1} MiB of free disk space; make room and run the command again")

@@ -17,9 +17,8 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.peer_cache import PeerCaches
 from meshnode.engine.members.history_cuts import announce_cut
-from meshnode.features.clock.future_data import doubtful_above
-from meshnode.features.retention.needed_events import NeededByRow, RowFilter
-from meshnode.features.retention.unconfirmed_content import UnconfirmedContent
+from meshnode.features.clock.recovery import doubtful_above
+from meshnode.features.retention.needed_events import NeededByRow, RowFilter, UnconfirmedContent
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
 from meshnode.model.ancestry import decode_untrusted

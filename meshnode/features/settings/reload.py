@@ -19,7 +19,7 @@ from meshnode.home.config_toml import ParsedConfig, parse_config_text
 from meshnode.model.site import site_text
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.log import notices
-from meshnode.util.file_poll import watch_file
+from meshnode.util.file_watch import watch_file
 from meshnode.util.log_events import LogEvent, log_event
 
 LOG = logging.getLogger("meshnode.config")

@@ -24,7 +24,7 @@ from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files, queries
 from meshnode.util.file_watch import database_stamp
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier
 
 LOOK_S: Final = 0.5  # poll interval for unreplicated tables, whose writers send no notification
 REST_S: Final = 0.01  # minimum pause between runs; a slower query pauses as long as it took

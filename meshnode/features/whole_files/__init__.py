@@ -14,5 +14,5 @@ therefore becomes a second head, and is never overwritten. A *stamp*, the file's
 a file that has not changed.
 
 `versions`, `state` and `pages` decide. `follower` carries that out, with `snapshots` and `replacement` for the file and
-`version_table`, `writing` and `storing` for the store. The other modules serve the node's operations.
+`version_table` and `writing` for the store. The other modules serve the node's operations.
 """

@@ -18,7 +18,7 @@ from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.core.context import Context
 from meshnode.errors import BusyError, ClosedError, CodecError, MeshError, StoreError, reason_of
 from meshnode.features.adoption.file import access, app_file
-from meshnode.features.whole_files import replacement, snapshots, state, status, storing, version_table, writing
+from meshnode.features.whole_files import replacement, snapshots, state, status, version_table, writing
 from meshnode.features.whole_files.snapshots import Progress
 from meshnode.features.whole_files.state import Defect, FileState, Identity, Installation, Stamp, Step
 from meshnode.features.whole_files.versions import Graph, Record, Version, successor
@@ -35,8 +35,7 @@ from meshnode.store.tables.adopted_files import Wait
 from meshnode.store.tables.whole_files import WholeFile
 from meshnode.util.file_birth import birth_of
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.notifier import ChangeNotifier
-from meshnode.util.tasks import run_in_thread_shielded
+from meshnode.util.tasks import ChangeNotifier, run_in_thread_shielded
 from meshnode.util.temp_files import TempFile
 
 T = TypeVar("T")
@@ -187,8 +186,8 @@ class Follower:
         assert not isinstance(content, Defect)
         builds_on, delta = None, copy.with_name("delta")
         if base is not None and (chain := graph.chain_of(base, stored=True)):
-            builds_on = await storage.read_isolated(lambda tx: storing.write_delta(tx, chain, copy, content, delta))
-        blob = await storing.upload(storage, delta if builds_on else copy, self._progress("storing"))
+            builds_on = await storage.read_isolated(lambda tx: writing.write_delta(tx, chain, copy, content, delta))
+        blob = await writing.upload(storage, delta if builds_on else copy, self._progress("storing"))
         written_ms = min(await asyncio.to_thread(app_file.modified_ms, self.path.resolve()), wall_ms())
 
         def describe(context: Context) -> Record:

@@ -22,9 +22,8 @@ from meshnode.features.whole_files.snapshots import Progress
 from meshnode.features.whole_files.state import Defect, Installation, Stamp
 from meshnode.features.whole_files.versions import Content
 from meshnode.util import file_use
-from meshnode.util.disk_sync import sync_to_disk
+from meshnode.util.disk_sync import replace_file, sync_to_disk
 from meshnode.util.file_guard import SUFFIXES
-from meshnode.util.file_replace import replace_file
 from meshnode.util.private_files import sync_folder
 from meshnode.util.temp_files import TempFile
 

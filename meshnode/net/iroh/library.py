@@ -19,8 +19,8 @@ from iroh import iroh_ffi
 from meshnode.errors import TransportError
 from meshnode.model.transports import PUBLIC_RELAYS
 from meshnode.net.host.addresses import Address
-from meshnode.net.transport.closing import STREAM_ABORTED, STREAM_STOPPED, CloseInfo, close_code_of
 from meshnode.net.transport.config import IrohOptions
+from meshnode.net.transport.interface import STREAM_ABORTED, STREAM_STOPPED, CloseInfo, close_code_of
 
 _SOURCE_LOCATION = re.compile(r" \([^()]*\.rs:\d+:\d+\)")
 _PEER_CLOSE = re.compile(r"closed by peer: (?:(.*) \(code (\d+)\)|(\d+))", re.DOTALL)

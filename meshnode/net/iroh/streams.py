@@ -15,9 +15,8 @@ import iroh
 from meshnode.errors import TransportError
 from meshnode.limits import KIB
 from meshnode.net.iroh.library import stream_error
-from meshnode.net.transport.closing import STREAM_CLOSED, CloseInfo, closed_error
-from meshnode.util.notifier import ChangeNotifier
-from meshnode.util.tasks import cancel_and_wait
+from meshnode.net.transport.interface import STREAM_CLOSED, CloseInfo, closed_error
+from meshnode.util.tasks import ChangeNotifier, cancel_and_wait
 
 CHUNK_BYTES = 256 * KIB  # per call into iroh
 

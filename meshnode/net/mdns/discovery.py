@@ -31,7 +31,7 @@ from meshnode.net.mdns.announcement_cache import (
 from meshnode.net.mdns.announcement_status import AnnouncementStatus, SeenAnnouncement
 from meshnode.net.mdns.multicast import Paths, multicast_paths
 from meshnode.net.mdns.responder import AnnouncedService, ResolvedInstance, Responder
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier
 
 ONLY_LOOPBACK = "only loopback can multicast: only nodes on this machine can be discovered"
 _NOT_RECEIVED = "this node does not receive its own announcement"

@@ -37,9 +37,8 @@ from meshnode.net.quic.driver import Driver
 from meshnode.net.quic.error_messages import APPLICATION_ERROR, describe_quic_error
 from meshnode.net.quic.keepalive import Keepalive
 from meshnode.net.quic.side_streams import SideStreams, StreamEvent
-from meshnode.net.transport.closing import CloseInfo, Deadline, close_code_of
 from meshnode.net.transport.config import EndpointConfig
-from meshnode.net.transport.interface import Route, SideStream, Sink
+from meshnode.net.transport.interface import CloseInfo, Deadline, Route, SideStream, Sink, close_code_of
 from meshnode.net.udp.datagram_socket import address_text, host_of
 from meshnode.net.udp.source_address import Address
 

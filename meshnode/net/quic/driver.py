@@ -11,8 +11,8 @@ from aioquic.quic.packet import QuicErrorCode, QuicFrameType
 from meshnode.net.quic.aioquic_private import MutualConnection
 from meshnode.net.udp.segmentation import Datagram
 from meshnode.net.udp.source_address import Address
-from meshnode.util.earliest_timer import EarliestTimer
 from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.tasks import EarliestTimer
 
 _TIMER_SLACK_S = 0.0005  # a loop's timer may fire that much early
 _CLOSE_RESEND_LIMIT = 2**8  # stop repeating our close after this many incoming datagrams

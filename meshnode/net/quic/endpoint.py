@@ -32,7 +32,6 @@ from meshnode.net.quic.certificates import EndpointIdentity, authenticate_untrus
 from meshnode.net.quic.connection import Connection
 from meshnode.net.quic.happy_eyeballs import first_link
 from meshnode.net.transport.authentication import Authenticator
-from meshnode.net.transport.closing import CloseInfo
 from meshnode.net.transport.config import (
     ALPN_NEARBY,
     ALPN_PAIRING,
@@ -43,6 +42,7 @@ from meshnode.net.transport.config import (
     OnNotice,
 )
 from meshnode.net.transport.counters import EndpointCounts
+from meshnode.net.transport.interface import CloseInfo
 from meshnode.net.transport.link import Link
 from meshnode.net.udp.datagram_socket import DatagramSocket, address_text, open_socket, resolve
 from meshnode.net.udp.segmentation import Datagram

@@ -14,8 +14,8 @@ from aioquic.quic.stream import QuicStream
 from meshnode.errors import TransportError
 from meshnode.limits import SIDE_STREAM_WINDOW_BYTES
 from meshnode.net.quic.aioquic_private import MutualConnection
-from meshnode.net.transport.closing import STREAM_ABORTED, STREAM_CLOSED, STREAM_STOPPED, CloseInfo, closed_error
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.net.transport.interface import STREAM_ABORTED, STREAM_CLOSED, STREAM_STOPPED, CloseInfo, closed_error
+from meshnode.util.tasks import ChangeNotifier
 
 _UNACKNOWLEDGED_BYTES = SIDE_STREAM_WINDOW_BYTES // 2  # send buffer per stream
 

@@ -32,10 +32,9 @@ import msgspec
 
 from meshnode.errors import CloseCode, TransportError
 from meshnode.model.site import short_text
-from meshnode.net.transport.closing import CloseInfo, describe_close
 from meshnode.net.transport.config import PAIRING_ALPNS, Admission, Admit, EndpointConfig, OnNotice
 from meshnode.net.transport.counters import EndpointCounts, outcome_of
-from meshnode.net.transport.interface import AuthenticatedPeer, Connection
+from meshnode.net.transport.interface import AuthenticatedPeer, CloseInfo, Connection, describe_close
 from meshnode.net.transport.link import Link
 from meshnode.net.transport.link_registry import LinkRegistry
 from meshnode.net.transport.notice_throttle import NoticeThrottle

@@ -14,11 +14,10 @@ from collections.abc import Callable
 
 from meshnode.errors import CloseCode, ProtocolError
 from meshnode.limits import HELLO_BYTES, INTRODUCE_BYTES
-from meshnode.net.transport.closing import CloseInfo, closed_error
 from meshnode.net.transport.config import PAIRING_ALPNS
-from meshnode.net.transport.interface import AuthenticatedPeer, Connection, Route, SideStream
+from meshnode.net.transport.interface import AuthenticatedPeer, CloseInfo, Connection, Route, SideStream, closed_error
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier
 from meshnode.wire.frame_decoder import boot_in_untrusted
 
 LOW_WATER_BYTES = 64 * 1024  # unacknowledged bytes at which a link counts as drained

@@ -16,13 +16,12 @@ from enum import Enum
 from typing import Any
 
 from meshnode.errors import CloseCode
-from meshnode.net.transport.closing import TOO_MANY_PEERS, CloseInfo
 from meshnode.net.transport.config import EndpointConfig
-from meshnode.net.transport.interface import Connection, Route
+from meshnode.net.transport.interface import TOO_MANY_PEERS, CloseInfo, Connection, Route
 from meshnode.net.transport.link import Link
 from meshnode.net.transport.notice_throttle import NoticeThrottle
 from meshnode.net.transport.topology import excess_links, link_to_evict
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier
 
 _REPLACED = "replaced by another connection to the same device"
 _TWIN = "another process uses this device's identity"

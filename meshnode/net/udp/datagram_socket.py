@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import errno
 import ipaddress
+import platform
+import select
 import socket
 import sys
+import threading
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final
 
 from meshnode.errors import TransportError
 from meshnode.limits import HANDSHAKE_S
 from meshnode.net.host.addresses import Address as HostAddress
 from meshnode.net.host.resolver import HostResolver
-from meshnode.net.udp import readiness
-from meshnode.net.udp.fragmentation import forbid_fragments
 from meshnode.net.udp.segmentation import Datagram, Segmentation, bursts, segment_size, split_datagrams_untrusted
 from meshnode.net.udp.source_address import Address, SourceAddresses
 
@@ -25,6 +29,15 @@ _BUFFER_BYTES = 4 * 1024 * 1024  # requested; the kernel may grant less
 _ERRORS_KEPT = 256
 _MAPPED = "::ffff:"
 _ANY = ("", "::", "0.0.0.0")  # noqa: S104
+
+# IP_PMTUDISC_PROBE rather than IP_PMTUDISC_DO, to ignore the kernel's path MTU estimate, which can be spoofed.
+_PROBE: Final = 3
+_DONT_FRAGMENT: Final = {  # the name and value of the option, by platform and IP version
+    "linux": {4: (10, _PROBE), 6: (23, _PROBE)},  # IP_MTU_DISCOVER, IPV6_MTU_DISCOVER
+    "darwin": {4: (28, 1), 6: (62, 1)},  # IP_DONTFRAG, IPV6_DONTFRAG
+    "win32": {4: (14, 1), 6: (14, 1)},  # IP_DONTFRAGMENT, IPV6_DONTFRAG
+}
+_MACOS_15: Final = 24  # as a Darwin release
 
 
 def open_socket(host: str, port: int) -> socket.socket:
@@ -113,7 +126,7 @@ class DatagramSocket:
                 self._sources = SourceAddresses(self._sock)  # to reply from the dialed address, where supported
         # Enable GRO where the kernel has it, so that one read can return several datagrams.
         self._segmentation.listen(self._sock)
-        self._stop_reading = readiness.watch(self._sock, self._drain)
+        self._stop_reading = watch_readable(self._sock, self._drain)
 
     def is_unfragmented(self, address: Address) -> bool:
         """Return whether oversized datagrams to this address are dropped rather than fragmented."""
@@ -220,3 +233,83 @@ class DatagramSocket:
             if self._sources is not None:
                 self._sources.note(address, ancillary)
             batch.extend((each, address) for each in split_datagrams_untrusted(data, ancillary, flags))
+
+
+def forbid_fragments(sock: socket.socket) -> set[int]:
+    """Disable fragmentation, and return the IP versions for which that succeeded.
+
+    The option numbers come from each platform's headers, because the socket module lacks them.
+    """
+    if sock.family == socket.AF_INET:
+        return _set_option(sock, 4)
+    versions = _set_option(sock, 6)
+    if sock.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY):
+        return versions
+    # macOS refuses IPv4 options on a dual-stack socket. From version 15, the IPv6 option covers both.
+    return {4, 6} if versions and _darwin_release() >= _MACOS_15 else versions | _set_option(sock, 4)
+
+
+def _set_option(sock: socket.socket, version: int) -> set[int]:
+    """Forbid fragmentation for one IP version. Return a set with that version, or an empty one on failure."""
+    try:
+        sock.setsockopt(
+            socket.IPPROTO_IP if version == 4 else socket.IPPROTO_IPV6, *_DONT_FRAGMENT[sys.platform][version]
+        )
+    except (OSError, KeyError):
+        return set()
+    return {version}
+
+
+def _darwin_release() -> int:
+    return int(platform.release().partition(".")[0]) if sys.platform == "darwin" else 0
+
+
+def watch_readable(sock: socket.socket, on_readable: Callable[[], None]) -> Callable[[], object]:
+    """Start watching, and return the function that stops it. Call that before closing the socket.
+
+    Windows' default loop has no `add_reader`. Its datagram transport is no substitute: it stops reading for good after
+    one WSAECONNRESET, which any peer that has quit can cause, and it does not report which datagram could not be sent.
+    """
+    loop = asyncio.get_running_loop()
+    try:
+        loop.add_reader(sock, on_readable)
+    except NotImplementedError:
+        return _Watcher(loop, sock, on_readable).stop
+    return lambda: loop.remove_reader(sock)
+
+
+class _Watcher:
+    """A thread that waits for the socket. The event loop does the reading."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, sock: socket.socket, on_readable: Callable[[], None]) -> None:
+        self._loop = loop
+        self._sock = sock
+        self._on_readable = on_readable
+        self._stopped = False
+        self._handled = threading.Semaphore(0)
+        self._interrupted, self._interrupt = socket.socketpair()
+        self._thread = threading.Thread(target=self._run, name="meshnode-udp", daemon=True)
+        self._thread.start()
+
+    def stop(self) -> None:
+        self._stopped = True
+        self._interrupt.close()  # wakes the thread's `select`
+        self._handled.release()
+        self._thread.join()
+        self._interrupted.close()
+
+    def _run(self) -> None:
+        """Wait until the socket is readable, have the event loop read it, and wait for that before polling again."""
+        with suppress(RuntimeError):  # the loop was closed
+            while not self._stopped:
+                select.select([self._sock, self._interrupted], [], [])
+                self._loop.call_soon_threadsafe(self._handle)
+                self._handled.acquire()
+
+    def _handle(self) -> None:
+        """Run the callback on the event loop, and then let the thread wait for the socket again."""
+        try:
+            if not self._stopped:
+                self._on_readable()
+        finally:
+            self._handled.release()

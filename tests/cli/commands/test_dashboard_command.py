@@ -14,9 +14,8 @@ import pytest
 from support.command import meshnode
 from support.memory_node import MemoryNode
 
-from meshnode.control.dashboard_port import DashboardPort
 from meshnode.control.dashboard_view import login_page_path
-from meshnode.control.server import ControlServer
+from meshnode.control.server import ControlServer, DashboardPort
 from meshnode.control.web import dashboard, sessions
 from meshnode.errors import ConfigError
 from meshnode.home.config import Config

@@ -17,7 +17,7 @@ from meshnode import Node
 from meshnode.api.views.events import EventQuery
 from meshnode.control.client import ControlClient
 from meshnode.control.server import ControlServer
-from meshnode.features.status.event_pages import event_page
+from meshnode.features.status.log_queries import event_page
 from meshnode.home.config import Config
 from meshnode.store.log import search
 

@@ -25,7 +25,7 @@ from meshnode.control.web.live import (
 )
 from meshnode.control.web.throughput import Rate, Throughput
 from meshnode.errors import BusyError
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier
 
 
 @contextmanager

@@ -13,8 +13,8 @@ import pytest
 from starlette.requests import Request
 from support.dashboard import MeshInMemory, Served, peer
 
-from meshnode.control import connection as connections
-from meshnode.control.connection import LimitedConnection
+from meshnode.control import http_server as connections
+from meshnode.control.http_server import LimitedConnection
 from meshnode.control.web import page_context
 from meshnode.control.web.guard import CSP, HEADERS, RequestFacts, refusal_of
 from meshnode.control.web.sessions import SESSION_IDLE_S, SESSIONS, TICKET_S, TICKETS, SessionStore

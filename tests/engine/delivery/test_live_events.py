@@ -19,7 +19,7 @@ from meshnode.engine.schema.publishing import publish
 from meshnode.errors import CloseCode, ProtocolError
 from meshnode.features.replication.peer_status import PeerState, peer_views, read_mesh
 from meshnode.features.replication.sync_status import sync_states
-from meshnode.features.retention.erasure_store import streams_in_flight
+from meshnode.features.retention.erasure import streams_in_flight
 from meshnode.limits import (
     BATCH_EVENTS,
     CYCLE_MS,

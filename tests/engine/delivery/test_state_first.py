@@ -10,8 +10,8 @@ from support.pair import Wire, mesh, settle
 from meshnode.codec import cbor
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.missed_events import request_tables_again
-from meshnode.engine.delivery import catch_up, current_state, staging
-from meshnode.engine.delivery.current_state import PositionSet
+from meshnode.engine.delivery import catch_up, staging
+from meshnode.engine.delivery.catch_up import PositionSet
 from meshnode.errors import ProtocolError
 from meshnode.features.retention import eviction
 from meshnode.limits import SKEW_MS
@@ -37,7 +37,7 @@ WITHOUT_LIVE = tuple(each for each in FEATURES if each != FEATURE_LIVE)  # live 
 def small_limits():
     with (
         patch.object(catch_up, "CATCH_UP_BACKLOG", 8),
-        patch.object(current_state, "GATHER_ROWS", 5),
+        patch.object(catch_up, "GATHER_ROWS", 5),
         patch.object(offers, "SKIP_ROWS", 7),
         patch.object(SendWindow, "events", 3),
         patch.object(SendWindow, "room", property(lambda self: 2 - len(self._frames))),

@@ -11,7 +11,7 @@ from support.nodes import PATIENCE_S, TABLE, add_notes, loopback, note, until
 
 from meshnode import Node
 from meshnode.limits import BATCH_EVENTS
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier
 
 pytestmark = pytest.mark.slow
 

@@ -20,7 +20,7 @@ from meshnode.home.database_file import DatabaseFile
 from meshnode.store.log import changes
 from meshnode.store.sqlite.reader import Reader
 from meshnode.store.tables.queries import changes_since
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier
 
 pytestmark = pytest.mark.slow
 

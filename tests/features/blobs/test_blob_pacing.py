@@ -10,7 +10,7 @@ from meshnode.features.blobs import streams
 from meshnode.features.blobs.streams import Pacer
 from meshnode.limits import MIB
 from meshnode.testing import LocalMesh
-from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier
 
 
 async def is_paused(pausing):

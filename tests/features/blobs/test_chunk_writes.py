@@ -8,7 +8,7 @@ from support.blobs import Note, chunks, data, eventually, notes
 from meshnode import NoRoomError
 from meshnode.codec.digest import blake3_256
 from meshnode.features.blobs import parts
-from meshnode.features.blobs.chunk_writes import write_part_untrusted
+from meshnode.features.blobs.upload import write_part_untrusted
 from meshnode.limits import MIB
 from meshnode.model.blobs import LargeValue, split_chunks
 from meshnode.store.blobs import content

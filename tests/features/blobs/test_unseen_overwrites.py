@@ -3,7 +3,7 @@
 import pytest
 from support.blobs import Note, data, notes
 
-from meshnode.engine.conflicts.confirmation import confirm_possible
+from meshnode.engine.conflicts.ack_tracking import confirm_possible
 from meshnode.engine.delivery.outbox import stream_of
 from meshnode.features.replication import network
 from meshnode.store.delivery import ack_history

@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator, Callable
 
 from meshnode.errors import CloseCode, TransportError
 from meshnode.features.discovery.dial_plan import DialPlan
+from meshnode.features.discovery.dial_plans import Dialer
 from meshnode.features.discovery.dial_state import Attempt, DialPolicy
-from meshnode.features.discovery.dialer import Dialer
 from meshnode.limits import ADDRESSES_PER_SITE
 from meshnode.net.host.addresses import Address
 

@@ -6,8 +6,7 @@ import pytest
 from support.lan_mesh import eventually, links_to
 from support.separate import invite, separate
 
-from meshnode.model.iroh_address import IrohAddress
-from meshnode.model.iroh_record import seal_iroh_record
+from meshnode.model.iroh_address import IrohAddress, seal_iroh_record
 from meshnode.model.site import SiteKey
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.delivery import iroh_records

@@ -14,7 +14,7 @@ from support.lan import Lan
 from support.quic import PATIENCE_S
 from support.virtual_time import run_virtually
 
-from meshnode.features.discovery.liveness_probe import LivenessProber, announces_new_path
+from meshnode.features.discovery.peer_discovery import LivenessProber, announces_new_path
 from meshnode.limits import LINK_ANSWER_S, LINK_PROBE_S
 from meshnode.net.host.addresses import Address
 from meshnode.net.host.interfaces import Interface

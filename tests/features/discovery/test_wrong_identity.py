@@ -9,7 +9,7 @@ import pytest
 from support.quic import ALICE, BOB, CAROL, PATIENCE_S, STRANGER, Station, station
 
 from meshnode.features.discovery.dial_plan import DialPlan
-from meshnode.features.discovery.dialer import Dialer
+from meshnode.features.discovery.dial_plans import Dialer
 from meshnode.net.host.addresses import Address
 
 SLOWER_S = 60.0  # stagger between addresses, so long that only a refusal starts the next dial in time

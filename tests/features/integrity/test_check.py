@@ -12,7 +12,7 @@ from support.engines import PLAIN, Bench
 from support.mesh_context import START_MS
 
 from meshnode.engine.schema.registry import TableSpec
-from meshnode.features.integrity import row_events
+from meshnode.features.integrity import check_log
 from meshnode.features.integrity.check import check_store
 from meshnode.features.integrity.findings import DIFFERENCES_NAMED, Findings
 from meshnode.merge.rows import RowState
@@ -135,7 +135,7 @@ def test_all_differences_are_counted_and_the_first_are_listed(tmp_path: Path) ->
 
 
 def test_the_index_by_row_is_written_in_batches(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(row_events, "_BATCH", 2)
+    monkeypatch.setattr(check_log, "_BATCH", 2)
     assert (checked(bench).differences, checked(bench).rows) == ([], 3)
     bench.sql("UPDATE t SET a = 2 WHERE id = 1")
     assert checked(bench).count == 1

@@ -27,7 +27,7 @@ from meshnode.features.pairing.invite_validation import InviterReply
 from meshnode.features.pairing.proofs import PairingParties, Proof, joiner_mac, joiner_signature, transcript
 from meshnode.model.introduction import evaluate_records_untrusted
 from meshnode.model.site import SiteKey, short_text
-from meshnode.net.transport.closing import CloseInfo
+from meshnode.net.transport.interface import CloseInfo
 from meshnode.wire.frame_decoder import decode_pairing_untrusted
 from meshnode.wire.frames import Pair, Paired, PairHello, PairOpen, encode_frame
 

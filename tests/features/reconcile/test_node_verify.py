@@ -14,7 +14,7 @@ from support.nodes import TABLE, free_port, linked, loopback, note, pair_of_home
 from meshnode import Node
 from meshnode.api.views.reconcile import VerifyProgress
 from meshnode.errors import CloseCode, TransportError, UsageError
-from meshnode.features.reconcile import initiator, responder, verification
+from meshnode.features.reconcile import coordinator, initiator, verification
 from meshnode.features.replication.session_driver import SessionDriver
 from meshnode.model.formatting import key_text
 from meshnode.model.hlc import ZERO, Hlc
@@ -136,7 +136,7 @@ async def test_a_closed_connection_aborts_the_comparison_unless_replaced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with two(tmp_path) as (a, b):
-        real, reading = responder.answer_request, asyncio.Event()
+        real, reading = coordinator.answer_request, asyncio.Event()
 
         async def never(*_: object) -> tuple[object, ...]:
             reading.set()
@@ -146,9 +146,9 @@ async def test_a_closed_connection_aborts_the_comparison_unless_replaced(
         async def cut() -> None:
             """Close the connection while the peer is scanning. The peer answers on the next connection."""
             reading.clear()
-            monkeypatch.setattr(responder, "answer_request", never)
+            monkeypatch.setattr(coordinator, "answer_request", never)
             await reading.wait()
-            monkeypatch.setattr(responder, "answer_request", real)
+            monkeypatch.setattr(coordinator, "answer_request", real)
             driver(b, a).link.close(CloseCode.DONE, "a test")
 
         monkeypatch.setattr(verification, "RELINK_S", 20.0)
@@ -246,7 +246,7 @@ async def test_concurrent_and_unknown_comparisons_are_refused(tmp_path: Path) ->
 
 
 async def test_requests_per_comparison_are_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(responder, "COMPARE_WORK_S", 0.0)
+    monkeypatch.setattr(coordinator, "COMPARE_WORK_S", 0.0)
     async with two(tmp_path) as (a, b):
         heard = Heard(a, b)
         heard.say(OPEN)
@@ -264,7 +264,7 @@ async def test_total_waiting_time_for_a_slow_peer_is_limited(tmp_path: Path, mon
 
 
 async def test_an_idle_initiator_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(responder, "COMPARE_IDLE_S", 0.05)
+    monkeypatch.setattr(coordinator, "COMPARE_IDLE_S", 0.05)
     async with two(tmp_path) as (a, b):
         heard = Heard(a, b)
         heard.say(OPEN)

@@ -8,12 +8,12 @@ import pytest
 from support.nodes import PATIENCE_S, TABLE, until
 from support.quic_mesh import counted, full_mesh, muted
 
-from meshnode.sync import offer_delay
+from meshnode.sync import send_window
 
 
 @pytest.fixture(autouse=True)
 def no_offer_becomes_due(monkeypatch):
-    monkeypatch.setattr(offer_delay, "OFFER_WAIT_MS", 3_600_000)
+    monkeypatch.setattr(send_window, "OFFER_WAIT_MS", 3_600_000)
 
 
 @pytest.mark.slow

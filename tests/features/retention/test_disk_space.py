@@ -10,7 +10,7 @@ import pytest
 from support.nodes import TABLE, add_notes, loopback, take
 
 from meshnode import Node
-from meshnode.features.retention import disk_space
+from meshnode.features.retention import maintenance
 from meshnode.home.directory import Home
 from meshnode.runtime.storage import wall_ms
 
@@ -33,7 +33,7 @@ async def overwrite(node):
 
 
 def size(node):
-    return disk_space.size_on_disk(node.home.database_path)
+    return maintenance.size_on_disk(node.home.database_path)
 
 
 def is_small(node):
@@ -112,7 +112,7 @@ async def test_a_nearly_full_disk_gives_a_warning_and_a_second_run_shrinks(node,
 
 
 async def test_a_long_reader_gives_a_warning(node, application, monkeypatch):
-    monkeypatch.setattr(disk_space, "READER_WAIT_MS", 0)
+    monkeypatch.setattr(maintenance, "READER_WAIT_MS", 0)
     application.execute("BEGIN")
     application.execute(f"SELECT count(*) FROM {TABLE}").fetchall()
     assert "transaction open" in (await node.compact()).warnings[0]

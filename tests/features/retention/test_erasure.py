@@ -15,7 +15,7 @@ from support.engines import PLAIN, Bench
 from support.mesh_context import TestTime
 
 from meshnode.errors import BusyError, StoreError
-from meshnode.features.retention import erasure_store
+from meshnode.features.retention import erasure
 from meshnode.features.retention.erasure import ERASURE_DUE, erase, forget, resume_erasure
 
 KEY = {"id": "PRIVATE-KEY-of-the-row"}
@@ -53,7 +53,7 @@ def found(bench: Bench) -> list[str]:
 
 
 def due(bench: Bench) -> str | None:
-    stage: str | None = bench.read(erasure_store.erasure_due)
+    stage: str | None = bench.read(erasure.erasure_due)
     return stage
 
 
@@ -97,7 +97,7 @@ def test_an_interrupted_erasure_finishes_after_restart(bench: Bench, point: str)
     bench.path = image
     assert bool(found(bench)) == (point != POINTS[2])
     bench.reopen()
-    assert due(bench) == (erasure_store.REWRITE if point == "VACUUM" else erasure_store.EMPTY_WAL)
+    assert due(bench) == (erasure.REWRITE if point == "VACUUM" else erasure.EMPTY_WAL)
     resume_erasure(bench.engine.context, WAIT_MS)
     assert_erased(bench)
 
@@ -151,7 +151,7 @@ def test_a_blocking_reader_is_reported_and_the_file_is_rewritten_once(bench: Ben
         for _ in range(3):
             with pytest.raises(BusyError):
                 resume_erasure(bench.engine.context, WAIT_MS)
-        assert due(bench) == erasure_store.EMPTY_WAL
+        assert due(bench) == erasure.EMPTY_WAL
         assert found(bench)
         notice = bench.notices()[ERASURE_DUE]
         assert "another program reads" in notice.sample
@@ -196,7 +196,7 @@ def test_a_full_disk_is_reported_and_retried(bench: Bench) -> None:
         forget_row(bench)
     assert "disk is full" in bench.notices()[ERASURE_DUE].sample
     bench.fault = lambda _point: None
-    assert due(bench) == erasure_store.REWRITE
+    assert due(bench) == erasure.REWRITE
     erase(bench.engine.context)
     assert_erased(bench)
 

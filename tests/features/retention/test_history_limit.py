@@ -15,7 +15,7 @@ from support.nodes import PATIENCE_S, TABLE, add_notes, loopback, note
 from meshnode import Node
 from meshnode.errors import ConfigError
 from meshnode.features.doctor import database
-from meshnode.features.retention import disk_space, history_limit, sweep
+from meshnode.features.retention import history_limit, maintenance, sweep
 from meshnode.model.policy import DAY_MS
 from meshnode.runtime import storage
 
@@ -96,7 +96,7 @@ async def test_replaced_large_values_return_their_space_although_every_event_sta
         assert await compact(node, clock)
         status = await node.status()
         assert (status.events, status.blobs.stored) == (6, 0)
-        assert disk_space.size_on_disk(node.storage.file.path) < LARGE
+        assert maintenance.size_on_disk(node.storage.file.path) < LARGE
 
 
 async def test_a_pass_runs_only_when_it_is_due(tmp_path, clock):

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from meshnode.features.settings.effective_config import EffectiveConfig, config_digest
 from meshnode.home.config import Config
 from meshnode.home.config_toml import parse_config_text
-from meshnode.util.file_poll import Debouncer
+from meshnode.util.file_watch import Debouncer
 
 FILE = parse_config_text("name = 'desk'\nport = 1\nscope = ['main.a']\n")
 

@@ -18,13 +18,13 @@ from meshnode.features.settings.effective_config import config_digest
 from meshnode.features.settings.reload import REFUSED
 from meshnode.home.config import Config
 from meshnode.home.config_file import load_config
-from meshnode.util import file_poll
+from meshnode.util import file_watch
 
 
 @pytest.fixture
 def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the config file polling interval."""
-    monkeypatch.setattr(reload, "watch_file", partial(file_poll.watch_file, look_s=0.02))
+    monkeypatch.setattr(reload, "watch_file", partial(file_watch.watch_file, look_s=0.02))
 
 
 async def test_change_applies_live_or_needs_a_restart(tmp_path: Path) -> None:

@@ -19,7 +19,7 @@ from support.nodes import PATIENCE_S, TABLE, free_port, linked, loopback, note, 
 from meshnode import Node
 from meshnode.api.views.metrics import MetricView, Sample, exposition, histogram, labelled
 from meshnode.codec.framing import frame
-from meshnode.control.metrics_port import metrics_port
+from meshnode.control.server import metrics_port
 from meshnode.errors import CloseCode, MeshError, TransportError
 from meshnode.model.counters import OTHER, Counts, Histogram
 from meshnode.net.host.addresses import parse_address

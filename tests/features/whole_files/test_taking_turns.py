@@ -81,7 +81,7 @@ async def test_an_idle_node_does_not_open_the_file(pair, monkeypatch):
 
 @pytest.mark.slow
 async def test_only_changed_pages_are_stored_whatever_happens_to_the_file(mesh, tmp_path, monkeypatch):
-    monkeypatch.setattr("meshnode.features.whole_files.storing.MAX_CHAIN", 6)
+    monkeypatch.setattr("meshnode.features.whole_files.writing.MAX_CHAIN", 6)
     a, b = await sharing(mesh, tmp_path, f"{SCHEMA}; {BALLAST.format(700)}")
     before = await stored_bytes(b)
     for number in range(10):

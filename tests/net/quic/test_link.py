@@ -11,7 +11,7 @@ from support.quic import ALICE, BOB, CAROL, FAST, PATIENCE_S, bare_client, cut_o
 
 from meshnode.errors import CloseCode, TransportError
 from meshnode.net.quic.endpoint import Endpoint
-from meshnode.net.transport.closing import TOO_MANY_PEERS, CloseInfo, describe_close
+from meshnode.net.transport.interface import TOO_MANY_PEERS, CloseInfo, describe_close
 
 
 @pytest.mark.every_transport

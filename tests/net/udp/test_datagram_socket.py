@@ -17,7 +17,7 @@ from meshnode.errors import TransportError
 from meshnode.limits import ANSWERED_ADDRESSES, DATAGRAM_SIZES
 from meshnode.net.host import socket_errors
 from meshnode.net.quic.endpoint import Endpoint
-from meshnode.net.udp import datagram_socket, fragmentation, source_address
+from meshnode.net.udp import datagram_socket, source_address
 from meshnode.net.udp.datagram_socket import DatagramSocket, address_text, host_of, open_socket, resolve
 from meshnode.net.udp.segmentation import Datagram, Segmentation
 from meshnode.net.udp.source_address import Address, SourceAddresses
@@ -195,8 +195,8 @@ def test_macos_forbids_fragments_on_a_dual_stack_socket_as_far_as_it_can(darwin,
             raise OSError(errno.EINVAL, "Invalid argument")
 
     dual = Mock(family=socket.AF_INET6, setsockopt=Mock(side_effect=refuse_ipv4_options), getsockopt=lambda *_: 0)
-    monkeypatch.setattr(fragmentation, "sys", SimpleNamespace(platform="darwin"))
-    monkeypatch.setattr(fragmentation, "platform", SimpleNamespace(release=lambda: darwin))
+    monkeypatch.setattr(datagram_socket, "sys", SimpleNamespace(platform="darwin"))
+    monkeypatch.setattr(datagram_socket, "platform", SimpleNamespace(release=lambda: darwin))
     own = DatagramSocket(dual, lambda batch: None)
     dual.setsockopt.assert_any_call(socket.IPPROTO_IPV6, 62, 1)
     assert [own.is_unfragmented((host, 1, 0, 0)) for host in ("fd00::1", "::ffff:10.0.0.1")] == [True, ipv4]

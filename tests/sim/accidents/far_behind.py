@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from unittest.mock import patch
 
-from meshnode.engine.delivery import catch_up_receiver, current_state, inbox
+from meshnode.engine.delivery import catch_up, catch_up_receiver, inbox
 from meshnode.limits import LIVE_BACKLOG
 from meshnode.store.delivery import catch_ups
 from meshnode.store.log import history_gaps
@@ -103,7 +103,7 @@ ACCIDENT = Accident(
             patch=_state_advances_watermarks, checker="WatermarksTrue", seed=59
         ),
         "history is skipped as if it went ahead": PlantedFault(
-            patch=lambda: patch.object(current_state.Superseded, "omit", return_value=True),
+            patch=lambda: patch.object(catch_up.Superseded, "omit", return_value=True),
             checker="CursorsBehindPeers",
             seed=10,
         ),

@@ -39,7 +39,7 @@ def run(options: argparse.Namespace) -> int:
 
 def _print(report: CheckReport, *, repaired: bool) -> None:
     """Print the repairs (`mendings`), the remaining differences and a summary. `repaired` means that --repair ran."""
-    from meshnode.features.integrity.report import NOT_SALVAGED
+    from meshnode.features.integrity.service import NOT_SALVAGED
 
     for item in report.mendings:
         line = f"{' '.join(filter(None, (item.table, item.where)))}: {item.what}"

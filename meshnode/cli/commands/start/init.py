@@ -35,7 +35,7 @@ def run(options: argparse.Namespace) -> int:
 
 async def _create(options: argparse.Namespace) -> tuple[MeshCreatedView, list[str]]:
     """Create the mesh, and return it with the recovery words."""
-    from meshnode.home.mnemonic import encode_mnemonic
+    from meshnode.home.recovery_key import encode_mnemonic
     from meshnode.runtime.bootstrap import create_mesh
 
     async with connect.new_home(options, "init") as home:

@@ -22,12 +22,11 @@ from meshnode.cli import connect
 from meshnode.cli.global_options import add_global_options
 from meshnode.cli.logs import LEVELS
 from meshnode.cli.output import print_one, print_result, printable
-from meshnode.cli.service.description import Service, inherited_environment, program_command
 from meshnode.cli.service.installer import Done, ServiceStatus, inspect, install, remove
-from meshnode.cli.service.manager import Manager, ToolRunner, run_tool
+from meshnode.cli.service.manager import Manager, Service, ToolRunner, inherited_environment, program_command, run_tool
 from meshnode.errors import BusyError, MeshError, NotFoundError, UsageError
+from meshnode.home.app_home import platform_home
 from meshnode.home.config import Config
-from meshnode.home.default_path import platform_home
 from meshnode.home.directory import Home
 from meshnode.home.key_file import is_protected, keyring_entry_name
 from meshnode.home.lock import busy_text, try_lock

@@ -25,7 +25,7 @@ from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.ancestry_periods import derives_conflict_with
-from meshnode.engine.core.log_sums import log_sums
+from meshnode.engine.core.context import log_sums
 from meshnode.errors import UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference, Rule, Values, differing

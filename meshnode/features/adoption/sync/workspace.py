@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from meshnode.engine.core.context import Context
-from meshnode.engine.core.log_sums import log_sums
+from meshnode.engine.core.context import Context, log_sums
 from meshnode.engine.core.writer_state import Cache
 from meshnode.features.adoption.file.tables import Reference, Values
 from meshnode.features.adoption.migrations.mesh_schema import MeshSchema
@@ -19,8 +18,8 @@ from meshnode.model.schema_records import HistoryCut, MergeRule
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.adopted_files import Queue
-from meshnode.store.tables.key_spellings import KeySpellings
 from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.row_family import KeySpellings
 
 
 class _MeshCache(Cache):
