@@ -4,25 +4,49 @@ Merging two heads against a common ancestor is not enough: merges get merged aga
 writes name their *parents*. An edit names the write whose value it changed. A write-back names the latest edits in it.
 Following those links from a losing head, as far as the winner's ancestry, gives each missing edit exactly once.
 
-Any other write, such as an insert, a migration or the resolution of a conflict, sets a value rather than changing one.
-Nothing is merged across it, unless both sides have set the same value, and that is not a sum which may hold an
-increment.
+An undo or a decision is an edit too, called an *inverse* (`inverses.py`). Two devices can make the same one. Such
+*twins* count once, and concurrent inverses that disagree are a conflict.
+
+Any other write, such as an insert or a migration, sets a value rather than changing one. Nothing is merged across it,
+unless both sides have set the same value, and that is not a sum which may hold an increment.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final, NamedTuple
 
+from meshnode.merge.differences import UnmergeableError
 from meshnode.merge.heads import Kind, RowHeads, Write
-from meshnode.model.ancestry import PREVIOUS_WRITE, UNKNOWN_WRITE, Ranges
+from meshnode.merge.rules import merged_value
+from meshnode.model.ancestry import NOTHING, PREVIOUS_WRITE, UNKNOWN_WRITE, Ranges
+from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Cell
 from meshnode.model.hlc import CLOCK_BYTES, hlc_of_rank
+from meshnode.model.schema_records import MergeRule
+
+NOT_IN_LOG: Final = "an earlier value is no longer in the log"
+FOUND_IN_FILE: Final = "one value was found in a file or a home that had been released, restored or migrated"
+NO_ANCESTRY: Final = "one value was written by an old release, predates a move to another mesh, or has left the log"
+_NO_COMMON_START: Final = (
+    "they do not start from one value: one is an insert or a data migration, or was made before its device knew the "
+    "rule or the column's name"
+)
+_DISAGREE: Final = "two devices undid or decided the same edit in different ways"
+_EMPTY: Final[dict[MergeRule, Cell]] = {MergeRule.SUM: 0, MergeRule.TEXT: "", MergeRule.SET: "[]", MergeRule.JSON: "{}"}
 
 
 class ValueEdit(NamedTuple):
     before: Cell
     after: Cell
+    null_is_empty: bool = False  # an inverse may have undone the cell's first edit, so a null is no value of its own
+
+    def applied_to(self, value: Cell, rule: MergeRule, load: Callable[[Cell], Cell]) -> Cell:
+        """Apply the edit to a value that lacks it. `load` reads a large value. Raises UnmergeableError."""
+        before, after, value = map(load, (self.before, self.after, value))
+        if self.null_is_empty and before not in (after, value):
+            after, value = (_EMPTY[rule] if each is None else each for each in (after, value))
+        return merged_value(rule, before, after, value)
 
 
 def common_ancestor(earlier: Iterable[Write], column: str, one: Write, other: Write) -> Write | None:
@@ -37,87 +61,139 @@ def common_ancestor(earlier: Iterable[Write], column: str, one: Write, other: Wr
 
 class CellHistory:
     def __init__(self, heads: RowHeads, column: str) -> None:
-        """Index the logged upserts that set `column` by clock, which is how parent links name them."""
-        self._column = column
-        values = (each for each in heads.history(column) if each.kind is Kind.UPSERT and column in each.cells)
-        self._writes = {each.rank[:CLOCK_BYTES]: each for each in values if each.is_logged}  # latest first
+        """Index the logged values of `column` by clock, which is how parent links name them."""
+        self.column = column
+        # A decision to keep the winner is an annotation, and an inverse that changes nothing.
+        values = (each for each in heads.history(column) if each.kind is Kind.UPSERT or each.undoes(column) is not None)
+        self.writes = {each.rank[:CLOCK_BYTES]: each for each in values if each.is_logged and column in each.cells}
+        self.inverses = [each for each in self.writes.values() if each.undoes(column) is not None]  # both latest first
 
-    def missing_edits(self, loser: Write, merged: Ranges) -> list[ValueEdit] | None:
-        """Return the edits of `loser` that are not among the `merged` writes, in order, or None if they are unknown.
+    def missing_edits(self, loser: Write, merged: Ranges) -> list[ValueEdit]:
+        """Return the edits of `loser` that are not among the `merged` writes, in order. Raises UnmergeableError."""
+        if loser.rank[:CLOCK_BYTES] not in self.writes:
+            raise UnmergeableError(FOUND_IN_FILE)
+        included = loser.included(self.column)
+        # Edits can be applied only if both sides started from the same set value, their root.
+        if not self.have_same_root(included, merged):
+            raise UnmergeableError(_NO_COMMON_START)
+        edits, is_complete = self.unmerged_writes(loser, merged)
+        if not is_complete:
+            raise UnmergeableError(_NO_COMMON_START if any(map(self.is_root, edits)) else NOT_IN_LOG)
+        repeated = self._repeated_inverses(included, merged)
+        return self.joined([each for each in edits if self.links(each) is not None and each not in repeated])
+
+    def joined(self, edits: Iterable[Write]) -> list[ValueEdit]:
+        """Return what these edits did, oldest first. Raises UnmergeableError if the parent of one is gone.
 
         Consecutive edits, such as 1 to 2 and 2 to 5, are joined into one, since only their result has to fit.
         """
-        column = self._column
-        # Edits can be applied only if both sides started from the same set value, their root.
-        if loser.kind is not Kind.UPSERT or not self._have_same_root(loser.included(column), merged):
-            return None
-        parent_of = self._unmerged_edits(loser, merged)
-        if parent_of is None:
-            return None
-        edits: list[ValueEdit] = []
-        previous = None
-        for edit in sorted(parent_of, key=lambda each: each.rank):
-            parent = parent_of[edit]
-            if parent is None:  # the cell had no value
+        joined: list[ValueEdit] = []
+        previous, is_emptied = None, any(each.cells[self.column] is None for each in self.inverses)
+        for edit in sorted(edits, key=lambda each: each.rank):
+            links = self.links(edit)
+            if not links:  # the cell had no value
                 before = None
-            elif parent is previous:
-                before = edits.pop().before
+            elif (parent := self.writes.get(links[0])) is None:
+                raise UnmergeableError(NOT_IN_LOG)
             else:
-                before = parent.cells[column]
-            edits.append(ValueEdit(before, edit.cells[column]))
+                before = joined.pop().before if parent is previous else parent.cells[self.column]
+            joined.append(ValueEdit(before, edit.cells[self.column], is_emptied))
             previous = edit
-        return edits
+        return joined
 
-    def _unmerged_edits(self, head: Write, merged: Ranges) -> dict[Write, Write | None] | None:
-        """Follow parent links from `head` back to `merged`, and map each edit on the way to the write that it changed.
+    def unmerged_writes(self, head: Write, merged: Ranges) -> tuple[list[Write], bool]:
+        """Follow parent links from `head` back to the `merged` writes, and return the edits and roots on the way.
 
-        `merged` holds the writes that the result already includes. An edit of a cell that had no value maps to None.
-        Returns None if a linked write is no longer in the log.
+        Also return whether the log has every write that a link names.
         """
-        parent_of: dict[Write, Write | None] = {}
+        found, is_complete = [], True
         visited, todo = {head}, [head]
         while todo:
-            write = todo.pop()
-            claim = write.claim(self._column)
-            if write.rank in merged or claim is None or claim.parents is None:
-                continue  # already merged, or it set the value instead of editing it
-            # An edit needs its parent's value. A write-back only leads to further edits, so merged ones do not matter.
-            links = [clock for clock in claim.parents if not (claim.is_write_back and clock in merged)]
-            parents = [parent for clock in links if (parent := self._parent(write, clock))]
-            if len(parents) < len(links):
-                return None
-            if not claim.is_write_back:
-                parent_of[write] = parents[0] if parents else None
-            todo += set(parents) - visited
-            visited.update(parents)
-        return parent_of
+            if (write := todo.pop()).rank in merged:
+                continue
+            links = self.links(write) or []
+            if write.is_write_back(self.column):  # it only leads to further edits, so merged ones do not matter
+                links = [clock for clock in links if clock not in merged]
+            else:  # the further parents of a decision are in its value already
+                links = links[:1]
+                found.append(write)
+            parents = {self.writes[clock] for clock in links if clock in self.writes}
+            is_complete &= all(clock in self.writes for clock in links)
+            todo += parents - visited
+            visited |= parents
+        return found, is_complete
 
-    def _parent(self, write: Write, clock: bytes) -> Write | None:
-        """Return the write that a parent link names, or None if it is gone. It must be earlier, to rule out cycles."""
+    def links(self, write: Write) -> list[bytes] | None:
+        """Return the clocks of a write's parents, or None if it set its value. UNKNOWN_WRITE is never in the log."""
+        if (claim := write.claim(self.column)) is None or claim.parents is None:
+            return None
+        return [self._parent(write, clock) for clock in claim.parents]
+
+    def is_root(self, write: Write) -> bool:
+        """Return whether a write set its value, or is not known to be an edit."""
+        return (claim := write.claim(self.column)) is None or claim.parents in (None, (UNKNOWN_WRITE,))
+
+    def is_decision(self, write: Write) -> bool:
+        return (claim := write.claim(self.column)) is not None and claim.undoes is not None and claim.is_deliberate
+
+    def are_twins(self, one: Write, other: Write) -> bool:
+        """Return whether two inverses are the same undo or decision, made on two devices."""
+        if not self._are_concurrent(one, other) or self.is_decision(one) != self.is_decision(other):
+            return False
+        if self.is_decision(one):
+            return one.agrees_with(other, self.column)
+        return one.undoes(self.column) == other.undoes(self.column)
+
+    def _repeated_inverses(self, included: Ranges, merged: Ranges) -> set[Write]:
+        """Return the inverses that only `included` has, and of which a twin is applied. Raises UnmergeableError."""
+        applied, repeated = [each for each in self.inverses if each.rank in merged], set()
+        # An older release undoes an edit by setting the earlier value, which makes a root.
+        rivals = [*applied, *(each for each in self.writes.values() if self.is_root(each) and each.rank in merged)]
+        for inverse in (each for each in reversed(self.inverses) if each.rank in included and each.rank not in merged):
+            if any(self.are_twins(inverse, each) for each in applied):
+                repeated.add(inverse)
+            elif any(self._disagree(inverse, each) for each in rivals):
+                raise UnmergeableError(_DISAGREE)
+            applied.append(inverse)
+        return repeated
+
+    def _disagree(self, inverse: Write, other: Write) -> bool:
+        """Return whether a concurrent inverse or root concerns the same conflict or edit as an inverse."""
+        if not self._are_concurrent(inverse, other):
+            return False
+        subject = other.included(self.column) if self.is_root(other) else self._subject(other)
+        return (self.is_decision(inverse) and self.is_decision(other)) or self._subject(inverse).overlaps(subject)
+
+    def _subject(self, inverse: Write) -> Ranges:
+        """Return the writes that an inverse undoes, and those that it restores by undoing another inverse."""
+        subject = NOTHING
+        for each in self.inverses:
+            if each is inverse or each.rank in subject:
+                subject |= each.undoes(self.column) or NOTHING
+        return subject
+
+    def _are_concurrent(self, one: Write, other: Write) -> bool:
+        return one.rank not in other.included(self.column) and other.rank not in one.included(self.column)
+
+    def _parent(self, write: Write, clock: bytes) -> bytes:
+        """Return the clock that a parent link stands for. It must be earlier than the write, to rule out cycles."""
         if clock != PREVIOUS_WRITE:
-            return self._writes.get(clock) if clock < write.rank[:CLOCK_BYTES] else None
+            return clock if clock < write.rank[:CLOCK_BYTES] else UNKNOWN_WRITE
         # This marker stands for the author's preceding write, in the same millisecond.
-        preceding = next(
-            (each for each in self._writes.values() if each.rank < write.rank and each.site == write.site), None
-        )
-        return (
-            preceding
-            if preceding and hlc_of_rank(preceding.rank).physical == hlc_of_rank(write.rank).physical
-            else None
-        )
+        earlier = (each for each in self.writes if each < write.rank[:CLOCK_BYTES] and each[SITE_OF_RANK] == write.site)
+        preceding = next(earlier, UNKNOWN_WRITE)
+        return preceding if hlc_of_rank(preceding).physical == hlc_of_rank(write.rank).physical else UNKNOWN_WRITE
 
-    def _have_same_root(self, one: Ranges, other: Ranges) -> bool:
+    def have_same_root(self, one: Ranges, other: Ranges) -> bool:
         """Return whether the last value that was set, rather than edited, is the same for both sides.
 
         `one` and `other` are the writes that each side includes. Two sides without such a value also agree.
         """
-        claims = ((each, each.claim(self._column)) for each in self._writes.values())
-        # A write that is not known to be an edit (UNKNOWN_WRITE) counts as setting its value. Latest first.
-        roots = [each for each, claim in claims if claim is None or claim.parents in (None, (UNKNOWN_WRITE,))]
+        roots = list(filter(self.is_root, self.writes.values()))
         first, second = (next((each for each in roots if each.rank in side), None) for side in (one, other))
         # Two different writes count as one root if showing either loses nothing, as with equal values.
         return first is second or (
-            first is not None and second is not None and first.adds_nothing_to(second, self._column)
+            first is not None and second is not None and first.adds_nothing_to(second, self.column)
         )
 
 

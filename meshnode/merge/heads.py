@@ -70,6 +70,13 @@ class Write(msgspec.Struct, eq=False):
         """Return whether this is an edit or a write-back under a merge rule (`merge/edits.py`)."""
         return (claim := self.claim(column)) is not None and claim.parents is not None
 
+    def is_write_back(self, column: str) -> bool:
+        return (claim := self.claim(column)) is not None and claim.is_write_back
+
+    def undoes(self, column: str) -> Ranges | None:
+        """Return the writes that an inverse takes out of the value (`merge/inverses.py`), or None if it is none."""
+        return None if (claim := self.claim(column)) is None else claim.undoes
+
     def latest_edits(self, column: str) -> tuple[bytes, ...]:
         """Return the clocks of the latest edits in a write-back, and for any other write its own."""
         claim = self.claim(column)

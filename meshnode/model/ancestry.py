@@ -10,9 +10,9 @@ Most events include just their author's earlier writes. That is the default and 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import lru_cache
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Any, Final, TypeAlias
 
 import msgspec
 
@@ -36,6 +36,9 @@ _NULL: Final = cbor.encode(None)
 _CACHED_BYTES: Final = 256
 _Unsigned: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
 _Clock: TypeAlias = tuple[_Unsigned, _Unsigned]
+_Author: TypeAlias = Annotated[bytes, msgspec.Meta(min_length=_AUTHOR_BYTES, max_length=_AUTHOR_BYTES)]
+_Bounds: TypeAlias = list[tuple[_Author, list[_Clock]]]
+_Parents: TypeAlias = tuple[Annotated[bytes, msgspec.Meta(min_length=CLOCK_BYTES, max_length=CLOCK_BYTES)], ...]
 
 PREVIOUS_WRITE: Final = bytes(CLOCK_BYTES)
 """Stands for a parent in the same transaction, which has no clock yet."""
@@ -48,12 +51,11 @@ class _Group(msgspec.Struct, array_like=True, gc=False):
 
     columns: list[str] | None
     own_after: _Clock
-    others: list[
-        tuple[Annotated[bytes, msgspec.Meta(min_length=_AUTHOR_BYTES, max_length=_AUTHOR_BYTES)], list[_Clock]]
-    ]
-    parents: tuple[Annotated[bytes, msgspec.Meta(min_length=CLOCK_BYTES, max_length=CLOCK_BYTES)], ...] | None = None
+    others: _Bounds
+    parents: _Parents | None = None
     is_write_back: bool = False
     is_deliberate: bool = False
+    inverse: Any = None  # counts only beside the parent UNKNOWN_WRITE
 
 
 class _Cell(msgspec.Struct, array_like=True, gc=False):
@@ -98,6 +100,15 @@ class Ranges(msgspec.Struct, frozen=True, gc=False):
             bounds[author] = _merge_ranges(bounds[author] + theirs) if author in bounds else theirs
         return Ranges(bounds)
 
+    def overlaps(self, other: Ranges) -> bool:
+        """Return whether two ranges of one author intersect, which is so if either ends within the other."""
+        return any(
+            bisect_left(two.bounds.get(author, ()), last) % 2
+            for one, two in ((self, other), (other, self))
+            for author, bounds in one.bounds.items()
+            for last in bounds[1::2]
+        )
+
     def until(self, last: Reading, site: bytes = b"") -> Ranges:
         """Return the set without the writes above a reading: those of one site, or by default of all."""
         bounds = {}
@@ -112,6 +123,10 @@ class Ranges(msgspec.Struct, frozen=True, gc=False):
     def last_of(self, site: bytes) -> Reading:
         """Return the reading of a site's latest write in the set, or 0."""
         return max(self.bounds.get(site[:_AUTHOR_BYTES], ()), default=0)
+
+    def last_clocks(self, sites: Iterable[bytes]) -> list[bytes]:
+        """Return the clock of the latest write of each of these sites that has one in the set."""
+        return [last.to_bytes(16) + site for site in sites if (last := self.last_of(site))]
 
     def start_of_range(self, site: bytes, at: Reading) -> Reading:
         """Return the lower bound of the site's range that contains `at`, or `at` itself if none does."""
@@ -145,7 +160,9 @@ class Claim(msgspec.Struct, frozen=True, gc=False):
     # - For a delete: the row had edits, and a user chose the delete over them.
     # - For a foreign key: the write closes a cycle, which the author's database has too.
     # - For a lost value: no event has written its cell, so no winner is still to arrive.
+    # - For an inverse: it decides a conflict.
     is_deliberate: bool = False
+    undoes: Ranges | None = None  # set in an *inverse*: an edit that takes these writes out of the value
 
     def of(self, rank: Rank) -> Ranges:
         """Return the event with this rank and all that it includes. It cannot include what is dated after it."""
@@ -187,15 +204,26 @@ def encode(claims: Claims, *, is_annotation: bool = False) -> bytes:
 
 def _encode_claim(claim: Claim, count: int) -> tuple[bytes, ...]:
     """Return the items of a `_Group` that follow its columns, with the latest `count` ranges of each author."""
-    others = []
-    for author, bounds in sorted(claim.others.bounds.items()) if count else ():
-        clocks = cbor.array([*map(_encode_clock, bounds[-2 * count :])])
-        others.append(_PAIR_HEAD + _AUTHOR_HEAD + author + clocks)
-    items = _encode_clock(claim.own_after), cbor.array(others)
+    items = _encode_clock(claim.own_after), _encode_ranges(claim.others, count)
+    if claim.undoes is not None:
+        # A release that does not know inverses would count one twice, so to it this is a write that never merges.
+        unmergeable = *items, cbor.encode([UNKNOWN_WRITE]), cbor.encode(False), cbor.encode(claim.is_deliberate)
+        if any(len(each) > 2 * count for each in claim.undoes.bounds.values()):
+            return unmergeable  # a partial list would let an edit be undone again
+        parents = cbor.encode(list(claim.parents or ()))
+        return (*unmergeable, cbor.array((parents, _encode_ranges(claim.undoes, count))))
     if claim.parents is None and not claim.is_deliberate:  # the other items are optional
         return items
     merge = cbor.encode(None if claim.parents is None else list(claim.parents)), cbor.encode(claim.is_write_back)
     return (*items, *merge, cbor.encode(claim.is_deliberate)) if claim.is_deliberate else (*items, *merge)
+
+
+def _encode_ranges(ranges: Ranges, count: int) -> bytes:
+    authors = []
+    for author, bounds in sorted(ranges.bounds.items()) if count else ():
+        clocks = cbor.array([*map(_encode_clock, bounds[-2 * count :])])
+        authors.append(_PAIR_HEAD + _AUTHOR_HEAD + author + clocks)
+    return cbor.array(authors)
 
 
 @lru_cache(maxsize=64)  # most are the start of a period
@@ -223,6 +251,9 @@ def _decode(cell: bytes) -> Claims:
             is_write_back = each.is_write_back and bool(each.parents)  # a merged value must name the edits in it
             others = _checked_ranges(each.others)
             claim = Claim(reading(each.own_after), others, each.parents, is_write_back, each.is_deliberate)
+            if each.parents == (UNKNOWN_WRITE,) and each.inverse is not None:
+                parents, undoes = msgspec.convert(each.inverse, tuple[_Parents, _Bounds], builtin_types=(bytes,))
+                claim = Claim(claim.own_after, others, parents, False, each.is_deliberate, _checked_ranges(undoes))
             for column in (None,) if each.columns is None else each.columns:
                 claims[column] = claim
     except (CodecError, msgspec.ValidationError):
@@ -233,7 +264,7 @@ def _decode(cell: bytes) -> Claims:
 _decode_cached: Final = lru_cache(maxsize=1024)(_decode)  # an author repeats a cell until another writes
 
 
-def _checked_ranges(others: list[tuple[bytes, list[_Clock]]]) -> Ranges:
+def _checked_ranges(others: _Bounds) -> Ranges:
     """Convert each author's decoded bounds. Raises CodecError unless they are paired, sorted and within the limit."""
     bounds = {}
     for author, clocks in others:

@@ -24,7 +24,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from meshnode.model.hlc import ZERO, Hlc, beyond_skew, tick
+from meshnode.model.ancestry import PREVIOUS_WRITE, UNKNOWN_WRITE
+from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.hlc import ZERO, Hlc, beyond_skew, hlc_of_rank, tick
 from meshnode.model.member import Member, Path
 from meshnode.model.record import AUTHORITY, MEMBER, READER, Record, Retirement, Role, Void, Vouch
 from meshnode.model.site import site_id_of
@@ -65,6 +67,11 @@ class Membership(msgspec.Struct, frozen=True):
         if member.roles and member.role_at(hlc) == READER:
             return "role"
         return None
+
+    def is_revoked(self, clock: bytes) -> bool:
+        """Return whether the write with this rank or clock is dropped for good. A voided one is signed again."""
+        is_marker = clock in (PREVIOUS_WRITE, UNKNOWN_WRITE)
+        return not is_marker and self.judge(clock[SITE_OF_RANK], hlc_of_rank(clock)) not in (None, VOIDED)
 
     def is_void(self, site: bytes, hlc: Hlc) -> bool:
         """Return whether `site` has cancelled this reading of its clock (profile §16)."""

@@ -38,6 +38,7 @@ _ROWS: Final = {
     "renumbered",
     "repeated-key",
     "replaced",
+    "revoked-edit-merged",
     "resurrected",
     "runtime-table",
     "schema-drift",

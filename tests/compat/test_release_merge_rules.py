@@ -49,3 +49,31 @@ def test_edits_through_a_sync_folder_merge_or_conflict_alike_on_a_release(releas
     until(take_turns)
     (ours,), (theirs,) = (device.json("conflicts") for device in devices)
     assert (ours["id"], {ours["ours"]["value"], ours["theirs"]["value"]}) == (theirs["id"], {"host", "guest"})
+
+
+@pytest.mark.parametrize("release", releases_since(ANCESTRY_FORMAT))
+def test_an_undo_on_a_release_and_here_never_counts_twice(release, build_of, tmp_path):
+    devices = host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(release))
+
+    def sync():
+        with host.running() as address, guest.running(address):
+            for device in (guest, host, guest):
+                device.run("wait", "--all", "--timeout", TIMEOUT_S // 2)
+        return [device.json("get", "items", "id=1")["stock"] for device in devices]
+
+    host.run("init", "--name", "host")
+    host.run("table", "add", "items", "--key", "id:TEXT", "--column", "stock:INTEGER", "--merge", "stock=sum")
+    with host.running():
+        guest.run("join", host.json("invite")["invite"], "--yes", "--name", "guest")
+    for stock in (0, 5, 8):
+        host.run("put", "items", "id=1", f"stock:={stock}")
+    second, first, _ = (each["id"] for each in host.json("history"))
+    assert sync() == [8, 8]
+    host.run("revert", second, "--yes")
+    guest.run("put", "items", "id=1", "stock:=10")
+    assert sync() == [7, 7]
+    guest.run("put", "items", "id=1", "stock:=5")
+    assert sync() == [5, 5]
+    host.run("revert", first, "--yes")
+    guest.run("revert", "items", "--to", host.json("history")[-1]["time_ms"], "--yes")  # later, so it wins
+    assert sync() == [0, 0]

@@ -31,6 +31,7 @@ class HistoryEntry(Struct, frozen=True, kw_only=True):
     changes: list[CellChange] = []  # for a delete, the values that the row had
     certain: bool = True  # False if earlier events may be missing, which would change `action` and the old values
     incarnation: int = 1  # tells apart the rows of an adopted table that have had the same id, oldest first
+    merged: bool = False  # a merge rule combined earlier entries; `site` only signed the result, and `name` is empty
 
 
 class RowHistory(Struct, frozen=True, kw_only=True):

@@ -297,8 +297,13 @@ class AncestryWriter:
         """In each written column with a merge rule, name the writes that the value came from (`merge/edits.py`)."""
         view = change.view or self._default_view
         inserted = [] if row.state.exists else self._inserted_sums(row.table, change)
-        for name in row.table.merged_columns.intersection(change.columns or ()):
-            if view.merges:  # the result of a merge
+        for name in row.table.merged_columns.intersection([*(change.columns or ()), *(change.lost or ())]):
+            if name in view.undoes and row.state.exists:
+                parents = _parents_of_inverse(heads, name, view, seen[name])
+                claims[name] = replace(claims[name], parents=parents, undoes=view.undoes[name])
+            elif name not in (change.columns or ()):  # a value that has lost is no edit
+                continue
+            elif view.merges:  # the result of a merge
                 values = [each for each in seen[name] if name in each.cells]
                 claims[name] = replace(claims[name], parents=latest_edits(values, name), is_write_back=True)
             elif name in view.uncertain or name in inserted:  # a sum that may hold an increment
@@ -408,6 +413,21 @@ def _parents_of_edit(heads: RowHeads, column: str, view: View) -> tuple[bytes, .
     if shown is not None and shown.kind is Kind.UPSERT:
         return (shown.rank[:CLOCK_BYTES],)
     return () if view.stale.get(column) is None else None
+
+
+def _parents_of_inverse(heads: RowHeads, column: str, view: View, seen: Sequence[Write]) -> tuple[bytes, ...]:
+    """Return the clock of the write that an inverse changes, followed in a decision by those of the other heads."""
+    winner = heads.winner(column)
+    if winner is None or winner.kind is not Kind.UPSERT:
+        return ()
+    # A write that is undone may be revoked too, and leave the log. An equal one serves as well.
+    equal = (each for each in _seen_writes(heads, column, view) if each.agrees_with(winner, column))
+    changed = next(
+        (each for each in equal if each.kind is Kind.UPSERT and each.rank not in view.undoes[column]), winner
+    )
+    losers = (each for each in seen if each.kind is Kind.UPSERT and not each.adds_nothing_to(winner, column))
+    parents = [changed, *(each for each in losers if each is not winner)] if column in view.deliberate else [changed]
+    return tuple(dict.fromkeys(each.rank[:CLOCK_BYTES] for each in parents))
 
 
 def _include_key_writes(claims: dict[str | None, Claim]) -> None:

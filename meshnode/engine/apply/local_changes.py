@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
+from meshnode.model.ancestry import Ranges
 from meshnode.model.event import Cell, KeyValue
 
 DELETED: Final = object()
@@ -24,7 +25,8 @@ class View(msgspec.Struct, frozen=True):
     merges: frozenset[bytes] = frozenset()  # in a write-back, the IDs of the conflicts whose edits it has applied
     edits: Collection[str] | None = ()  # the columns in which a user changed the value shown; None for all
     uncertain: Collection[str] = ()  # the sums that an insert or a migration has set, and that may hold an increment
-    deliberate: Collection[str | None] = ()  # the columns in which it knowingly closes a cycle; None: a chosen delete
+    deliberate: Collection[str | None] = ()  # the columns in which it closes a cycle or decides; None: a chosen delete
+    undoes: Mapping[str, Ranges] = {}  # the columns with a merge rule that get an inverse, with the writes it undoes
 
 
 API_VIEW: Final = View(sees_conflicts=True, edits=None)

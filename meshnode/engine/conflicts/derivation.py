@@ -24,7 +24,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts import conflict_store, revoked_shares
 from meshnode.engine.conflicts.conflict_store import OVERWRITTEN, WRITTEN_HERE, Conflict
 from meshnode.engine.conflicts.detection import WatchedRows, trim_ledger
 from meshnode.engine.core.ancestry_periods import periods
@@ -86,6 +86,8 @@ class Derivation:
         has_claims = len(plain_ranks) < sum(map(len, events.values()))
         if not events or self._continue_sole_run([] if has_claims else plain_ranks):
             return
+        if self._table.merged_columns:
+            revoked_shares.check_events(self._context, self._tx, self._table, self._reader, events)
         saved_ranks = row_heads.load(self._tx, self._table.no, list(before))
         # None of the events has ancestry, so `detection.py` infers their conflicts instead.
         if not (saved_ranks or has_claims) and all(self._periods.start(each) is None for each in plain_ranks):

@@ -21,7 +21,7 @@ from meshnode.model.authorization import (
 )
 from meshnode.model.hlc import Hlc, future_limit
 from meshnode.model.member import Member
-from meshnode.model.membership import evaluate_membership
+from meshnode.model.membership import Membership, evaluate_membership
 from meshnode.model.record import (
     AUTHORITY,
     READER,
@@ -94,8 +94,9 @@ def issue_retirement(
     honours: Iterable[bytes] | None = None,
     signer: SiteKey | None = None,
     alone: bool = False,
+    store: bool = True,
 ) -> bytes:
-    """Retire `site` at `cutoff` (default: now) and return the record.
+    """Retire `site` at `cutoff` (default: now) and return the record. Without `store`, only check and sign it.
 
     The site's records listed in `honours` stay valid; `honoured` gives the default. With `alone`, raises
     MembershipError if other devices would lose their membership, and so their writes, too.
@@ -106,14 +107,18 @@ def issue_retirement(
         kept = honoured(context, tx, site, end) if honours is None else honours
         return Retirement(site, end, tuple(sorted(kept)), issued)
 
-    return _issue(context, tx, signer, site, body_at, alone=alone)
+    return _issue(context, tx, signer, site, body_at, alone=alone, store=store)
+
+
+def membership_with(context: Context, tx: Tx, data: bytes) -> Membership:
+    """Return the membership that adding the record `data` would lead to."""
+    record = parse_record_untrusted(split_record_untrusted(data), data)
+    return evaluate_membership([*stored_records(tx), record], context.founder)
 
 
 def ended_with(context: Context, tx: Tx, data: bytes) -> list[Member]:
     """Return the unretired members whose vouches would stop counting if the record `data` were added (profile §9)."""
-    after = evaluate_membership(
-        [*stored_records(tx), parse_record_untrusted(split_record_untrusted(data), data)], context.founder
-    )
+    after = membership_with(context, tx, data)
     return [each for each in context.membership.members() if each.cutoff is None and each.site not in after.by_site]
 
 
@@ -161,6 +166,7 @@ def _issue(
     *,
     alone: bool = False,
     reader: bool = False,
+    store: bool = True,
 ) -> bytes:
     """Sign and store a record about `subject`. Raises MembershipError if it would have no effect.
 
@@ -179,6 +185,8 @@ def _issue(
     data = seal_record(key, context.mesh_id, body)
     if alone:
         _check_no_cascade(context, tx, data)
+    if not store:
+        return data
     # The role is stored, and therefore sent, first: no peer receives the vouch without it.
     role = [seal_record(key, context.mesh_id, Role(subject, READER, body.issued))] if reader else []
     add_records(context, tx, [*role, data], peer=None)

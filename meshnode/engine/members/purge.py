@@ -2,7 +2,8 @@
 
 The pending purge commits with the records that cause it, and no revoked event is accepted afterwards. A short purge
 finishes in that transaction. A longer one continues in small transactions, also after a restart, with a notice active
-meanwhile. It first removes the events, then rebuilds each affected row atomically, then reports once per site.
+meanwhile. It first removes the events, then rebuilds each affected row atomically, then looks for revoked edits that
+were merged into valid writes, and then reports once per site.
 
 Affected rows are found by the ranks in their states, which works even if the event was evicted. Cells below the horizon
 are kept unless they are revoked, and a row that may lack older values is reported as partial. `refetch` then recovers
@@ -15,8 +16,10 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final
 
-from meshnode.engine.apply.rebuild import Rebuild, abandon
+from meshnode.engine.apply.rebuild import ROWS_LOOKED_AT, Rebuild, abandon
+from meshnode.engine.conflicts import revoked_shares
 from meshnode.engine.conflicts.ack_tracking import withdraw_purged
+from meshnode.engine.core.ancestry_periods import periods
 from meshnode.engine.core.context import Context
 from meshnode.engine.members import refetch
 from meshnode.limits import BATCH_EVENTS
@@ -39,7 +42,8 @@ from meshnode.store.log import (
 )
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import row_heads, shapes
+from meshnode.store.tables import row_heads, row_states, shapes
+from meshnode.store.tables.row_heads import HeadReader
 
 STEPS_AT_ONCE: Final = 12  # steps run in the transaction that starts the purge
 EVENTS_PER_STEP: Final = BATCH_EVENTS  # events removed per step
@@ -83,6 +87,7 @@ class _Purge:
         self._sites: frozenset[bytes] = frozenset()
         self._tables_left: list[TableEntry] | None = None  # tables still to rebuild; None until the log is purged
         self._rebuild: Rebuild | None = None
+        self._searched_to: bytes | None = None  # the last key searched for revoked shares; None during a rebuild
         self._reverted_ms: list[int] = []  # times of the revoked writes that the current step found in rows
 
     def step(self, tx: Tx) -> bool:
@@ -93,8 +98,10 @@ class _Purge:
             self._sites = frozenset(pending_purges.pending(tx))
             self._tables_left = [entry for entry in self._context.tables.registered(tx) if entry.no is not None]
         if self._tables_left:
-            if not self._rebuild_some(tx, self._tables_left[0]):
-                self._rebuild = None
+            if self._searched_to is None and not self._rebuild_some(tx, self._tables_left[0]):
+                self._searched_to = b""
+            if self._searched_to is not None and not self._search_some(tx, self._tables_left[0], self._searched_to):
+                self._rebuild = self._searched_to = None
                 del self._tables_left[0]
             return True
         self._finish(tx)
@@ -161,6 +168,26 @@ class _Purge:
                 gaps.note_rehydration_due(tx, destination.no)
             self._reverted_ms.clear()
         return more
+
+    def _search_some(self, tx: Tx, entry: TableEntry, after: bytes) -> bool:
+        """Report the next rows' merged values that include a revoked write. Return whether more remain."""
+        context, table = self._context, self._context.destination(tx, entry)
+        if table is None or not (columns := table.merged_columns):
+            return False
+        reader = HeadReader(tx, context.sites, table, periods(context, tx))
+        page = row_states.page(tx, table.no, after, ROWS_LOOKED_AT)
+        winners = [
+            (key, name, state.columns[name]) for key, state, _ in page for name in columns & state.columns.keys()
+        ]
+        cells = event_log.ancestry_cells(tx, {rank for _, _, rank in winners})
+        suspects: list[revoked_shares.Share] = []
+        for key, name, rank in winners:
+            if claims := reader.claims(rank, cells.get(rank)):
+                last_included = claims.get(name, claims[None]).of(rank).last_clocks(self._sites)
+                suspects += [(key, name, clock) for clock in last_included if context.membership.is_revoked(clock)]
+        revoked_shares.update(context, tx, table, reader, suspects)
+        self._searched_to = page[-1][0] if page else after
+        return len(page) == ROWS_LOOKED_AT
 
     def _is_purged(self, tx: Tx, evicted_below: Hlc, rank: Rank) -> bool:
         """Return whether an event is revoked, or was removed before it became acceptable again (profile §9)."""

@@ -1,8 +1,8 @@
 """Listing and resolving conflicts. `engine.conflicts` detects them.
 
 `conflict_queries` lists conflicts, `causes` and `grouping` sort them into cards, and `cards` explains one. `service`
-takes a decision, whose writes `plans` works out. `write_backs` merges the edits that a merge rule covers. `adoption`
-defines the terms for adopted files.
+takes a decision, whose writes `plans` works out. `write_backs` merges the edits that a merge rule covers, and
+`ruled_cell` explains and decides those that it leaves. `adoption` defines the terms for adopted files.
 
 - Conflicts are stored in two *ledgers*. A `Conflict` is the engine's, between two events, and is `watched` until it is
   closed. A `FileConflict` is an adopted file's, and is `active` while its row is hidden or invalid.

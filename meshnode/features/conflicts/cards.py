@@ -18,7 +18,7 @@ from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import NotFoundError, RegistrationError, UsageError
 from meshnode.features.adoption import resolution as file_resolution
 from meshnode.features.adoption.sync import base_rows, repairs, unique_choices
-from meshnode.features.conflicts import moved_edits
+from meshnode.features.conflicts import moved_edits, ruled_cell
 from meshnode.features.conflicts.causes import Entry, Group, Kind
 from meshnode.features.conflicts.plans import Pick, Plan, Scope, dismiss, shown_descendants
 from meshnode.features.conflicts.sides import Candidate, candidates, card_sides, clashing_columns, is_gone
@@ -115,7 +115,7 @@ class Card:
         title = self._title()
         try:
             option = self._find_option(choice, value)
-            plan = self._plan(option)
+            plan = self._plan(option, verbatim=choice == CURRENT)
         except _REFUSALS as error:
             return SettleReceipt(conflicts=self._group.ids, title=title, settled=False, text=str(error))
         plan.carry_out()
@@ -172,6 +172,13 @@ class Card:
             yield f"It still exists, and now holds {self._causes.phrases(descendants)}."
         if remark := self._remark():
             yield remark
+        yield from self._unmerged([self._lead])
+
+    def _unmerged(self, entries: Sequence[Entry]) -> Iterator[str]:
+        """Say why a merge rule has left these conflicts, if their columns have one."""
+        undecided = (each for each in entries if each.kind is Kind.CELL and each.is_undecided)
+        reasons = (ruled_cell.why_unmerged(self._scope.context, self._causes.tx, each) for each in undecided)
+        return (f"The edits were not merged, because {each}." for each in dict.fromkeys(reasons) if each)
 
     def _remark(self) -> str:
         """Return a sentence for a conflict that is not simply two concurrent writes, or an empty string."""
@@ -208,9 +215,9 @@ class Card:
             raise UsageError(problem)
         return matching[0]
 
-    def _plan(self, option: Option) -> Plan:
+    def _plan(self, option: Option, *, verbatim: bool = False) -> Plan:
         """Work out an option's writes without signing them. Raises UsageError if it cannot be carried out."""
-        plan = Plan(self._scope, option.picks)
+        plan = Plan(self._scope, option.picks, verbatim=verbatim)
         plan.check_constraints()
         if option.cascades:
             plan.delete_descendants()
@@ -234,6 +241,8 @@ class Card:
         phrases, kind = self._causes.phrases, self._lead.kind
         if kind not in (Kind.CELL, Kind.DELETE, Kind.ORPHAN):
             return
+        if plan.keeps_edits:
+            yield "Also keeps the other edits that are later, or do not overlap this version."
         # A choice about a cell does not say that it may restore the row. The others name all of the group's rows.
         mentioned = set() if kind is Kind.CELL else {self._group.row, *(each.row for each in self._group.entries)}
         if restored := [row for row in plan.restored if row not in mentioned]:

@@ -28,9 +28,10 @@ from meshnode.features.adoption.sync import base_rows, key_changes, repairs, sto
 from meshnode.features.adoption.sync.base_rows import BaseRow, Role
 from meshnode.features.adoption.sync.bindings import BoundTable, read_binding
 from meshnode.features.adoption.sync.workspace import Workspace, mesh_schema
-from meshnode.features.conflicts import moved_cells, moved_edits, resolution, versions
+from meshnode.features.conflicts import moved_cells, moved_edits, resolution, ruled_cell, versions
 from meshnode.features.conflicts.causes import Causes, Entry, Kind
-from meshnode.model.conflict import Side, Status
+from meshnode.model.ancestry import Ranges
+from meshnode.model.conflict import Side, Status, same_value
 from meshnode.model.event import Event
 from meshnode.model.hlc import Rank
 from meshnode.store.sqlite.database import Tx
@@ -100,9 +101,15 @@ def _for_duplicates(tx: Tx, pick: Pick) -> Iterator[Pick]:
 
 
 class Plan:
-    """The changes for some picks, which are signed as one changeset. Raises UsageError if they cannot be made."""
+    """The changes for some picks, which are signed as one changeset. Raises UsageError if they cannot be made.
 
-    def __init__(self, scope: Scope, picks: Sequence[Pick]) -> None:
+    Under a merge rule, a chosen side also takes the edits that do not overlap it, unless the plan is `verbatim`.
+    """
+
+    def __init__(self, scope: Scope, picks: Sequence[Pick], *, verbatim: bool = False) -> None:
+        self.keeps_edits = False  # a chosen side takes such edits
+        self._is_verbatim = verbatim
+        self._undoes = defaultdict[RowId, dict[str, Ranges]](dict)  # the rejected edits, by row and column with a rule
         self.changes: dict[RowId, list[LocalChange]] = {}  # by row
         self.left_deleted: list[RowId] = []  # children whose values or other parents are missing
         copies = [each for pick in picks for each in _for_duplicates(scope.causes.tx, pick)]
@@ -188,7 +195,9 @@ class Plan:
                 unseen = dict.fromkeys(self._undecided_edits(row, settled), DELETED)
                 if change.columns is None and change.view is not None:
                     unseen = {**change.view.stale, **unseen}
-                view = View(stale=unseen, settles=frozenset(settled), deliberate=[None] if row in unwanted else ())
+                undoes = self._undoes[row]
+                deliberate = [None] if row in unwanted else [*undoes]
+                view = View(stale=unseen, settles=frozenset(settled), deliberate=deliberate, undoes=undoes)
                 changes[at] = replace(change, view=view)
         if workspace is None:  # no adopted file is involved
             events = write_changes(context, tx, changes, changeset=True) if changes else []
@@ -288,8 +297,19 @@ class Plan:
                 chosen = choice if isinstance(choice, dict) else {entry.column or "": value}
             if chosen is None:
                 return None
-            cells = chosen | cells
+            cells = chosen | self._under_rule(entry, choice, chosen) | cells
         return cells
+
+    def _under_rule(self, entry: Entry, choice: Side | Values, chosen: Values) -> Values:
+        """Return the cell that a choice writes if its column has a merge rule, and note the edits that it rejects."""
+        if (column := entry.column) is None or column not in chosen:
+            return {}
+        side = choice if isinstance(choice, Side) and not self._is_verbatim else None
+        if (inverse := ruled_cell.decide(self._scope.context, self._tx, entry, chosen[column], side)) is None:
+            return {}
+        self._undoes[entry.row][column] = inverse.undoes
+        self.keeps_edits |= not same_value(inverse.value, chosen[column])
+        return {column: inverse.value}
 
     def _write_cells(self, entry: Entry, cells: Values | None) -> list[LocalChange]:
         """Return the writes that give a conflict's row these cells, or that delete it."""

@@ -33,13 +33,13 @@ from meshnode.errors import (
 )
 from meshnode.features.retention.maintenance import log_deferred
 from meshnode.limits import MERGE_CHARACTERS, MIB
+from meshnode.merge.differences import UnmergeableError
 from meshnode.merge.edits import CellHistory
 from meshnode.merge.heads import Write
-from meshnode.merge.rules import CONFLICT, Unmergeable, merge_values
 from meshnode.model.ancestry import Periods
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK
-from meshnode.model.event import Cell, Scalar
+from meshnode.model.event import Cell
 from meshnode.model.schema_records import MergeRule
 from meshnode.runtime.files import Files
 from meshnode.runtime.runtime import Runtime
@@ -83,6 +83,9 @@ class _Plan(msgspec.Struct):
     columns: dict[str, Cell] | None = None  # to write, or None to delete the row
     view: View | None = None  # None if there is nothing to write
     untried: dict[str, Cell] = {}  # merged columns still to be tried alone, after the whole result was refused
+
+    def loaded(self, cell: Cell) -> Cell:
+        return self.content.get(cell, cell) if isinstance(cell, LargeValue) else cell
 
 
 class WriteBacks:
@@ -207,7 +210,10 @@ def _add_cell(tx: Tx, plan: _Plan, cell: _Cell) -> None:
     # Merging reads the winner's value, and the values before and after each edit that the winner lacks.
     values, merged = [cell.winner.cells[cell.name]], cell.winner.included(cell.name)
     for loser in cell.losers.values():
-        values += [value for edit in cell.history.missing_edits(loser, merged) or () for value in edit]
+        with suppress(UnmergeableError):
+            values += [
+                value for edit in cell.history.missing_edits(loser, merged) for value in (edit.before, edit.after)
+            ]
     for value in values:
         # A character has at most 4 bytes, so a larger value is too long to merge and need not be loaded.
         if type(value) is LargeValue and value.blob.size <= 4 * MERGE_CHARACTERS and value not in plan.content:
@@ -225,10 +231,10 @@ def _merge_all(plans: Sequence[_Plan]) -> None:
         for cell in () if plan.awaits_content else plan.cells:
             value, merged = cell.winner.cells[cell.name], cell.winner.included(cell.name)
             for conflict_id, loser in cell.losers.items():
-                # The loser's edits that the value lacks so far, or None if the history cannot tell.
-                edits = cell.history.missing_edits(loser, merged)
-                result = CONFLICT if edits is None else _apply(plan, cell.rule, edits, value)
-                if result is not CONFLICT:
+                with suppress(UnmergeableError):
+                    result = value
+                    for edit in cell.history.missing_edits(loser, merged):
+                        result = edit.applied_to(result, cell.rule, plan.loaded)
                     value = columns[cell.name] = result
                     # Two losers may share an edit, which must be applied only once.
                     merged |= loser.included(cell.name)
@@ -236,23 +242,6 @@ def _merge_all(plans: Sequence[_Plan]) -> None:
         if columns:
             plan.columns = columns
             plan.view = View(merges=frozenset(each for cell in plan.cells for each in cell.merged))
-
-
-def _apply(plan: _Plan, rule: MergeRule, edits: Sequence[tuple[Cell, Cell]], winner: Cell) -> Scalar | Unmergeable:
-    """Apply edits, each a value before and after, to the winning value. Return CONFLICT if one does not merge."""
-    result = _loaded(plan, winner)
-    for edit in edits:
-        before, after = (_loaded(plan, each) for each in edit)
-        if result is CONFLICT or before is CONFLICT or after is CONFLICT:
-            return CONFLICT
-        result = merge_values(rule, before, after, result)
-    return result
-
-
-def _loaded(plan: _Plan, cell: Cell) -> Scalar | Unmergeable:
-    """Return a cell's value. Missing content cannot be merged."""
-    value = plan.content.get(cell, cell) if isinstance(cell, LargeValue) else cell
-    return CONFLICT if isinstance(value, LargeValue) else value
 
 
 def _check_file_accepts(tx: Tx, files: Files, table_no: int, change: LocalChange) -> None:

@@ -85,7 +85,7 @@ class _Describer:
         """Yield what a transaction did to a row, or nothing if it wrote only merge results or internal cells."""
         history = self._history(table_no)
         in_transaction = history.events_in(key, transaction)
-        if all(self._merged(table_no).written_back([event]) for event in in_transaction):
+        if all(map(self._merged(table_no).is_write_back, in_transaction)):
             return
         before = self._row_before(history, key, in_transaction[0].rank)
         after = RowMerge(before.state.copy())

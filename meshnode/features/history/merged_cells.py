@@ -1,19 +1,35 @@
-"""Find the cells in which a merge rule has combined edits, so that one of them cannot be reverted alone."""
+"""Work out what a revert does to the cells with a merge rule, where it takes edits out instead of going back."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from functools import cached_property
-from itertools import takewhile
+from collections.abc import Callable, Iterator
+from functools import cached_property, partial
+from typing import NamedTuple
 
-from meshnode.features.history.table_history import Cutoff, PastRow, TableHistory, time_of
-from meshnode.merge.heads import Write
+from meshnode.engine.conflicts import conflict_store
+from meshnode.features.history.table_history import Cutoff, TableHistory, time_of
+from meshnode.merge.differences import UnmergeableError
+from meshnode.merge.edits import NOT_IN_LOG
+from meshnode.merge.heads import Kind, RowHeads, Write
+from meshnode.merge.inverses import InvertibleCell
 from meshnode.merge.rows import RowState
-from meshnode.model.ancestry import Periods
-from meshnode.model.event import Event
-from meshnode.store.log import schema_records
+from meshnode.model.ancestry import PREVIOUS_WRITE, UNKNOWN_WRITE, Periods, Ranges, reading
+from meshnode.model.blobs import LargeValue
+from meshnode.model.conflict import Status
+from meshnode.model.event import Cell, Event
+from meshnode.model.hlc import CLOCK_BYTES
+from meshnode.store.blobs import large_values
+from meshnode.store.log import event_log, schema_records
 from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.store.tables.row_heads import HeadReader
+
+
+class CellReverts(NamedTuple):
+    """The outcome for one row, by column."""
+
+    undoes: dict[str, Ranges]  # the writes that a new value takes out
+    values: dict[str, Cell]  # without those writes
+    problems: dict[str, str]  # why that value is unknown, although other writes are merged with them
 
 
 class MergedCells:
@@ -23,50 +39,75 @@ class MergedCells:
         self._history = history
         self._columns = history.table.merged_columns
 
-    def written_back(self, events: Iterable[Event]) -> set[str]:
-        """Return the columns to which these events write the result of a merge."""
-        writes = map(self._reader.write_of, events) if self._columns else ()
-        return {name for write in writes for name in write.cells if _is_write_back(write, name)}
+    def is_write_back(self, event: Event) -> bool:
+        """Return whether an event writes the result of a merge."""
+        write = self._reader.write_of(event) if self._columns else None
+        return write is not None and any(map(write.is_write_back, write.cells))
 
-    def changed_after(self, state: RowState, at_ms: int) -> bool:
-        """Return whether a cell with a rule was written after a time."""
-        return any(time_of(state.columns.get(name)) > at_ms for name in self._columns)
+    def builds_on_revoked(self, event: Event) -> bool:
+        """Return whether an event changed a value whose write is revoked, so that its old value is unknown."""
+        claims = self._reader.claims(event.rank, event.ancestry) if self._columns else None
+        parents = (clock for claim in (claims or {}).values() for clock in claim.parents or ())
+        return any(map(self._history.membership.is_revoked, parents))
 
-    def are_inseparable(self, past: PastRow, cutoff: Cutoff) -> bool:
-        """Return whether leaving out one device's events would keep one of its edits, or lose another device's."""
-        # A cutoff without a site reverts the edits of all devices, so nothing has to be separated.
-        if cutoff.site is None or not self._columns:
-            return False
-        events = self._history.events(past.key_bytes)
-        since_delete = takewhile(lambda event: event.columns is not None or cutoff.excludes(event.rank), events)
-        writes = [self._reader.write_of(event) for event in since_delete][::-1]
-        return any(_is_inseparable([w for w in writes if name in w.cells], name, cutoff) for name in self._columns)
+    def changed_after(self, state: RowState, at_ms: int) -> list[str]:
+        """Return the columns with a rule that were written after a time."""
+        return [name for name in self._columns if time_of(state.columns.get(name)) > at_ms]
+
+    def revert(self, key: bytes, state: RowState, cutoff: Cutoff, only: Callable[[bytes], bool] | None) -> CellReverts:
+        """Take the edits that a cutoff excludes out of a row's cells, or `only` those of one transaction."""
+        found, history = CellReverts({}, {}, {}), self._history
+        if not (columns := self.changed_after(state, cutoff.at_ms)):
+            return found
+        heads = RowHeads(self._writes_since(key, cutoff.at_ms, columns))
+        conflicts = [each for each in conflict_store.derived(history.tx, history.table.no, key) if each.watched]
+        for name in columns:
+            cell = InvertibleCell(heads, name, history.table.merge_rules[name], partial(large_values.load, history.tx))
+            recent = [each for each in cell.writes.values() if cutoff._replace(site=None).excludes(each.rank)]
+            edits = [each for each in recent if not each.is_write_back(name)]
+            if only is None:  # revoked writes never come back, so the inverses that removed them stay
+                unwanted = [
+                    each for each in edits if cutoff.excludes(each.rank) and not self._is_correction(each, name)
+                ]
+            else:
+                unwanted = [each for each in edits if only(each.rank)]
+            if only is not None and not unwanted:
+                continue
+            found.undoes[name] = undoes = cell.ranges_of(unwanted)
+            # A device's edit that has lost for good is not in the value, and needs no undoing.
+            may_lose = any(each.column == name and (only or each.status is Status.UNLISTED) for each in conflicts)
+            try:
+                winner = cell.writes.get(state.columns[name][:CLOCK_BYTES])
+                if winner is None:
+                    raise UnmergeableError(NOT_IN_LOG)
+                if may_lose and any(each.rank not in winner.included(name) for each in unwanted):
+                    raise UnmergeableError("it is in a conflict, or is still being merged")
+                value, undone = cell.without(winner, undoes.__contains__, reading((cutoff.at_ms + 1, 0)))
+                if not isinstance(value, LargeValue):
+                    found.values[name], found.undoes[name] = value, undone
+            except UnmergeableError as error:
+                # Otherwise the value of that time will do.
+                if recent != unwanted and any(not cell.is_root(each) for each in recent):
+                    found.problems[name] = str(error) or "later edits overlap it"
+        return found
+
+    def _is_correction(self, write: Write, column: str) -> bool:
+        undoes, membership = write.undoes(column), self._history.membership
+        return undoes is not None and any(map(membership.is_revoked, undoes.last_clocks(membership.by_site)))
+
+    def _writes_since(self, key: bytes, at_ms: int, columns: list[str]) -> Iterator[Write]:
+        """Yield a row's writes after a time, and earlier ones as far as their parents. Stop at a delete."""
+        oldest_parent = UNKNOWN_WRITE
+        for _, event in event_log.newest_of_row(self._history.tx, self._history.table.no, key, annotations=True):
+            write, is_recent = self._reader.write_of(event), event.hlc.physical > at_ms
+            if write.kind is Kind.DELETE or not (is_recent or write.rank >= oldest_parent):
+                return
+            claims = filter(None, (write.claim(name) for name in columns if is_recent and name in write.cells))
+            parents = (clock for claim in claims for clock in claim.parents or () if clock != PREVIOUS_WRITE)
+            oldest_parent = min([oldest_parent, *parents])
+            yield write
 
     @cached_property
     def _reader(self) -> HeadReader:
         tx = self._history.tx
         return HeadReader(tx, SiteNumbers(), self._history.table, Periods(schema_records.announcements(tx)))
-
-
-def _is_write_back(write: Write, column: str) -> bool:
-    return (claim := write.claim(column)) is not None and claim.is_write_back
-
-
-def _is_inseparable(writes: list[Write], column: str, cutoff: Cutoff) -> bool:
-    """Return whether resetting a merged cell to its last kept write would not undo exactly the excluded edits.
-
-    For example, A adds 1 and then B adds 2. Reverting only A cannot use B's value, which includes A's 1.
-    """
-    kept = [each for each in writes if not cutoff.excludes(each.rank)]
-    if not kept or not kept[-1].is_mergeable(column):
-        return False
-    edits = [each.rank for each in writes if not _is_write_back(each, column)]
-    in_current, in_target = writes[-1].included(column), kept[-1].included(column)
-    # Going back to that value would lose an edit that should stay.
-    if any(rank in in_current and rank not in in_target for rank in edits if not cutoff.excludes(rank)):
-        return True
-    # The target is usable if some kept write has the same value and includes no undone edit, as after an earlier
-    # revert.
-    undone = list(filter(cutoff.excludes, edits))
-    with_target_value = (each.included(column) for each in kept if each.agrees_with(kept[-1], column))
-    return all(any(rank in included for rank in undone) for included in with_target_value)

@@ -14,29 +14,33 @@ uncertain or cannot be written, it is skipped with one of the reasons below.
 
 Undoing a transaction reverts its rows to just before it, but only in the cells that it changed, and only if those still
 have its values. Values decide rather than events, so that transactions can be undone one after another.
+
+A cell with a merge rule does not go back to a value. The undone edits are taken out of it (`merged_cells.py`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cached_property
-from itertools import groupby, takewhile
+from itertools import groupby
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
 from meshnode.api.views.common import Key, Values
 from meshnode.api.views.history import RevertedRow
+from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import BusyError
 from meshnode.features.adoption.sync import base_rows
 from meshnode.features.history.completeness import awaits_close
 from meshnode.features.history.converted import ConvertedColumns
-from meshnode.features.history.merged_cells import MergedCells
+from meshnode.features.history.merged_cells import CellReverts, MergedCells
 from meshnode.features.history.row_history import cell_changes
 from meshnode.features.history.table_history import Cutoff, PastRow, TableHistory, time_of
 from meshnode.features.history.transactions import LoggedTransaction
 from meshnode.features.history.unwritten import UnwrittenCells
 from meshnode.merge.rows import RowState, merge_events
+from meshnode.model.ancestry import Ranges
 from meshnode.model.conflict import same_value
 from meshnode.model.origin_keys import may_sign
 from meshnode.model.row_names import row_name
@@ -57,7 +61,7 @@ _CHANGED_AGAIN: Final = "it has changed again since; undo the later change first
 _OTHER_ORIGIN: Final = "only the device that its key names can change it"
 _HIDDEN: Final = "the adopted file does not show it, and another row has had its id"
 _MIGRATED: Final = "a migration has changed its columns since"
-_MERGED: Final = "a merge rule has combined the change with others; edit the row, or revert all changes since a time"
+_MERGED: Final = "the change cannot be taken out of a merged value, because {}; edit the row, or revert to a time"
 _IN_USE: Final = "the application may have changed it again; close the application first"
 
 
@@ -69,6 +73,17 @@ class RevertStep(NamedTuple):
     state: RowState
     cells: Values | None  # None deletes the row
     view: RevertedRow
+    undoes: Mapping[str, Ranges] = {}  # the writes that each cell with a merge rule loses
+    losers_after: Cutoff | None = None  # set if the losing edits after this time are rejected too
+
+    def rejects(self, conflict: Conflict) -> bool:
+        """Return whether the write ends a conflict. Under a merge rule, a losing edit that is not undone stays."""
+        if self.cells is not None and conflict.column not in self.cells:
+            return False
+        loser = min(conflict.ours.rank, conflict.theirs.rank)
+        return conflict.column not in self.undoes or (
+            self.losers_after is not None and self.losers_after.excludes(loser)
+        )
 
     def skipped(self, reason: str) -> RevertStep:
         return self._replace(cells=None, view=replace(self.view, action="skip", changes=[], reason=reason))
@@ -92,6 +107,7 @@ class RevertPlan:
         self.history = history
         self.cutoff = cutoff
         self._previewed = previewed
+        self._only: Callable[[bytes], bool] | None = None  # selects the ranks of one transaction
         self._site = meta.read_bytes(history.tx, meta.SITE)
         self._unwritten = UnwrittenCells(history)
         self._merged = MergedCells(history)
@@ -149,7 +165,8 @@ class RevertPlan:
         if not history.table.resolves(key):
             return None  # left over from an earlier primary key
         view = RevertedRow(table=history.table.text, key=without_internal(key), action="skip")
-        step = RevertStep(history.table.no, key_bytes, state, None, view)
+        undoes_all = cutoff.site is None and self._only is None
+        step = RevertStep(history.table.no, key_bytes, state, None, view, {}, cutoff if undoes_all else None)
         if key_bytes in history.waiting:  # a write would go ahead of the waiting events, and undo only some of them
             return step.skipped(WAITING)
         current = history.current(key, state)
@@ -158,22 +175,28 @@ class RevertPlan:
         known = without_internal({**past.values, **current})
         label = row_name(view.key, {name: known[name] for name in history.table.columns if name in known})
         step = step._replace(view=replace(view, label=label))
-        if self._merged.are_inseparable(past, cutoff):
-            return step.skipped(_MERGED)
+        merged = CellReverts({}, {}, {})
+        if past.state.exists and not cutoff.excludes(state.tombstone):
+            merged = self._merged.revert(key_bytes, state, cutoff, self._only)
+        for name in [name for name, value in merged.values.items() if value is None and name not in past.values]:
+            del merged.values[name]  # an unwritten cell goes back to its default, as without a rule
+        if merged.problems and cutoff.site is not None:
+            return step.skipped(_MERGED.format(min(merged.problems.values())))
         # Nothing changes if all of the row's winning writes stay.
-        if not cutoff.affects(state):
+        if not cutoff.affects(state) and not _inverted_cells(merged, current):
             return None
         if not past.certain:
             return step.skipped(MISSING_HISTORY)
-        if (write := self._plan_write(key_bytes, state, current, past)) is None:
+        if (write := self._plan_write(state, current, past, merged)) is None:
             return None
         action, cells, obstacle = write
         if reason := obstacle or self._obstacle(key_bytes, past, cells):
             return step.skipped(reason)
         if cells is None:
             current = {**current, **self._values_in_missing_columns(past)}
+        undoes = merged.undoes if action == "update" else {}
         changes = cell_changes(list(current if cells is None else cells), current, cells or {})
-        return step._replace(cells=cells, view=replace(step.view, action=action, changes=changes))
+        return step._replace(cells=cells, view=replace(step.view, action=action, changes=changes), undoes=undoes)
 
     def _values_in_missing_columns(self, past: PastRow) -> Values:
         """Return a row's current values in the columns that only other devices have. A delete removes those too."""
@@ -184,13 +207,14 @@ class RevertPlan:
         missing = {name: value for name, value in values.items() if name not in known}
         return large_values.load_available(self.history.tx, missing)
 
-    def _plan_write(self, key_bytes: bytes, state: RowState, current: Values, past: PastRow) -> _Write | None:
+    def _plan_write(self, state: RowState, current: Values, past: PastRow, merged: CellReverts) -> _Write | None:
         """Return the write that turns the current row into the past one, or None if they are equal."""
         if not past.state.exists:
             return _Write("delete") if state.exists else None
-        if not state.exists or self.history.whole_rows.is_incomplete(key_bytes, state):
+        if not state.exists or self.history.whole_rows.is_incomplete(past.key_bytes, state):
             return _Write("restore", self._past_values(past))
         cells = self._changed_cells(past, state, current)
+        cells = {name: cells[name] for name in cells if name not in merged.values} | _inverted_cells(merged, current)
         if not cells:
             return None
         if self.cutoff.site is None:  # a migration's writes are undone along with all others
@@ -287,6 +311,7 @@ class UndoPlan(RevertPlan):
     def __init__(self, history: TableHistory, transaction: LoggedTransaction, previewed: int | None) -> None:
         super().__init__(history, Cutoff(transaction.start.physical - 1), previewed)
         self._transaction = transaction
+        self._only = transaction.has_rank
 
     def steps(self, key: Key, after: bytes = b"") -> Iterator[list[RevertStep]]:
         """Yield the steps for the transaction's rows after the key `after`. It is undone whole, so `key` is unused."""
@@ -298,9 +323,11 @@ class UndoPlan(RevertPlan):
         own = self.history.events_in(key_bytes, self._transaction)  # none if they were revoked
         return Cutoff(own[0].hlc.physical - 1, first=own[0].rank) if own else None
 
-    def _plan_write(self, key_bytes: bytes, state: RowState, current: Values, past: PastRow) -> _Write | None:
+    def _plan_write(self, state: RowState, current: Values, past: PastRow, merged: CellReverts) -> _Write | None:
         """Return the write that undoes only this transaction, with an obstacle if a later change overlaps it."""
-        if (full_revert := super()._plan_write(key_bytes, state, current, past)) is None:
+        if merged.problems:
+            return _Write("update", obstacle=_MERGED.format(min(merged.problems.values())))
+        if (full_revert := super()._plan_write(state, current, past, merged)) is None:
             return None
         # `full_revert` would also undo every later change.
         after = self._row_after_transaction(past)
@@ -323,14 +350,12 @@ class UndoPlan(RevertPlan):
         edited_later = {name for name in changed_later if rules.get(name) is not MergeRule.LATEST}
         if full_revert.cells is None:  # the transaction created the row
             return refused if edited_later else full_revert
-        changed_by_it = [
-            name for name in self._changed_cells(past, after.state, after.values) if name in full_revert.cells
-        ]
-        if edited_later.intersection(changed_by_it):
-            later = takewhile(lambda event: event.hlc > self._transaction.end, self.history.events(key_bytes))
-            merged = self._merged.written_back(later)
-            return full_revert._replace(obstacle=_MERGED) if merged.intersection(changed_by_it) else refused
-        cells = {name: full_revert.cells[name] for name in changed_by_it if name not in changed_later}
+        changed_by_it = self._changed_cells(past, after.state, after.values).keys() - merged.values.keys()
+        changed_by_it &= full_revert.cells.keys()
+        if edited_later & changed_by_it:
+            return refused
+        undone = (changed_by_it - changed_later.keys()) | merged.values.keys()
+        cells = {name: value for name, value in full_revert.cells.items() if name in undone}
         return self._update_across_renames(cells, current) if cells else None
 
     def _row_after_transaction(self, before: PastRow) -> PastRow:
@@ -339,6 +364,12 @@ class UndoPlan(RevertPlan):
         written = self.history.events_in(before.key_bytes, self._transaction)
         row = self.history.replay(merge_events(None, cells), written)
         return before._replace(state=row.state, values=large_values.load_available(self.history.tx, row.values))
+
+
+def _inverted_cells(merged: CellReverts, current: Values) -> Values:
+    """Return the cells with a merge rule whose value the revert changes."""
+    inverted = (name for name in merged.values if merged.undoes[name].bounds)
+    return {name: merged.values[name] for name in inverted if not _same(merged.values[name], current.get(name))}
 
 
 def _oldest_rank(state: RowState) -> bytes | None:

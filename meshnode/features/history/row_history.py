@@ -14,6 +14,7 @@ from meshnode.api.interface import PAGE_BYTES, values_size
 from meshnode.api.views.common import Key
 from meshnode.api.views.history import CellChange, HistoryEntry, RowHistory
 from meshnode.errors import UsageError
+from meshnode.features.history.merged_cells import MergedCells
 from meshnode.features.history.table_history import TableHistory, time_of
 from meshnode.merge.rows import RowMerge
 from meshnode.model.blobs import LargeValue
@@ -107,13 +108,17 @@ def _entries(
 
     An adopted table can reuse an id. `incarnation` numbers the rows that have had it, from 1.
     """
-    following = None
+    following, merged = None, MergedCells(history)
     for batch in _batches(history.events(key, up_to), at_once):
         written = {name for event in batch for name in _replaced_columns(history, event)}
         row = history.row_before(key, batch[-1].rank, written)
         described = []
         for event in reversed(batch):
             entry = _entry(history, row, event, names.get(event.site, ""), incarnation)
+            if merged.is_write_back(event):  # its signer is not the author of what it adds
+                entry = replace(entry, name="", merged=True)
+            elif merged.builds_on_revoked(event):
+                entry = replace(entry, certain=False)
             described.append((event, entry, row.state.exists))
             history.replay(row, [event])
         for event, entry, existed in reversed(described):

@@ -72,6 +72,7 @@ class RevertService:
             return tally, batch, more
 
         await runtime.files.flush()  # the plan must include the latest writes to adopted files
+        await runtime.finish_merges()
         await runtime.sync_whole_files(math.inf)
         whole_files = await runtime.storage.read(lambda tx: RevertScope(tx, runtime, request).whole_files)
         # An adopted file hides a row that its constraints refuse, which reverted values can cause.
@@ -121,10 +122,9 @@ def _write_batch(batch: Sequence[Sequence[RevertStep]], engine: Engine) -> list[
 def _changes(context: Context, tx: Tx, step: RevertStep) -> Iterator[LocalChange]:
     """Yield the changes that carry out one step. Its cells are split if they are too large for one event."""
     entry, destination = require_table(context, tx, *parse_table(step.view.table))
-    # A revert rejects the edits that have lost too, or a merge rule would apply them to the restored value.
     conflicts = conflict_store.derived(tx, destination.no, step.key_bytes)
-    rejected = frozenset(each.id for each in conflicts if step.cells is None or each.column in step.cells)
-    view = View(sees_conflicts=True, settles=rejected)
+    rejected = frozenset(each.id for each in conflicts if step.rejects(each))
+    view = View(sees_conflicts=True, settles=rejected, undoes=step.undoes)
     change = partial(LocalChange, entry.schema, entry.name, queries.key_of(step.key_bytes), view=view)
     if step.cells is None:  # the step deletes the row
         yield change(None)

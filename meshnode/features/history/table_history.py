@@ -175,7 +175,7 @@ class TableHistory:
     def events_in(self, key: bytes, transaction: LoggedTransaction) -> list[Event]:
         """Return a row's events that belong to a transaction, oldest first."""
         during = takewhile(lambda event: event.hlc >= transaction.start, self.events(key, transaction.end))
-        return list(filter(transaction.includes, during))[::-1]
+        return [event for event in during if transaction.has_rank(event.rank)][::-1]
 
     def _logged(self, key: bytes, up_to: Hlc = LAST) -> Iterator[tuple[int, Event]]:
         found = event_log.newest_of_row(self.tx, self.table.no, key, up_to=up_to)

@@ -18,9 +18,9 @@ from typing import Final, NamedTuple
 
 from meshnode.errors import NotFoundError
 from meshnode.model.changeset import mark_of
-from meshnode.model.event import Event
+from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.formatting import quoted
-from meshnode.model.hlc import LAST, Hlc
+from meshnode.model.hlc import LAST, Hlc, Rank, hlc_of_rank
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.stored_events import id_prefix
@@ -74,8 +74,8 @@ class LoggedTransaction:
         self.site, self.start, self.end = first.site, first.hlc, last.hlc
         self.table_nos = list(dict.fromkeys(each.table_no for each in self._entries))
 
-    def includes(self, event: Event) -> bool:
-        return event.site == self.site and self.start <= event.hlc <= self.end
+    def has_rank(self, rank: Rank) -> bool:
+        return rank[SITE_OF_RANK] == self.site and self.start <= hlc_of_rank(rank) <= self.end
 
     def rows(self, tx: Tx, table_no: int) -> Iterator[bytes]:
         """Yield the encoded key of each row that it wrote in a table."""

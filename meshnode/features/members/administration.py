@@ -13,7 +13,14 @@ import msgspec
 from meshnode.api.views.common import PeerView
 from meshnode.api.views.members import LeaveView, RecordView
 from meshnode.codec.ed25519 import PUBLIC_KEY_BYTES
-from meshnode.engine.members.authority import issue_retirement, issue_role, issue_vouch, own_key, was_always_reader
+from meshnode.engine.members.authority import (
+    issue_retirement,
+    issue_role,
+    issue_vouch,
+    membership_with,
+    own_key,
+    was_always_reader,
+)
 from meshnode.engine.members.membership import stored_records
 from meshnode.errors import MembershipError, UsageError
 from meshnode.home.passphrase import Passphrase
@@ -71,13 +78,18 @@ def retire(
     if at_ms is not None and at_ms > now_ms:
         raise UsageError("the retirement time must not be in the future: a retired device is refused at once")
     cutoff = None if at_ms is None else Hlc(at_ms, 0)
-    return _signed(
-        engine,
-        recovery,
-        lambda context, tx: issue_retirement(
-            context, tx, _member(context, tx, subject), cutoff=cutoff, signer=recovery, alone=alone
-        ),
-    )
+
+    def issue(context: Context, tx: Tx, *, store: bool = True) -> bytes:
+        site = _member(context, tx, subject)
+        return issue_retirement(context, tx, site, cutoff=cutoff, signer=recovery, alone=alone, store=store)
+
+    context = engine.context
+    _check_recovery_key(context, recovery)
+    after = context.transact(lambda tx: membership_with(context, tx, issue(context, tx, store=False)))
+    from meshnode.engine.members.corrections import correct_merged_values  # lazy: loads the engine
+
+    correct_merged_values(context, after, cutoff or context.clock)
+    return _signed(engine, recovery, issue)
 
 
 def leave(engine: Engine) -> LeaveView:
@@ -100,11 +112,15 @@ def with_told(left: LeaveView, peers: Iterable[PeerView], told: Container[str]) 
 def _signed(engine: Engine, recovery: SiteKey | None, issue: Callable[[Context, Tx], bytes]) -> RecordView:
     """Run `issue`, which signs and stores a record, and describe the result. A `recovery` key is checked first."""
     context = engine.context
-    if recovery is not None and recovery.public_key != context.founder:
-        raise MembershipError("nothing was signed: the key in that file is not the recovery key of this mesh")
+    _check_recovery_key(context, recovery)
     before = context.membership
     data = context.transact(lambda tx: issue(context, tx))
     return _record_view(context, data, before)
+
+
+def _check_recovery_key(context: Context, recovery: SiteKey | None) -> None:
+    if recovery is not None and recovery.public_key != context.founder:
+        raise MembershipError("nothing was signed: the key in that file is not the recovery key of this mesh")
 
 
 def _record_view(context: Context, data: bytes, before: Membership) -> RecordView:

@@ -8,6 +8,7 @@ import msgspec
 
 from meshnode.api.interface import LEAVE_S
 from meshnode.api.views.members import LeaveView, RecordView
+from meshnode.engine.conflicts import revoked_shares
 from meshnode.engine.members.authority import check_can_leave
 from meshnode.errors import MembershipError
 from meshnode.features.members import administration
@@ -17,6 +18,7 @@ from meshnode.features.replication.mesh import Mesh
 from meshnode.features.replication.service import WAIT_POLL_S, ReplicationService
 from meshnode.model.site import site_text
 from meshnode.runtime.runtime import Runtime
+from meshnode.store.log import notices
 from meshnode.util.tasks import ChangeNotifier
 
 
@@ -51,10 +53,14 @@ class MemberService:
         key = await administration.recovery_signer(recovery, passphrase)
         # The preview warns of the writes that would be reverted, so it must run before the retirement reverts them.
         preview = await self._queries.preview_retirement(subject, at_ms=at_ms, alone=alone)
+        await self._runtime.files.flush()  # a recent SQL write may build on an edit that is about to be revoked
+        await self._runtime.finish_merges()
         record = await self._runtime.write_membership(
             lambda engine: administration.retire(engine, subject, at_ms, key, alone=alone)
         )
-        record = msgspec.structs.replace(record, warnings=tuple(preview.warnings))
+        shares = await self._runtime.storage.read(lambda tx: notices.latest(tx, -1, kind=revoked_shares.KIND))
+        warnings = (*preview.warnings, *(f"in {each.table}, {each.sample}" for each in shares))
+        record = msgspec.structs.replace(record, warnings=warnings)
         return await await_acknowledgements(record, self._queries.members, self._runtime.storage.changed)
 
     async def leave(self, *, timeout_s: float = LEAVE_S) -> LeaveView:

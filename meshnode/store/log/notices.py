@@ -61,6 +61,10 @@ class NoticeBuffer:
         before = self._pending.get(key)
         self._pending[key] = (count if before is None else before[0] + count, sample)
 
+    def discard(self, kind: str, table: str) -> None:
+        """Drop a notice about a table, whose condition has ended within the transaction."""
+        self._pending.pop((kind, b"", table), None)
+
     def flush(self, tx: Tx, now_ms: int) -> list[StoredNotice]:
         """Write the collected notices and return them for logging and callbacks."""
         if not self._pending:

@@ -46,7 +46,8 @@ def run(options: argparse.Namespace) -> int:
     alone = not options.and_whom_it_let_in  # refuse if devices that it admitted would lose their membership
     authority_warning = f" {LAST_AUTHORITY_WARNING}" if only_authority(views) == member else ""
     own_warning = " This is the local device: `meshnode leave` delivers its pending writes first." if member.own else ""
-    print_warnings(connect.run(_warnings(options, member.site, at_ms, alone=alone)))
+    warnings = connect.run(_warnings(options, member.site, at_ms, alone=alone))
+    print_warnings(warnings)
     require_yes(
         options,
         f"Retire {printable(member.name)!r} ({member.short}) as of {options.at or 'now'}? Its later writes will be "
@@ -62,6 +63,7 @@ def run(options: argparse.Namespace) -> int:
         return 0
     print(f"{printable(view.name)!r} ({view.short}) was retired by {printable(view.by)}.")
     print_acknowledgements(view)
+    print_warnings([each for each in view.warnings if each not in warnings])
     if view.lost:
         print(
             "No longer members, because only the retired device had admitted them: "

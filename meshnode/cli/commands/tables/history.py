@@ -110,7 +110,7 @@ def _lines(entry: HistoryEntry) -> Iterator[Row]:
     """Yield one line per column. Only the first names the time and the device."""
     head = {
         "time": time_text(entry.time_ms),
-        "device": entry.name or entry.site[:_SHORT],
+        "device": "(merged)" if entry.merged else entry.name or entry.site[:_SHORT],
         "row": entry.incarnation,  # tells apart successive rows that had the same id
         "action": entry.action,
     }

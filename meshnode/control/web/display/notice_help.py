@@ -137,6 +137,9 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     "handshakes": NoticeHelp("Many handshakes failed", "To find the device, see the links check on the Doctor page."),
     "handshake-failed": NoticeHelp("A handshake failed", "See the links check on the Doctor page."),
     "taking-back": NoticeHelp("Revoked writes are being reverted", "Rows may show revoked values until this finishes."),
+    "revoked-edit-merged": NoticeHelp(
+        "A merged value may still hold a revoked edit", "Check the named rows, and correct them by hand."
+    ),
     "taken-back": NoticeHelp("Revoked writes were reverted", _NO_ACTION),
     "retired": NoticeHelp(
         "A retired device was refused", "Retirement is permanent. It can rejoin as a new device: see Members."

@@ -1,0 +1,149 @@
+"""Take edits out of a value that has a merge rule, and keep all others (profile §27.6).
+
+An undo, a retirement and a decision all do this. Their result is written as an *inverse*: an edit of the current value
+that names the writes which it undoes. It merges with concurrent edits like any other, and an edit that is undone
+already is not undone again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from typing import Final, NamedTuple
+
+from meshnode.merge.differences import UnmergeableError
+from meshnode.merge.edits import NOT_IN_LOG, CellHistory, ValueEdit
+from meshnode.merge.heads import RowHeads, Write
+from meshnode.model.ancestry import NOTHING, Ranges, Reading, reading_of
+from meshnode.model.event import Cell
+from meshnode.model.hlc import CLOCK_BYTES
+from meshnode.model.schema_records import MergeRule
+
+_SET_SINCE: Final = "the value was set rather than edited, for example by an insert or a data migration"
+
+
+class Inverse(NamedTuple):
+    value: Cell
+    undoes: Ranges
+
+
+class InvertibleCell(CellHistory):
+    """The history of a cell with a merge rule. `load` reads a large value."""
+
+    def __init__(self, heads: RowHeads, column: str, rule: MergeRule, load: Callable[[Cell], Cell]) -> None:
+        super().__init__(heads, column)
+        self.rule = rule
+        self.load = load
+
+    def without(self, winner: Write, is_unwanted: Callable[[bytes], bool], since: Reading) -> Inverse:
+        """Return the winner's value without the unwanted writes. Raises UnmergeableError.
+
+        `is_unwanted` is given a write's clock, and holds for none before `since`. Earlier writes are needed only as the
+        parents of later ones.
+        """
+        linked, unwanted, kept = self._separate(winner, is_unwanted, since)
+        included = winner.included(self.column)
+        twins = (twin for each in unwanted for twin in self._twins(each) if twin.rank in included)
+        undoes = self.ranges_of([*unwanted, *twins])
+        # Usually some write has just the edits that stay, and nothing has to be merged.
+        clean = next((each for each in linked if not each.included(self.column).overlaps(undoes)), None)
+        if clean is not None and all(map(clean.included(self.column).__contains__, kept)):
+            return Inverse(self.load(clean.cells[self.column]), undoes)
+        if any(map(self.is_root, unwanted)):
+            raise UnmergeableError(_SET_SINCE)
+        value = winner.cells[self.column]
+        for edit in reversed(self.joined(unwanted)):
+            value = ValueEdit(edit.after, edit.before, null_is_empty=True).applied_to(value, self.rule, self.load)
+        return Inverse(value, undoes)
+
+    def _separate(
+        self, winner: Write, is_unwanted: Callable[[bytes], bool], since: Reading
+    ) -> tuple[list[Write], list[Write], list[bytes]]:
+        """Return the writes that led to the winner's value, the unwanted edits in it, and the clocks of the others.
+
+        Only parent links tell what is in a value: the winner also includes the edits that a user has rejected.
+        """
+        column, included = self.column, winner.included(self.column)
+        unwanted: list[Write] = []
+        kept: list[bytes] = []
+        linked, undone = {winner.rank[:CLOCK_BYTES]}, NOTHING
+        ends = []  # the roots, behind which no link leads
+        for clock, write in self.writes.items():  # latest first, so an inverse comes before what it undoes
+            if clock not in linked:
+                continue
+            links = self.links(write) or []
+            twins = [write, *(each for each in self._twins(write) if each.rank in included)]
+            if reading_of(clock) < since:
+                kept += write.latest_edits(column)
+                links = []
+            elif write.is_write_back(column):
+                pass
+            elif any(each.rank in undone or each in unwanted for each in twins):
+                links = links[:1]
+            elif any(is_unwanted(each.rank[:CLOCK_BYTES]) for each in twins):
+                unwanted.append(write)
+                links = links[:1]  # undoing a decision also removes the edits that it took from its other parents
+            else:
+                kept.append(clock)
+                undone |= write.undoes(column) or NOTHING
+            if self.is_root(write):
+                ends.append(clock)
+            else:
+                linked.update(links)
+        gaps = linked - self.writes.keys()
+        if any(reading_of(clock) >= since and clock not in undone for clock in gaps):
+            raise UnmergeableError(NOT_IN_LOG)
+        # An unwanted edit behind a root or a gap may or may not be in the value.
+        end = max([*ends, *gaps], default=b"")
+        for clock, write in self.writes.items():
+            is_hidden = clock < end and clock not in linked and clock in included and clock not in undone
+            if is_hidden and is_unwanted(clock) and not (self.is_root(write) or write.is_write_back(column)):
+                raise UnmergeableError(_SET_SINCE if end in ends else NOT_IN_LOG)
+        kept += (clock for clock in gaps if clock not in undone)
+        return [write for clock, write in self.writes.items() if clock in linked], unwanted, kept
+
+    def _twins(self, write: Write) -> list[Write]:
+        is_inverse = write.undoes(self.column) is not None
+        return [each for each in self.inverses if self.are_twins(write, each)] if is_inverse else []
+
+    def preferring(self, chosen: Write, sides: Sequence[Write], winner: Write) -> Inverse:
+        """Return the value in which one side of a conflict prevails. Raises UnmergeableError.
+
+        `sides` are oldest first. The others lose the edits that overlap the chosen one. Any later edits must fit.
+        """
+        column = self.column
+        start = winner if chosen.rank in winner.included(column) else chosen
+        value, merged, rejected = self.load(start.cells[column]), start.included(column), list[Write]()
+        for side in sides:
+            writes = sorted(self.unmerged_writes(side, merged)[0], key=lambda each: each.rank)
+            result, misfits = self._with_fitting(value, writes)
+            # If all edits fit, the conflict is about their result, as when a sum breaks a constraint.
+            value, rejected = (result, rejected + misfits) if misfits else (value, rejected + writes)
+            merged |= side.included(column)
+        shown = [each for each in sides if each.rank in winner.included(column)]
+        if shown and winner.rank not in merged:
+            since = ValueEdit(shown[-1].cells[column], winner.cells[column])
+            value = since.applied_to(value, self.rule, self.load)
+        return Inverse(value, self.ranges_of(rejected))
+
+    def _with_fitting(self, value: Cell, writes: Sequence[Write]) -> tuple[Cell, list[Write]]:
+        """Apply the writes that are edits and fit, one by one. Return the result, and the other writes."""
+        misfits = []
+        for write in writes:
+            try:
+                if self.is_root(write):
+                    raise UnmergeableError(_SET_SINCE)
+                value = self.joined([write])[0].applied_to(value, self.rule, self.load)
+            except UnmergeableError:
+                misfits.append(write)
+        return value, misfits
+
+    def ranges_of(self, writes: Collection[Write]) -> Ranges:
+        """Return ranges that hold these writes, and no other edit of the cell."""
+        wanted, ranges = set(writes), NOTHING
+        starts: dict[bytes, Reading] = {}  # of each author's current range
+        for write in reversed(self.writes.values()):
+            if write in wanted:
+                ranges |= Ranges.up_to(write.rank, starts.setdefault(write.site, reading_of(write.rank) - 1))
+            elif not write.is_write_back(self.column):
+                starts.pop(write.site, None)
+        return ranges
