@@ -135,7 +135,7 @@ async def test_unclear_arguments_change_nothing(pair, write):
     assert await rows(a) == [("k", None, 1, None)]
 
 
-async def test_an_edit_that_was_merged_is_reported_and_the_merge_is_not_listed(tmp_path):
+async def test_an_edit_that_was_merged_is_undone_and_the_merge_is_not_listed(tmp_path):
     async with running_devices(tmp_path) as mesh:
         a, b = await mesh.start("a"), await mesh.start("b")
         await a.add_table("counts", {"id": "TEXT"}, {"n": "INTEGER"}, merge={"n": "sum"})
@@ -149,10 +149,11 @@ async def test_an_edit_that_was_merged_is_reported_and_the_merge_is_not_listed(t
         await mesh.sync()
         *edits, insert = (await a.activity()).transactions
         assert sorted(each.name for each in edits) == ["a", "b"]
-        for each in edits:
-            assert "merge rule" in (await a.revert(transaction=each.id)).rows[0].reason
+        await a.revert(transaction=next(each.id for each in edits if each.name == "a"))
+        assert (await a.run_query("SELECT n FROM counts")).rows == [{"n": 11}]
         await a.put("counts", {"id": "k"}, {"n": 20})
-        assert "merge rule" in (await a.revert(to_ms=insert.time_ms, by="b")).rows[0].reason
+        await a.revert(to_ms=insert.time_ms, by="b")
+        assert (await a.run_query("SELECT n FROM counts")).rows == [{"n": 19}]
         await a.revert(to_ms=insert.time_ms)
         assert (await a.run_query("SELECT n FROM counts")).rows == [{"n": 10}]
         assert (await a.revert(to_ms=insert.time_ms, by="b")).rows == []
