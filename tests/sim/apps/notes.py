@@ -37,8 +37,17 @@ class Expected:
     views: int = 0
     added: defaultdict[str, set] = field(default_factory=lambda: defaultdict(set))  # lines and tags, by column
     removed: set[str] = field(default_factory=set)
+    optional: set[str] = field(default_factory=set)  # their removal was undone, but another may have removed them too
     was_deleted: bool = False
     ends_deleted: bool = False  # no edit is later than the delete
+
+    def undo(self, before: dict, after: dict) -> None:
+        """Take back the edit between two versions of the row."""
+        self.views -= after["views"] - before["views"]
+        for column in ("body", "tags"):
+            old, new = (set(_items(column, each[column])) for each in (before, after))
+            self.removed |= new - old
+            self.optional |= old - new
 
 
 class Notes:
@@ -117,11 +126,11 @@ class Notes:
             await device.node.put(TABLE, {"id": key}, cells)
         await asyncio.sleep(1)
 
-    async def edit(self, device: Device, chance: Chance, key: str = KEPT) -> None:
-        """Make a random edit."""
+    async def edit(self, device: Device, chance: Chance, key: str = KEPT) -> tuple[dict, dict] | None:
+        """Make a random edit, and return the row before and after it."""
         mesh, row, expected = self._mesh, (await self.rows(device)).get(key), self.expected[key]
         if row is None or None in row.values() or (expected.was_deleted and chance.hit(0.8)):
-            return
+            return None
         if mesh.has("stale") and not self._by_sql and chance.hit(0.5):
             row = self._editors.get((device, key), row)
         versions = [row]
@@ -131,6 +140,7 @@ class Notes:
             await self.save(device, key, *versions)
             self._editors[device, key], expected.ends_deleted = versions[-1], False
             mesh.did(device, "edits", f"{key}: {' -> '.join(map(summary, versions))}")
+        return versions[0], versions[-1]
 
     def _edited(self, expected: Expected, row: dict, chance: Chance) -> dict:
         """Return a row after one edit, and record the edit."""
@@ -171,7 +181,9 @@ class Notes:
         for key, expected in self._undeleted():
             for column in expected.added:
                 for item, count in Counter(_items(column, rows[key][column])).items():
-                    if count > 1 or (item in expected.removed and not _about(conflicts, key, column)):
+                    if count > 1 or (
+                        item in expected.removed - expected.optional and not _about(conflicts, key, column)
+                    ):
                         yield f"{key} has {item[:20]} {count} times"
 
     def _undeleted(self):

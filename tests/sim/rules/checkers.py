@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 from typing import NamedTuple
 
+from meshnode.engine.conflicts import revoked_shares
 from sim.apps.mesh import Finding, describe
-from sim.apps.notes import summary
+from sim.apps.notes import KEPT, summary
 from sim.rules.mesh import RuleMesh
 
 QUIET_S = 6  # longer than any device delays a write-back
@@ -19,6 +20,7 @@ class Seen(NamedTuple):
     rows: dict[str, dict]
     conflicts: list
     late_events: int
+    notices: str  # about revoked edits
 
 
 async def check(mesh: RuleMesh) -> None:
@@ -30,7 +32,13 @@ async def check(mesh: RuleMesh) -> None:
     waited_ms = mesh.now_ms
     await asyncio.sleep(QUIET_S)
     seen = [
-        Seen(rows, await mesh.notes.rows(device), await device.node.conflicts(), await _events_after(device, waited_ms))
+        Seen(
+            rows,
+            await mesh.notes.rows(device),
+            await device.node.conflicts(),
+            await _events_after(device, waited_ms),
+            await _notices(device),
+        )
         for device, rows in zip(mesh.members, after_wait, strict=True)
     ]
     for device, each in zip(mesh.members, seen, strict=True):
@@ -43,7 +51,19 @@ async def _events_after(device, at_ms) -> int:
     return sum(each.hlc[0] > at_ms for each in (await device.node.events(before=2**62)).events)
 
 
+async def _notices(device) -> str:
+    return " ".join(each.sample for each in await device.node.notices() if each.kind == revoked_shares.KIND)
+
+
+def _is_reported(mesh, seen, column) -> bool:
+    """Return whether every device warns that a revoked edit may remain in a column."""
+    has_conflict = mesh.has_late_merges and any(each.column == column for each in seen[0].conflicts)
+    return has_conflict or all(f'{column} of id="{KEPT}"' in each.notices for each in seen)
+
+
 def sums_exact(mesh, seen):
+    if (mesh.has_late_merges or mesh.has("compaction")) and _is_reported(mesh, seen, "views"):
+        return ()
     return mesh.notes.wrong_sums(seen[0].rows, seen[0].conflicts)
 
 
@@ -52,7 +72,10 @@ def nothing_lost(mesh, seen):
 
 
 def nothing_doubled_or_back(mesh, seen):
-    return mesh.notes.extra_items(seen[0].rows, seen[0].conflicts)
+    # An item starts with the name of its column.
+    reported = tuple(f"{KEPT} has {column}" for column in ("body", "tags") if _is_reported(mesh, seen, column))
+    complaints = mesh.notes.extra_items(seen[0].rows, seen[0].conflicts)
+    return [each for each in complaints if not (each.startswith(reported) and each.endswith(" 1 times"))]
 
 
 def deletes_hold(mesh, seen):

@@ -13,6 +13,12 @@ class Unsynced(Exception):
 class RuleMesh(Mesh):
     """With the feature `adopted`, users write with SQL. Otherwise they use the API."""
 
+    def __init__(self, *arguments) -> None:
+        super().__init__(*arguments)
+        self.mistakes = {}  # the row before and after each transaction that may be undone, by its id
+        self.undone = set()
+        self.has_late_merges = False  # a device was retired without knowing all edits that built on its own
+
     async def join(self, device: Device) -> None:
         device.configure([each for each in self.devices if each is not device and self._are_neighbors(device, each)])
         await device.start((await self.members[0].node.invite()).invite if self.members else "")

@@ -95,6 +95,7 @@ def test_one_checker_alone_catches_its_fault(checker):
         (2, None),
         (106, "bundles compaction deletes retirement stale transactions large"),
         (16, "adopted compaction deletes"),
+        (5001, "undo theft"),
     ],
 )
 def test_a_random_run(seed, features):

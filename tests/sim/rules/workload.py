@@ -20,6 +20,8 @@ FEATURES = {
     "compaction": {"compact": 6},
     "deletes": {"delete": 2},
     "retirement": {"retire": 2},
+    "undo": {"mistake": 5, "undo": 7},
+    "theft": {"theft": 2},
     "stale": {},  # an editor saves against the row as it last saved it
     "transactions": {},
     "large": {},
@@ -52,7 +54,7 @@ async def begin(mesh: RuleMesh) -> None:
 
 
 async def random_steps(mesh: RuleMesh) -> None:
-    own = {each.__name__: each for each in (edit, race, delete, retire, sync)}
+    own = {each.__name__: each for each in (edit, race, delete, retire, mistake, undo, theft, sync)}
     for number, name in mesh.plan.steps:
         chance = Chance(mesh.plan.seed, f"step {number}")
         mesh.history.step = number
@@ -99,6 +101,65 @@ async def retire(mesh, _device, chance):
         await authority.start()
         await authority.node.retire(site)
         mesh.did(last, "is retired")
+
+
+async def mistake(mesh, device, chance):
+    """Make an edit in a transaction of its own, which any device may undo later."""
+    await device.start()
+    await device.flush()
+    await asyncio.sleep(1.1)
+    started_ms, versions = mesh.now_ms, await mesh.notes.edit(device, chance)
+    await device.flush()
+    listed = (await device.node.activity()).transactions
+    own = [each.id for each in listed if each.name == device.name and each.time_ms >= started_ms]
+    if versions and own:
+        mesh.mistakes[own[0]] = versions
+    await asyncio.sleep(1.1)
+
+
+async def undo(mesh, _device, chance):
+    """Undo one mistake on one or two devices. However often that happens, it counts once."""
+    if not mesh.mistakes:
+        return
+    transaction = chance.pick(list(mesh.mistakes)[-3:])
+    for device in chance.shuffled(mesh.members)[: chance.between(1, 2)]:
+        await device.start()
+        with suppress(NotFoundError):  # it has not arrived, or was compacted
+            report = await device.node.revert(transaction=transaction)
+            mesh.did(device, "cannot undo" if report.skipped else "undoes", f"{transaction} {report.warnings}")
+            if not report.skipped and transaction not in mesh.undone:
+                mesh.undone.add(transaction)
+                mesh.notes.expected[KEPT].undo(*mesh.mistakes[transaction])
+
+
+async def theft(mesh, _device, chance):
+    """Let the last device edit among the others, and then retire it as of before those edits."""
+    if len(mesh.members) < 3:
+        return
+    authority, stolen = mesh.members[0], mesh.members[-1]
+    await mesh.sync()
+    await asyncio.sleep(2)
+    stolen_ms, revoked = mesh.now_ms, []
+    for _ in range(chance.between(2, 6)):
+        await asyncio.sleep(1.1)
+        device = chance.pick([stolen, *mesh.members])
+        if chance.hit(0.4):
+            mesh.cut(device)
+        if (versions := await mesh.notes.edit(device, chance)) and device is stolen:
+            revoked.append(versions)
+    if chance.hit(0.6):
+        await mesh.sync()
+    else:
+        mesh.has_late_merges = True
+    await mesh.members.pop().stop()
+    await authority.start()
+    await authority.node.retire(stolen.name, at_ms=stolen_ms)
+    mesh.did(stolen, "is retired after a theft")
+    mesh.has_late_merges |= chance.hit(0.3)
+    if not mesh.has_late_merges:
+        await mesh.sync()
+    for versions in revoked:
+        mesh.notes.expected[KEPT].undo(*versions)
 
 
 async def sync(mesh, device, _chance):
