@@ -7,7 +7,7 @@ import asyncio
 import logging
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -19,7 +19,7 @@ from meshnode.errors import BusyError, MeshError, UsageError
 from meshnode.home.app_home import app_home, default_home
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
-from meshnode.home.lock import acquire_lock, acquire_lock_or, unreachable_node, unreachable_text
+from meshnode.home.lock import HomeLock, acquire_lock, acquire_lock_or, unreachable_node, unreachable_text
 
 if TYPE_CHECKING:
     from meshnode.control.client import ControlClient
@@ -186,26 +186,17 @@ async def open_for_writing(
 
     `taking_back` opens a home even if its identity was exported, so that the move can be cancelled.
     """
-    from meshnode.control.client import ControlClient
+    async with open_for_config(options, command) as (_, node), AsyncExitStack() as stack:
+        if node is None:
+            from meshnode.node.local import open_local
 
-    home = _home_without_config(options)
-    found = await acquire_lock_or(home.lock_path, command, lambda: ControlClient.connect(home))
-    if isinstance(found, ControlClient):
-        yield found
-        await _warn_about_clock(found)
-        return
-    from meshnode.node.local import open_local
-
-    with found:
-        async with open_local(loaded_home(options), writing=True, taking_back=taking_back) as operations:
-            yield operations
-            await _warn_about_clock(operations)
-
-
-async def _warn_about_clock(operations: Operations) -> None:
-    with suppress(MeshError):  # the command has succeeded, and a running older release has no such operation
-        if warning := (await operations.clock()).warning:
-            print_warnings([warning])
+            node = await stack.enter_async_context(
+                open_local(loaded_home(options), writing=True, taking_back=taking_back)
+            )
+        yield node
+        with suppress(MeshError):  # the command has succeeded, and a running older release has no such operation
+            if warning := (await node.clock()).warning:
+                print_warnings([warning])
 
 
 async def _running(home: Home) -> ControlClient | None:
@@ -225,19 +216,16 @@ async def open_for_config(
 
     If `command` is given and no node is running, take the home's lock.
     """
-    from meshnode.control.client import ControlClient
-
     home = _home_without_config(options)
-    running = await _running(home)
-    if command is None or running is not None:
-        yield home, running
+    if command is None:
+        yield home, await _running(home)
         return
-    lock_or_client = await acquire_lock_or(home.lock_path, command, lambda: ControlClient.connect(home))
-    if isinstance(lock_or_client, ControlClient):  # a node started in the meantime
-        yield home, lock_or_client
-        return
-    with lock_or_client:
-        yield home, None
+    found = await acquire_lock_or(home.lock_path, command, lambda: _running(home))
+    if isinstance(found, HomeLock):
+        with found:
+            yield home, None
+    else:
+        yield home, found
 
 
 @asynccontextmanager

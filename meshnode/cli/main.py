@@ -63,7 +63,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         app = _checked_app(options)
         # The commands that the output suggests must select the same home, so they get `--app` too.
         with suggest_app(app, _split(words)[1] or "", options.output):
-            code = int(module.run(options))
+            code: int = module.run(options) or 0
         sys.stdout.flush()
         return code
     except MembershipError as error:
@@ -112,9 +112,16 @@ def command_parser(command: str) -> tuple[ModuleType, Parser]:
     """Return a command's module and parser. Raises UsageError for an unknown command."""
     module = _command_module(command)
     parser = Parser(prog=f"meshnode {command}", description=module.__doc__, allow_abbrev=False)
-    module.configure(parser)
-    add_global_options(parser)
+    if hasattr(module, "configure"):
+        module.configure(parser)
+    for each in (parser, *subcommands(parser).values()):
+        add_global_options(each)
     return module, parser
+
+
+def subcommands(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
+    groups = (each for each in parser._actions if isinstance(each, argparse._SubParsersAction))
+    return {name: sub for group in groups for name, sub in group.choices.items()}
 
 
 def _split(arguments: list[str]) -> tuple[list[str], str | None, list[str]]:

@@ -1,7 +1,7 @@
 """The list of commands, from which dispatch, help, manual pages and completion are built.
 
-To add a command, add an entry here and a module `commands/GROUP/NAME.py` with `configure(parser)` and `run(options)`.
-The module's docstring is the command's description.
+To add a command, add an entry here and a module `commands/GROUP/NAME.py` with `run(options)`, which may return an
+exit code, and `configure(parser)` if it has arguments. The module's docstring is the command's description.
 """
 
 from __future__ import annotations

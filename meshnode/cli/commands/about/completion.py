@@ -24,7 +24,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--words", help=argparse.SUPPRESS)  # called by the scripts to get candidates
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     if options.words is not None:  # a hidden option: the script calls back with, for example, `--words tables`
         from meshnode.cli.completion.words import completion_words
 
@@ -34,10 +34,9 @@ def run(options: argparse.Namespace) -> int:
 
             home = str(app_home(options.app))
         sys.stdout.write("".join(f"{word}\n" for word in completion_words(options.words, home)))
-        return 0
+        return
     if options.shell is None:
         raise UsageError(f"specify a shell: {', '.join(SHELLS)}")
     from meshnode.cli.completion.scripts import script
 
     sys.stdout.write(script(options.shell))
-    return 0

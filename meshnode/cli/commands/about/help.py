@@ -9,7 +9,7 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
-from meshnode.cli.main import command_parser, main_parser
+from meshnode.cli.main import command_parser, main_parser, subcommands
 from meshnode.errors import UsageError
 
 
@@ -20,16 +20,15 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--man", metavar="DIR", type=Path, help="write the manual pages to this folder")
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     if options.man is not None:
         if options.words:
             raise UsageError("--man writes all pages and cannot be combined with a command")
         from meshnode.cli.help.manpages import write_pages
 
         print(f"Wrote {write_pages(options.man)} manual pages to {options.man}.")
-        return 0
+        return
     print(parser_of(options.words).format_help(), end="")
-    return 0
 
 
 def parser_of(words: list[str]) -> argparse.ArgumentParser:
@@ -38,9 +37,9 @@ def parser_of(words: list[str]) -> argparse.ArgumentParser:
         return main_parser()
     parser: argparse.ArgumentParser = command_parser(words[0])[1]
     for word in words[1:]:
-        subs = [each for each in parser._actions if isinstance(each, argparse._SubParsersAction)]
-        if not subs or word not in subs[0].choices:
-            known = f"choose from {', '.join(subs[0].choices)}" if subs else "it has none"
+        choices = subcommands(parser)
+        if word not in choices:
+            known = f"choose from {', '.join(choices)}" if choices else "it has none"
             raise UsageError(f"`{parser.prog}` has no subcommand {word!r}: {known}")
-        parser = subs[0].choices[word]
+        parser = choices[word]
     return parser

@@ -24,7 +24,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     add_yes(parser)
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     view = connect.run_with(connect.open_for_inspection(options), lambda node: node.clock())
     result: ClockStatus | ClockRepair = view
     if options.repair:
@@ -39,4 +39,3 @@ def run(options: argparse.Namespace) -> int:
     else:
         print(f"System clock:  {time_text(view.wall_ms)}\nLogical clock: {time_text(view.hlc[0])}")
         print(f"Warning: {printable(view.warning)}." if view.warning else "No clock problem found.")
-    return 0

@@ -19,11 +19,10 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("table", metavar="TABLE", nargs="?", help="the table (default: all tables)")
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     if options.table is not None:
         parse_table(options.table)  # reject an invalid name before opening the node
     print_report(connect.write(options, "compact", lambda node: node.compact(options.table)), options.output)
-    return 0
 
 
 def print_report(report: RetentionReport, output: str | None) -> None:

@@ -30,11 +30,10 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--all", action="store_true", dest="everything", help="also drop each row's winning events")
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     parse_table(options.table)  # reject an invalid name before opening the node
     before_ms = parse_time(options.before)
     report = connect.write(
         options, "evict", lambda node: node.evict(options.table, before_ms=before_ms, everything=options.everything)
     )
     print_report(report, options.output)
-    return 0

@@ -22,12 +22,11 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--undo", action="store_true", help="accept the row's events again")
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     report = connect.run(_forget(options))
     print_one(report, options.output)
     for copy in report.copies:
         print_progress(f"meshnode: the unencrypted copy {copy} may still hold the row: delete it to erase the row")
-    return 0
 
 
 async def _forget(options: argparse.Namespace) -> ForgetReport:

@@ -21,7 +21,6 @@ from meshnode.api.views.common import IdentityView, KeysView, MovedView
 from meshnode.cli import connect
 from meshnode.cli.commands.device.backup import adopted_lines, warn_left_out
 from meshnode.cli.commands.start.join import check_timeout, invite_text
-from meshnode.cli.global_options import add_global_options
 from meshnode.cli.output import print_note, print_progress, print_result, printable
 from meshnode.cli.passphrase import new_passphrase, read_descriptor
 
@@ -45,7 +44,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         metavar="N",
         help="read the new passphrase from this file descriptor (default: prompt)",
     )
-    unprotect = actions.add_parser("unprotect", description="Remove the passphrase of the keys. Stop the node first.")
+    actions.add_parser("unprotect", description="Remove the passphrase of the keys. Stop the node first.")
     export = actions.add_parser(
         "export", description="Export this device to move it to another machine. Stop the node first."
     )
@@ -55,7 +54,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     import_parser.add_argument(
         "--encrypt", action="store_true", help="encrypt the database if it is not already encrypted"
     )
-    resume = actions.add_parser("resume", description="Keep this copy as the device, or cancel an export.")
+    actions.add_parser("resume", description="Keep this copy as the device, or cancel an export.")
     renew = actions.add_parser(
         "renew", description="Rejoin the mesh as a new device, using an invite. Stop the node first."
     )
@@ -64,11 +63,9 @@ def configure(parser: argparse.ArgumentParser) -> None:
     renew.add_argument(
         "--timeout", type=float, default=60.0, metavar="S", help="seconds to look for the inviter (default: 60)"
     )
-    for each in (protect, unprotect, export, import_parser, resume, renew):
-        add_global_options(each)
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     action: Action = {
         "protect": _protect,
         "unprotect": _unprotect,
@@ -79,7 +76,6 @@ def run(options: argparse.Namespace) -> int:
     }[options.action]
     done, message = connect.run(action(options))
     print_result(done, options.output, message)
-    return 0
 
 
 async def _protect(options: argparse.Namespace) -> tuple[KeysView, str]:
@@ -120,7 +116,6 @@ async def _export(options: argparse.Namespace) -> tuple[MovedView, str]:
         if not is_protected(home.site_key_path):  # otherwise the keys' passphrase also encrypts the file
             passphrase = new_passphrase() if descriptor is None else read_descriptor(descriptor, "--passphrase-fd")
         moved = export_device(home, options.file, passphrase)
-    # `left_out` has the adopted files that did not move with the device.
     warn_left_out(moved.left_out)
     return moved, (
         f"Exported {printable(moved.name)!r} (site {moved.short}) to {moved.file}. This home no longer writes or "
@@ -134,7 +129,6 @@ async def _import(options: argparse.Namespace) -> tuple[MovedView, str]:
 
     async with connect.new_home(options, "identity import") as home:
         moved = import_device(home, options.file)
-    # `left_out` has the adopted files that did not move with the device.
     warn_left_out(moved.left_out)
     return moved, (
         f"Imported {printable(moved.name)!r} (site {moved.short}) into {moved.home}.\n{adopted_lines(moved.adopted)}"

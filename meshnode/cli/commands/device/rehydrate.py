@@ -13,7 +13,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("table", metavar="TABLE", help="the table: NAME, or SCHEMA.NAME")
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     parse_table(options.table)  # reject an invalid name before opening the node
     print_one(connect.write(options, "rehydrate", lambda node: node.rehydrate(options.table)), options.output)
-    return 0

@@ -39,7 +39,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     add_passphrase_flag(parser)
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     from meshnode.features.backup.restore import restore
 
     with step_progress() as report:
@@ -54,7 +54,6 @@ def run(options: argparse.Namespace) -> int:
         )
     print_result(view, options.output, "\n".join(map(printable, _lines(view))))
     warn_left_out(view.left_out)
-    return 0
 
 
 def _lines(view: RestoreView) -> Iterator[str]:

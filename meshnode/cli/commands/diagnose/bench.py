@@ -41,7 +41,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--json", action="store_true", help="same as --output json")
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     from meshnode.bench.plan import FULL, QUICK
     from meshnode.bench.runner import measure, select_scenarios
     from meshnode.util.gc_tuning import tune_gc
@@ -57,7 +57,6 @@ def run(options: argparse.Namespace) -> int:
 
         target.write_text(svg(figures), encoding="utf-8")
     _print(figures, "json" if options.json else options.output)
-    return 0
 
 
 def _print(figures: Figures, output: str | None) -> None:

@@ -29,7 +29,10 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     if options.rejoin and not options.repair:
         raise UsageError("--rejoin needs --repair")
-    report = connect.run(_repair(options, _invite(options)) if options.repair else _check(options))
+    if options.repair:
+        report = connect.run(_repair(options, _invite(options)))
+    else:
+        report = connect.read(options, lambda node: node.check())
     if options.output in ("json", "jsonl"):
         print_one(report, options.output)
     else:
@@ -92,8 +95,3 @@ async def _repair(options: argparse.Namespace, invite: str) -> CheckReport:
                 invite=invite,
                 progress=lambda events: advance(events, None, events),
             )
-
-
-async def _check(options: argparse.Namespace) -> CheckReport:
-    async with connect.open_for_reading(options) as operations:
-        return await operations.check()

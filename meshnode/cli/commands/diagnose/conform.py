@@ -7,28 +7,19 @@ from __future__ import annotations
 
 import argparse
 import json
-from collections.abc import Callable
 from importlib import import_module
 from pathlib import Path
-from typing import Any
 
 from meshnode.cli.conform.report import VectorReport
 from meshnode.cli.output import json_line, print_table, printable
 from meshnode.errors import UsageError, unreadable_file
 
-_RUNNERS = {  # file name to (module, function), imported on demand
-    "cbor.json": ("encodings", "run_cbor"),
-    "identity.json": ("encodings", "run_identity"),
-    "hlc.json": ("encodings", "run_hlc"),
-    "signatures.json": ("encodings", "run_signatures"),
-    "records.json": ("structures", "run_records"),
-    "frames.json": ("structures", "run_frames"),
-    "pairing.json": ("structures", "run_pairing"),
-    "membership.json": ("structures", "run_membership"),
-    "events.json": ("verdicts", "run_events"),
-    "merge.json": ("rows", "run_merge"),
+_RUNNERS = {  # by file name: the module with its `run_NAME`, imported on demand
+    **dict.fromkeys(("cbor.json", "identity.json", "hlc.json", "signatures.json"), "encodings"),
+    **dict.fromkeys(("records.json", "frames.json", "pairing.json", "membership.json"), "structures"),
+    "events.json": "verdicts",
+    "merge.json": "rows",
 }
-Runner = Callable[[dict[str, Any], VectorReport], None]
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -66,11 +57,9 @@ def run_file(file: Path) -> VectorReport:
     if file.name not in _RUNNERS:
         report.fail(f"no runner for this file; supported files: {', '.join(_RUNNERS)}")
         return report
-    module, name = _RUNNERS[file.name]
-    runner: Runner = getattr(import_module(f"meshnode.cli.conform.{module}"), name)
+    runner = getattr(import_module(f"meshnode.cli.conform.{_RUNNERS[file.name]}"), f"run_{file.stem}")
     try:
-        vectors = json.loads(file.read_bytes())
-        runner(vectors, report)
+        runner(json.loads(file.read_bytes()), report)
     except (OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
         report.fail(f"invalid vector file: {type(error).__name__}: {error}")
     return report

@@ -14,9 +14,8 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("table", metavar="TABLE", nargs="?", help="only this table (default: all tables)")
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     print_many(connect.run(_digest(options)), options.output, ("table", "digest", "rows"))
-    return 0
 
 
 async def _digest(options: argparse.Namespace) -> list[TableDigest]:

@@ -159,7 +159,7 @@ async def _decide(operations: Operations, view: InviteView, who: CandidateView, 
     question = f"{candidate_label(who)} has the invite and wants to join. Approve?"
     # Completes when the invite leaves the state `asks`, in which a device awaits approval, or on timeout.
     changed = asyncio.ensure_future(operations.invited(view.id, seen="asks", timeout_s=_WAIT_S))
-    answer = asyncio.ensure_future(_no_answer() if as_json else ask_async(question))
+    answer = asyncio.ensure_future(asyncio.sleep(0) if as_json else ask_async(question))  # JSON has no prompt
     try:
         await asyncio.wait({answer, changed}, return_when=asyncio.FIRST_COMPLETED)
         if answer.done() and answer.result() is None:  # there is no input to read an answer from
@@ -169,11 +169,6 @@ async def _decide(operations: Operations, view: InviteView, who: CandidateView, 
         return await changed
     finally:
         await cancel_and_wait(answer, changed)
-
-
-async def _no_answer() -> bool | None:
-    """Stand in for the prompt with JSON output. None means that another command must answer."""
-    return None
 
 
 def candidate_label(who: CandidateView) -> str:

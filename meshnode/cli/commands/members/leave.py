@@ -17,18 +17,17 @@ def configure(parser: argparse.ArgumentParser) -> None:
     add_yes(parser)
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     sole_authority = only_authority(connect.read(options, lambda node: node.members()))
     warning = f" {LAST_AUTHORITY_WARNING}" if sole_authority is not None and sole_authority.own else ""
     require_yes(options, f"Leave the mesh permanently? This device can rejoin only with a new identity.{warning}")
     view = connect.write(options, "leave", lambda node: node.leave())
     if options.output in ("json", "jsonl"):
         print_one(view, options.output)
-        return 0
+        return
     print(f"This device, {printable(view.name)!r} ({view.short}), has left the mesh; its rows can still be read.")
     if view.untold:  # the members that do not know yet; those in `told` relay the retirement to them
         advice = "Keep `meshnode up` running until one of them connects, or reads the sync folder if you use one."
         if view.told:
             advice = f"They will be notified through {printable(', '.join(view.told))}."
         print(f"Not yet notified: {printable(', '.join(view.untold))}. {advice}")
-    return 0

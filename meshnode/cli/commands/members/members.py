@@ -15,11 +15,7 @@ from meshnode.cli import connect
 from meshnode.cli.output import print_many, print_table, printable
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare no flags."""
-
-
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     views = connect.read(options, lambda node: node.members())
     if options.output in ("json", "jsonl"):
         print_many(views, options.output)
@@ -27,7 +23,6 @@ def run(options: argparse.Namespace) -> int:
         print_table([_row(view) for view in views])
         for view in views:
             print_acknowledgements(view)
-    return 0
 
 
 def print_acknowledgements(view: MemberView | RecordView) -> None:

@@ -28,7 +28,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     add_yes(parser)
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     """Set the role, asking first if that removes the last authority."""
     if options.role != "authority" and _is_last(options):
         require_yes(options, f"Make {printable(options.site)!r} {_ARTICLE[options.role]}? {LAST_AUTHORITY_WARNING}")
@@ -40,7 +40,6 @@ def run(options: argparse.Namespace) -> int:
         options.output,
         f"{printable(view.name)!r} ({view.short}) is now {_ARTICLE[view.role]}, set by {printable(view.by)}.",
     )
-    return 0
 
 
 _ARTICLE = {"authority": "an authority", "member": "a member", "reader": "a reader"}

@@ -20,7 +20,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     add_recovery_flag(parser)
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     view = connect.write(
         options, "vouch", lambda node: node.vouch(options.site, name=options.name, **recovery_from_options(options))
     )
@@ -29,4 +29,3 @@ def run(options: argparse.Namespace) -> int:
         options.output,
         f"{printable(view.by)} vouched for {printable(view.name)!r} ({view.short}), which is now a member.",
     )
-    return 0

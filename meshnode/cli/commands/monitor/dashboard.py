@@ -22,7 +22,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--no-browser", action="store_true", help="only print the URL")
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     view = connect.run(_open(options))
     if options.output in ("json", "jsonl"):
         print_one(view, options.output)
@@ -30,7 +30,6 @@ def run(options: argparse.Namespace) -> int:
         print(view.url, flush=True)
     if not options.no_browser:
         _browse(options, view)
-    return 0
 
 
 async def _open(options: argparse.Namespace) -> DashboardView:

@@ -26,7 +26,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     found = connect.run(_discover(options, _seconds(options.seconds)))
     if options.output == "json":
         print_one(found, options.output)
@@ -35,7 +35,6 @@ def run(options: argparse.Namespace) -> int:
             print(json_line(line))
     else:
         _print(found, connect.unreachable_note(options))
-    return 0
 
 
 def _seconds(text: str) -> float:

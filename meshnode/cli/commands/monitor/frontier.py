@@ -18,8 +18,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--peer", metavar="SITE|NAME", help="show only this peer, given by name, site id or public key")
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     print_many(connect.read(options, lambda node: node.frontier(options.peer)), options.output, _COLUMNS)
     if options.output not in ("json", "jsonl"):
         print("Ordering evidence only: these counters do not measure trust or sync progress.", file=sys.stderr)
-    return 0

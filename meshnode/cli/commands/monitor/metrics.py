@@ -16,17 +16,12 @@ from meshnode.cli import connect
 from meshnode.cli.output import print_many
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare no flags."""
-
-
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     metrics = connect.read(options, lambda node: node.metrics())
     if options.output is None:
         sys.stdout.write(exposition(metrics))
     else:
         print_many(_rows(metrics, for_people=options.output == "table"), options.output, _COLUMNS)
-    return 0
 
 
 _COLUMNS = ("metric", "labels", "value")

@@ -34,7 +34,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--all", action="store_true", help="include acknowledged notices; with acknowledge, select all")
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     if options.action:
         has_one_selection = bool(options.ids) != options.all
         if not has_one_selection or options.follow or options.kind:
@@ -49,7 +49,6 @@ def run(options: argparse.Namespace) -> int:
             print_many(found, options.output)
         else:
             print_table([_line(each) for each in found], _COLUMNS)
-    return 0
 
 
 async def _follow(options: argparse.Namespace) -> None:

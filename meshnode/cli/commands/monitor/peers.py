@@ -16,11 +16,7 @@ from meshnode.cli.output import print_many, print_note
 _COLUMNS = ("short", "name", "state", "role", "linked", "transport", "address", "behind", "ahead", "via", "note")
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare no flags."""
-
-
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     peers = connect.read(options, lambda node: node.peers())
     if options.output not in ("json", "jsonl"):
         peers.sort(key=lambda peer: peer.retired)
@@ -28,4 +24,3 @@ def run(options: argparse.Namespace) -> int:
     # If an application runs the node without a control socket, its connections cannot be seen from here.
     if note := connect.unreachable_note(options):
         print_note(note)
-    return 0

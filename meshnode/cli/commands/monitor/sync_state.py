@@ -13,23 +13,6 @@ from meshnode.cli import connect
 from meshnode.cli.output import cell, print_many, print_table
 from meshnode.model.formatting import pluralize
 
-
-def configure(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--peer", metavar="SITE|NAME", help="show only this peer, given by name, site id or public key")
-
-
-def run(options: argparse.Namespace) -> int:
-    states = connect.read(options, lambda node: node.sync_state(options.peer))
-    if options.output in ("json", "jsonl"):
-        print_many(states, options.output)
-        return 0
-    print_table([_row(state) for state in states], _COLUMNS)
-    for state in states:
-        for line in _details(state):
-            print(f"{state.short} {line}")
-    return 0
-
-
 _COLUMNS = (
     "peer",
     "name",
@@ -43,6 +26,21 @@ _COLUMNS = (
     "requests",
     "again",
 )
+
+
+def configure(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--peer", metavar="SITE|NAME", help="show only this peer, given by name, site id or public key")
+
+
+def run(options: argparse.Namespace) -> None:
+    states = connect.read(options, lambda node: node.sync_state(options.peer))
+    if options.output in ("json", "jsonl"):
+        print_many(states, options.output)
+        return
+    print_table([_row(state) for state in states], _COLUMNS)
+    for state in states:
+        for line in _details(state):
+            print(f"{state.short} {line}")
 
 
 def _row(state: SyncStateView) -> dict[str, object]:

@@ -68,12 +68,8 @@ async def _wait(options: argparse.Namespace) -> WaitResult:
 
 def _behind_text(result: WaitResult) -> str:
     """Explain why the wait is incomplete: this node's own reason, then each member that is behind."""
-    if not result.behind:
-        return printable(result.reason or "not complete")
-    members = (_member_text(member.name, member.short, member.linked, member.reason) for member in result.behind)
-    return "; ".join(filter(None, [printable(result.reason), *members]))
-
-
-def _member_text(name: str, short: str, linked: bool, reason: str) -> str:
-    state = "connected" if linked else "not connected"
-    return f"{printable(name)!r} ({short}, {state}) is behind" + (f": {printable(reason)}" if reason else "")
+    parts = [result.reason] if result.reason else []
+    for each in result.behind:
+        who = f"{printable(each.name)!r} ({each.short}, {'connected' if each.linked else 'not connected'})"
+        parts.append(f"{who} is behind" + (f": {each.reason}" if each.reason else ""))
+    return printable("; ".join(parts) or "not complete")

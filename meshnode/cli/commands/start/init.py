@@ -18,11 +18,11 @@ def configure(parser: argparse.ArgumentParser) -> None:
     add_protection_flags(parser)
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     created, words = connect.run(_create(options))
     if options.output in ("json", "jsonl"):
         print_one(created, options.output)
-        return 0
+        return
     print(mesh_created_text(created))
     print("Next: run `meshnode up` to start the node, then `meshnode invite` to add a device.")
     if sys.stdout.isatty():  # keep the recovery words out of logs
@@ -30,7 +30,6 @@ def run(options: argparse.Namespace) -> int:
             "\nOr write down these words, which encode the same key. `--recovery FILE` accepts a file containing "
             "them.\n" + _lines(words)
         )
-    return 0
 
 
 async def _create(options: argparse.Namespace) -> tuple[MeshCreatedView, list[str]]:

@@ -19,7 +19,6 @@ from dataclasses import asdict, replace
 from pathlib import Path
 
 from meshnode.cli import connect
-from meshnode.cli.global_options import add_global_options
 from meshnode.cli.logs import LEVELS
 from meshnode.cli.output import print_one, print_result, printable
 from meshnode.cli.service.installer import Done, ServiceStatus, inspect, install, remove
@@ -64,7 +63,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
         each.add_argument(
             "--manager", choices=MANAGERS, default=_default_manager(), help="service manager (default: this system's)"
         )
-        add_global_options(each)
 
 
 def run(options: argparse.Namespace) -> int:

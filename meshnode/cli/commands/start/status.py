@@ -27,27 +27,17 @@ from meshnode.home.config import DISABLED, ENABLE_HINT
 from meshnode.model.formatting import pluralize
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare no flags."""
-
-
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     """Print the status."""
-    status = connect.run(_status(options))
+    status = connect.read(options, lambda node: node.status())
     if options.output in ("json", "jsonl"):
         print_one(status, options.output)
-        return 0
+        return
     if not status.state:  # a node of an earlier release is still running
         from meshnode.features.status.summary import with_states
 
         status = with_states(replace(status, files=[replace(file, state=file_state(file)) for file in status.files]))
     _print(status)
-    return 0
-
-
-async def _status(options: argparse.Namespace) -> Status:
-    async with connect.open_for_reading(options) as operations:
-        return await operations.status()
 
 
 def _discovery(status: Status) -> str:

@@ -16,14 +16,9 @@ from meshnode.home.lock import acquire_lock
 _STOP_S = 60.0
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
-    """The command has no arguments."""
-
-
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     stopped = connect.run(_stop(options))
     print_result({"stopped": stopped}, options.output, "The node has stopped." if stopped else "No node is running.")
-    return 0
 
 
 async def _stop(options: argparse.Namespace) -> bool:

@@ -52,11 +52,10 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--verbose", action="store_true", help="same as --log-level debug")
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     """Run until SIGINT or SIGTERM."""
     log_to_stderr(level="debug" if options.verbose else options.log_level, form=options.log_format)
     connect.run(_up(options))
-    return 0
 
 
 async def _up(options: argparse.Namespace) -> None:

@@ -18,7 +18,6 @@ import msgspec
 
 from meshnode.api.views.settings import ConfigCheck, ConfigReceipt, ConfigView, FaultView, SettingView
 from meshnode.cli import connect
-from meshnode.cli.global_options import add_global_options
 from meshnode.cli.output import cell, print_one, print_table, print_with_summary, printable
 from meshnode.errors import ConfigError, unreadable_file
 from meshnode.features.settings.receipt_text import database_warning, receipt_lines
@@ -75,7 +74,6 @@ def _action(actions: Any, name: str, summary: str) -> argparse.ArgumentParser:
         epilog=f"settings, with their defaults:\n{reference}",
         allow_abbrev=False,
     )
-    add_global_options(parser)
     return parser
 
 

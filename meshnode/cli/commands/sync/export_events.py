@@ -35,11 +35,11 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--force", action="store_true", help="overwrite an existing file")
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     if options.file != "-":
         view = connect.run(_export(options, Path(options.file), force=options.force))
         print_result(view, options.output, _text(view))
-        return 0
+        return
     if sys.stdout.isatty():
         raise UsageError("cannot write a binary bundle to a terminal: specify a file or redirect standard output")
     from meshnode.home.spool import new_key, read_spool, spool_folder
@@ -51,7 +51,6 @@ def run(options: argparse.Namespace) -> int:
         with path.open("rb") as file:
             shutil.copyfileobj(read_spool(file, key), sys.stdout.buffer)
     print(_text(msgspec.structs.replace(view, file="standard output")), file=sys.stderr)
-    return 0
 
 
 async def _export(

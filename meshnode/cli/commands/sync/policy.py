@@ -10,7 +10,6 @@ import argparse
 from typing import Any
 
 from meshnode.cli import connect
-from meshnode.cli.global_options import add_global_options
 from meshnode.cli.output import print_one
 from meshnode.errors import UsageError
 from meshnode.home.config import Config
@@ -19,7 +18,7 @@ from meshnode.home.config_toml import BOOLEAN_WORDS
 
 def configure(parser: argparse.ArgumentParser) -> None:
     actions = parser.add_subparsers(dest="action", metavar="show|set", required=True)
-    show = actions.add_parser("show", description="Show the current policy and the table classes.")
+    actions.add_parser("show", description="Show the current policy and the table classes.")
     change = actions.add_parser(
         "set",
         description="Change one setting: scope PATTERN… (none means all tables), replicate_raw_ingress true|false, "
@@ -28,18 +27,15 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
     change.add_argument("setting", metavar="KEY", help="the setting")
     change.add_argument("values", nargs="*", metavar="VALUE", help="the new value, or any number of values for a list")
-    for each in (show, change):
-        add_global_options(each)
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     if options.action == "show":
         policy = connect.read(options, lambda node: node.policy())
     else:
         value = parsed(options.setting, options.values)
         policy = connect.write(options, "policy set", lambda node: node.set_policy(options.setting, value))
     print_one(policy, options.output)
-    return 0
 
 
 def parsed(setting: str, values: list[str]) -> Any:

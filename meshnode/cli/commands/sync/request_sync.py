@@ -20,7 +20,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--table", metavar="NAME", help="only this table (default: all tables)")
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     if options.table is not None:
         parse_table(options.table)  # reject an invalid name before opening the node
     receipt = connect.write(options, "request-sync", lambda node: node.request_sync(options.peer, table=options.table))
@@ -28,4 +28,3 @@ def run(options: argparse.Namespace) -> int:
         print_one(receipt, options.output)
     else:
         print_many(receipt.asked, options.output, _COLUMNS)
-    return 0

@@ -17,7 +17,6 @@ from meshnode.api.views.blobs import AttachmentProgress
 from meshnode.api.views.common import Values
 from meshnode.cli import connect
 from meshnode.cli.columns import find_table, parse_fields
-from meshnode.cli.global_options import add_global_options
 from meshnode.cli.output import print_result, printable
 from meshnode.cli.progress import progress
 from meshnode.errors import NotFoundError, TransportError, UsageError
@@ -42,8 +41,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
             metavar="SECONDS",
             help="give up after this long without progress (default: %(default)g)",
         )
-    for each in actions.choices.values():
-        add_global_options(each)
 
 
 def _action(
@@ -56,7 +53,7 @@ def _action(
     return parser
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     if options.action == "add":
         attachment = connect.run(_add(options))
     else:
@@ -64,7 +61,6 @@ def run(options: argparse.Namespace) -> int:
     if options.action != "get" or options.file != "-":  # otherwise standard output holds the content
         text = f"{printable(quoted(attachment.name))}: {pluralize(attachment.size, 'byte')}, hash {attachment.hash}"
         print_result(attachment, options.output, text)
-    return 0
 
 
 async def _add(options: argparse.Namespace) -> Attachment:

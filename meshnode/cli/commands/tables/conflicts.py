@@ -32,7 +32,6 @@ from meshnode.api.views.conflicts import (
 )
 from meshnode.cli import connect
 from meshnode.cli.app_hints import with_app
-from meshnode.cli.global_options import add_global_options
 from meshnode.cli.output import print_many, print_one, print_result, printable
 from meshnode.cli.progress import progress
 from meshnode.errors import UsageError
@@ -75,15 +74,14 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "acknowledge", description="Dismiss a conflict and keep the current value. It is not reported again."
     )
     acknowledging.add_argument("id", metavar="ID", help="the conflict id, or its first eight digits")
-    for each in (showing, resolving, acknowledging):
-        add_global_options(each)
 
 
 def run(options: argparse.Namespace) -> int:
     if options.action is None:
         _print_list(options)
     elif options.action == "show":
-        card = connect.run(_explain(options))
+        # The choices depend on the engine, so this opens the node for writing.
+        (card,) = connect.write(options, "conflicts show", lambda node: node.explain_conflicts([options.id]))
         print_result(card, options.output, "\n".join(map(printable, _card_lines(card, options.app))))
     elif options.action == "resolve" and (options.id is None) != options.every:
         raise UsageError("give either a conflict's ID or --every")
@@ -124,11 +122,6 @@ async def _prefer(operations: Operations, options: argparse.Namespace) -> Confli
         text = f"Its card still has {pluralize(len(rest), 'open conflict')}: see `meshnode conflicts show {rest[0]}`."
         print(with_app(text, options.app), file=sys.stderr)
     return receipt
-
-
-async def _explain(options: argparse.Namespace) -> ConflictCard:
-    async with connect.open_for_writing(options, "conflicts show") as operations:  # the choices depend on the engine
-        return (await operations.explain_conflicts([options.id]))[0]
 
 
 async def _resolve_by_cause(options: argparse.Namespace) -> list[SettleReceipt]:

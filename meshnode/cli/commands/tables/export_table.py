@@ -29,10 +29,9 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--force", action="store_true", help="overwrite an existing file")
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     export = _to_stdout if options.file == "-" else _to_file
     connect.run_with(connect.open_for_rows(options, "export"), lambda operations: export(operations, options))
-    return 0
 
 
 async def _to_file(operations: Operations, options: argparse.Namespace) -> None:

@@ -30,7 +30,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     found = connect.run(_get(options))
     if found is None:
         raise NotFoundError(f"no row {' '.join(options.fields)} in table {options.table}")
@@ -40,7 +40,6 @@ def run(options: argparse.Namespace) -> int:
         print_one(found, options.output)
     else:
         _print(found)
-    return 0
 
 
 async def _get(options: argparse.Namespace) -> RowView | RowExplanation | None:

@@ -22,12 +22,11 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     receipt = connect.run(_put(options))
     print_warnings(receipt.warnings)
     if options.output in ("json", "jsonl"):
         print_one(receipt, options.output)
-    return 0
 
 
 async def _put(options: argparse.Namespace) -> Receipt:

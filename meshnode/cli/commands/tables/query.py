@@ -28,7 +28,6 @@ def add_timeout(parser: argparse.ArgumentParser, action: str) -> None:
     )
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     result = connect.read(options, lambda node: node.run_query(options.sql, timeout_s=options.timeout))
     print_many(result.rows, options.output, result.columns)
-    return 0

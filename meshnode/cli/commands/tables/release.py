@@ -17,7 +17,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("database", nargs="?", metavar="FILE", help="the database (default: the only adopted one)")
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     path = None if options.database is None else Path(options.database).absolute()
     view = connect.write(options, "release", lambda node: node.release_file(path))
     if options.output in ("json", "jsonl"):
@@ -27,4 +27,3 @@ def run(options: argparse.Namespace) -> int:
         print(f"Released {printable(view.database)}. Its rows are kept, and these tables no longer sync: {names}")
     else:
         print(f"{printable(view.database)} is not adopted any more.")
-    return 0

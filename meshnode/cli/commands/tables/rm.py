@@ -15,11 +15,10 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("fields", metavar="COLUMN=TEXT|COLUMN:=JSON", nargs="+", help="all key columns of the row")
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     receipt = connect.run(_remove(options))
     if options.output in ("json", "jsonl"):
         print_one(receipt, options.output)
-    return 0
 
 
 async def _remove(options: argparse.Namespace) -> Receipt:

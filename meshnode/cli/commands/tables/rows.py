@@ -37,11 +37,10 @@ def configure(parser: argparse.ArgumentParser) -> None:
     add_timeout(parser, "stop filtering and sorting")
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     if options.limit is not None and options.limit < 0:
         raise UsageError("--limit must not be negative")
     connect.run(_rows(options))
-    return 0
 
 
 async def _rows(options: argparse.Namespace) -> None:

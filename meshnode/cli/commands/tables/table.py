@@ -11,7 +11,6 @@ import argparse
 
 from meshnode.api.views.common import TableDetails, TableView, parse_class, parse_table
 from meshnode.cli import connect, mismatch_report
-from meshnode.cli.global_options import add_global_options
 from meshnode.cli.output import print_many, print_one, print_result, print_table, print_warnings, printable
 from meshnode.errors import UsageError
 from meshnode.model.formatting import pluralize
@@ -34,8 +33,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
     on_table("show", "Show a table's definition, and how other devices' definitions differ.")
     _configure_alter(on_table("alter", "Add or rename columns, or set their merge rules, on every device."))
     on_table("remove", "Stop syncing a table on this device. Its rows are kept, and `table add` brings it back.")
-    for each in actions.choices.values():
-        add_global_options(each)
 
 
 def _configure_add(add: argparse.ArgumentParser) -> None:
@@ -91,7 +88,7 @@ def _add_merge_option(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     # Reject an invalid name or class before opening the node.
     if options.action != "list":
         parse_table(options.table)
@@ -99,7 +96,6 @@ def run(options: argparse.Namespace) -> int:
         parse_class(options.table_class)
     actions = {"add": _add, "list": _list, "show": _show, "alter": _alter, "class": _classify, "remove": _remove}
     actions[options.action](options)
-    return 0
 
 
 def _list(options: argparse.Namespace) -> None:

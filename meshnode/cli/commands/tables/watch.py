@@ -19,11 +19,10 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--since", type=int, metavar="SEQ", help="first replay all changes after this `seq`")
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace) -> None:
     if options.since is not None and options.since < 0:
         raise UsageError("--since must not be negative")
     connect.run(_watch(options))
-    return 0
 
 
 async def _watch(options: argparse.Namespace) -> None:
