@@ -8,387 +8,241 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-if TYPE_CHECKING:
-    from meshnode.api.views.adoption import AdoptedView, ReleasedView
-    from meshnode.api.views.backup import BackupView, RestoreView
-    from meshnode.api.views.blobs import AttachmentProgress
-    from meshnode.api.views.bundles import ExportView, IntakeView
-    from meshnode.api.views.clock import ClockRepair, ClockStatus
-    from meshnode.api.views.common import (
-        AcknowledgedView,
-        AdoptedFileView,
-        AvailableDatabaseView,
-        BehindView,
-        BlobsView,
-        CatchUpView,
-        CellView,
-        ChangeView,
-        CheckReport,
-        ClockView,
-        ColumnView,
-        ConflictCounts,
-        DifferenceView,
-        ForgetReport,
-        GroupView,
-        HistoryRequest,
-        IdentityView,
-        ImportReport,
-        LaggingView,
-        NoticeView,
-        PeerView,
-        PolicyView,
-        Receipt,
-        RetentionReport,
-        RetirementPreview,
-        RowChange,
-        RowExplanation,
-        RowView,
-        Status,
-        SuspectView,
-        TableDetails,
-        TableDigest,
-        TableView,
-        WaitResult,
-    )
-    from meshnode.api.views.conflicts import (
-        CardChoice,
-        CardField,
-        CardSide,
-        ConflictCard,
-        ConflictReceipt,
-        ConflictView,
-        SettleReceipt,
-        SideView,
-        TextPart,
-        VersionView,
-    )
-    from meshnode.api.views.discovery import (
-        AnnouncementView,
-        DialView,
-        DiscoverView,
-        FoundMemberView,
-        InterfaceView,
-        PassedOverView,
-        PeerAddressView,
-    )
-    from meshnode.api.views.doctor import DoctorView, FindingView
-    from meshnode.api.views.events import EventPage, EventQuery, EventView
-    from meshnode.api.views.history import (
-        ActivityPage,
-        CellChange,
-        ChangedRow,
-        HistoryEntry,
-        QueryResult,
-        RevertedRow,
-        RevertReport,
-        RowHistory,
-        RowPage,
-        TransactionView,
-    )
-    from meshnode.api.views.members import LeaveView, MemberView, RecordView
-    from meshnode.api.views.metrics import MetricView, Sample
-    from meshnode.api.views.pairing import (
-        CandidateView,
-        InvitedView,
-        InviteView,
-        JoinStatus,
-        JoinView,
-        NearbyView,
-        OpenInviteView,
-    )
-    from meshnode.api.views.reconcile import (
-        ComparedEvent,
-        ComparedRowView,
-        ComparedTableView,
-        VerifyProgress,
-        VerifyReport,
-    )
-    from meshnode.api.views.replication import (
-        AskedView,
-        FrontierView,
-        RequestView,
-        StagedView,
-        SyncRequest,
-        SyncStateView,
-        SyncStatus,
-    )
-    from meshnode.api.views.schema import MismatchView, RemovedTableView
-    from meshnode.api.views.settings import BeforeAfter, ConfigReceipt, ConfigView, ReloadView, SettingView
-    from meshnode.api.views.table_files import ExportChunk, ImportOptions, ImportProblem, TableExport, TableImport
-    from meshnode.control.attached.app import Attached, attach
-    from meshnode.errors import (
-        BackupError,
-        BehindError,
-        BundleError,
-        BusyError,
-        ClosedError,
-        ConfigError,
-        DamagedError,
-        FileFormatError,
-        IdentityError,
-        InviteError,
-        LockedError,
-        MembershipError,
-        MeshError,
-        NoRoomError,
-        NotAllowedError,
-        NotFoundError,
-        PairingError,
-        RegistrationError,
-        RowError,
-        StoreError,
-        TransportError,
-        UsageError,
-    )
-    from meshnode.features.backup.backup import backup
-    from meshnode.features.backup.restore import restore
-    from meshnode.features.pairing.invite_join import join
-    from meshnode.features.tables.change import Change
-    from meshnode.features.tables.table import Table
-    from meshnode.features.tables.transaction import Transaction, WritableTable
-    from meshnode.features.tables.where import Where
-    from meshnode.home.app_home import app_home
-    from meshnode.home.config import Config
-    from meshnode.home.database_file import open_database
-    from meshnode.home.directory import Home
-    from meshnode.model.blobs import Attachment
-    from meshnode.model.policy import TableClass
-    from meshnode.node.blocking import BlockingNode
-    from meshnode.node.blocking_attached import BlockingAttached
-    from meshnode.node.blocking_table import BlockingTable
-    from meshnode.node.callbacks import CallQueue, Subscription
-    from meshnode.node.database.blocking import BlockingDatabase
-    from meshnode.node.database.database import Database
-    from meshnode.node.node import Node
-    from meshnode.node.open_options import Settings
-    from meshnode.node.threaded import BlockingIterator
-
-__all__ = [
-    "AcknowledgedView",
-    "ActivityPage",
-    "AdoptedFileView",
-    "AdoptedView",
-    "AnnouncementView",
-    "AskedView",
-    "Attached",
-    "Attachment",
-    "AttachmentProgress",
-    "AvailableDatabaseView",
-    "BackupError",
-    "BackupView",
-    "BeforeAfter",
-    "BehindError",
-    "BehindView",
-    "BlobsView",
-    "BlockingAttached",
-    "BlockingDatabase",
-    "BlockingIterator",
-    "BlockingNode",
-    "BlockingTable",
-    "BundleError",
-    "BusyError",
-    "CallQueue",
-    "CandidateView",
-    "CardChoice",
-    "CardField",
-    "CardSide",
-    "CatchUpView",
-    "CellChange",
-    "CellView",
-    "Change",
-    "ChangeView",
-    "ChangedRow",
-    "CheckReport",
-    "ClockRepair",
-    "ClockStatus",
-    "ClockView",
-    "ClosedError",
-    "ColumnView",
-    "ComparedEvent",
-    "ComparedRowView",
-    "ComparedTableView",
-    "Config",
-    "ConfigError",
-    "ConfigReceipt",
-    "ConfigView",
-    "ConflictCard",
-    "ConflictCounts",
-    "ConflictReceipt",
-    "ConflictView",
-    "DamagedError",
-    "Database",
-    "DialView",
-    "DifferenceView",
-    "DiscoverView",
-    "DoctorView",
-    "EventPage",
-    "EventQuery",
-    "EventView",
-    "ExportChunk",
-    "ExportView",
-    "FileFormatError",
-    "FindingView",
-    "ForgetReport",
-    "FoundMemberView",
-    "FrontierView",
-    "GroupView",
-    "HistoryEntry",
-    "HistoryRequest",
-    "Home",
-    "IdentityError",
-    "IdentityView",
-    "ImportOptions",
-    "ImportProblem",
-    "ImportReport",
-    "IntakeView",
-    "InterfaceView",
-    "InviteError",
-    "InviteView",
-    "InvitedView",
-    "JoinStatus",
-    "JoinView",
-    "LaggingView",
-    "LeaveView",
-    "LockedError",
-    "MemberView",
-    "MembershipError",
-    "MeshError",
-    "MetricView",
-    "MismatchView",
-    "NearbyView",
-    "NoRoomError",
-    "Node",
-    "NotAllowedError",
-    "NotFoundError",
-    "NoticeView",
-    "OpenInviteView",
-    "PairingError",
-    "PassedOverView",
-    "PeerAddressView",
-    "PeerView",
-    "PolicyView",
-    "QueryResult",
-    "Receipt",
-    "RecordView",
-    "RegistrationError",
-    "ReleasedView",
-    "ReloadView",
-    "RemovedTableView",
-    "RequestView",
-    "RestoreView",
-    "RetentionReport",
-    "RetirementPreview",
-    "RevertReport",
-    "RevertedRow",
-    "RowChange",
-    "RowError",
-    "RowExplanation",
-    "RowHistory",
-    "RowPage",
-    "RowView",
-    "Sample",
-    "SettingView",
-    "Settings",
-    "SettleReceipt",
-    "SideView",
-    "StagedView",
-    "Status",
-    "StoreError",
-    "Subscription",
-    "SuspectView",
-    "SyncRequest",
-    "SyncStateView",
-    "SyncStatus",
-    "Table",
-    "TableClass",
-    "TableDetails",
-    "TableDigest",
-    "TableExport",
-    "TableImport",
-    "TableView",
-    "TextPart",
-    "Transaction",
-    "TransactionView",
-    "TransportError",
-    "UsageError",
-    "VerifyProgress",
-    "VerifyReport",
-    "VersionView",
-    "WaitResult",
-    "Where",
-    "WritableTable",
-    "app_home",
-    "attach",
-    "backup",
-    "join",
-    "open_database",
-    "restore",
-]
+if TYPE_CHECKING:  # `as` tells type checkers that a name is exported
+    from meshnode.api.views.adoption import AdoptedView as AdoptedView
+    from meshnode.api.views.adoption import ReleasedView as ReleasedView
+    from meshnode.api.views.backup import BackupView as BackupView
+    from meshnode.api.views.backup import RestoreView as RestoreView
+    from meshnode.api.views.blobs import AttachmentProgress as AttachmentProgress
+    from meshnode.api.views.bundles import ExportView as ExportView
+    from meshnode.api.views.bundles import IntakeView as IntakeView
+    from meshnode.api.views.clock import ClockRepair as ClockRepair
+    from meshnode.api.views.clock import ClockStatus as ClockStatus
+    from meshnode.api.views.common import AcknowledgedView as AcknowledgedView
+    from meshnode.api.views.common import AdoptedFileView as AdoptedFileView
+    from meshnode.api.views.common import AvailableDatabaseView as AvailableDatabaseView
+    from meshnode.api.views.common import BehindView as BehindView
+    from meshnode.api.views.common import BlobsView as BlobsView
+    from meshnode.api.views.common import CatchUpView as CatchUpView
+    from meshnode.api.views.common import CellView as CellView
+    from meshnode.api.views.common import ChangeView as ChangeView
+    from meshnode.api.views.common import CheckReport as CheckReport
+    from meshnode.api.views.common import ClockView as ClockView
+    from meshnode.api.views.common import ColumnView as ColumnView
+    from meshnode.api.views.common import ConflictCounts as ConflictCounts
+    from meshnode.api.views.common import DifferenceView as DifferenceView
+    from meshnode.api.views.common import ForgetReport as ForgetReport
+    from meshnode.api.views.common import GroupView as GroupView
+    from meshnode.api.views.common import HistoryRequest as HistoryRequest
+    from meshnode.api.views.common import IdentityView as IdentityView
+    from meshnode.api.views.common import ImportReport as ImportReport
+    from meshnode.api.views.common import LaggingView as LaggingView
+    from meshnode.api.views.common import NoticeView as NoticeView
+    from meshnode.api.views.common import PeerView as PeerView
+    from meshnode.api.views.common import PolicyView as PolicyView
+    from meshnode.api.views.common import Receipt as Receipt
+    from meshnode.api.views.common import RetentionReport as RetentionReport
+    from meshnode.api.views.common import RetirementPreview as RetirementPreview
+    from meshnode.api.views.common import RowChange as RowChange
+    from meshnode.api.views.common import RowExplanation as RowExplanation
+    from meshnode.api.views.common import RowView as RowView
+    from meshnode.api.views.common import Status as Status
+    from meshnode.api.views.common import SuspectView as SuspectView
+    from meshnode.api.views.common import TableDetails as TableDetails
+    from meshnode.api.views.common import TableDigest as TableDigest
+    from meshnode.api.views.common import TableView as TableView
+    from meshnode.api.views.common import WaitResult as WaitResult
+    from meshnode.api.views.conflicts import CardChoice as CardChoice
+    from meshnode.api.views.conflicts import CardField as CardField
+    from meshnode.api.views.conflicts import CardSide as CardSide
+    from meshnode.api.views.conflicts import ConflictCard as ConflictCard
+    from meshnode.api.views.conflicts import ConflictReceipt as ConflictReceipt
+    from meshnode.api.views.conflicts import ConflictView as ConflictView
+    from meshnode.api.views.conflicts import SettleReceipt as SettleReceipt
+    from meshnode.api.views.conflicts import SideView as SideView
+    from meshnode.api.views.conflicts import TextPart as TextPart
+    from meshnode.api.views.conflicts import VersionView as VersionView
+    from meshnode.api.views.discovery import AnnouncementView as AnnouncementView
+    from meshnode.api.views.discovery import DialView as DialView
+    from meshnode.api.views.discovery import DiscoverView as DiscoverView
+    from meshnode.api.views.discovery import FoundMemberView as FoundMemberView
+    from meshnode.api.views.discovery import InterfaceView as InterfaceView
+    from meshnode.api.views.discovery import PassedOverView as PassedOverView
+    from meshnode.api.views.discovery import PeerAddressView as PeerAddressView
+    from meshnode.api.views.doctor import DoctorView as DoctorView
+    from meshnode.api.views.doctor import FindingView as FindingView
+    from meshnode.api.views.events import EventPage as EventPage
+    from meshnode.api.views.events import EventQuery as EventQuery
+    from meshnode.api.views.events import EventView as EventView
+    from meshnode.api.views.history import ActivityPage as ActivityPage
+    from meshnode.api.views.history import CellChange as CellChange
+    from meshnode.api.views.history import ChangedRow as ChangedRow
+    from meshnode.api.views.history import HistoryEntry as HistoryEntry
+    from meshnode.api.views.history import QueryResult as QueryResult
+    from meshnode.api.views.history import RevertedRow as RevertedRow
+    from meshnode.api.views.history import RevertReport as RevertReport
+    from meshnode.api.views.history import RowHistory as RowHistory
+    from meshnode.api.views.history import RowPage as RowPage
+    from meshnode.api.views.history import TransactionView as TransactionView
+    from meshnode.api.views.members import LeaveView as LeaveView
+    from meshnode.api.views.members import MemberView as MemberView
+    from meshnode.api.views.members import RecordView as RecordView
+    from meshnode.api.views.metrics import MetricView as MetricView
+    from meshnode.api.views.metrics import Sample as Sample
+    from meshnode.api.views.pairing import CandidateView as CandidateView
+    from meshnode.api.views.pairing import InvitedView as InvitedView
+    from meshnode.api.views.pairing import InviteView as InviteView
+    from meshnode.api.views.pairing import JoinStatus as JoinStatus
+    from meshnode.api.views.pairing import JoinView as JoinView
+    from meshnode.api.views.pairing import NearbyView as NearbyView
+    from meshnode.api.views.pairing import OpenInviteView as OpenInviteView
+    from meshnode.api.views.reconcile import ComparedEvent as ComparedEvent
+    from meshnode.api.views.reconcile import ComparedRowView as ComparedRowView
+    from meshnode.api.views.reconcile import ComparedTableView as ComparedTableView
+    from meshnode.api.views.reconcile import VerifyProgress as VerifyProgress
+    from meshnode.api.views.reconcile import VerifyReport as VerifyReport
+    from meshnode.api.views.replication import AskedView as AskedView
+    from meshnode.api.views.replication import FrontierView as FrontierView
+    from meshnode.api.views.replication import RequestView as RequestView
+    from meshnode.api.views.replication import StagedView as StagedView
+    from meshnode.api.views.replication import SyncRequest as SyncRequest
+    from meshnode.api.views.replication import SyncStateView as SyncStateView
+    from meshnode.api.views.replication import SyncStatus as SyncStatus
+    from meshnode.api.views.schema import MismatchView as MismatchView
+    from meshnode.api.views.schema import RemovedTableView as RemovedTableView
+    from meshnode.api.views.settings import BeforeAfter as BeforeAfter
+    from meshnode.api.views.settings import ConfigReceipt as ConfigReceipt
+    from meshnode.api.views.settings import ConfigView as ConfigView
+    from meshnode.api.views.settings import ReloadView as ReloadView
+    from meshnode.api.views.settings import SettingView as SettingView
+    from meshnode.api.views.table_files import ExportChunk as ExportChunk
+    from meshnode.api.views.table_files import ImportOptions as ImportOptions
+    from meshnode.api.views.table_files import ImportProblem as ImportProblem
+    from meshnode.api.views.table_files import TableExport as TableExport
+    from meshnode.api.views.table_files import TableImport as TableImport
+    from meshnode.control.attached.app import Attached as Attached
+    from meshnode.control.attached.app import attach as attach
+    from meshnode.errors import BackupError as BackupError
+    from meshnode.errors import BehindError as BehindError
+    from meshnode.errors import BundleError as BundleError
+    from meshnode.errors import BusyError as BusyError
+    from meshnode.errors import ClosedError as ClosedError
+    from meshnode.errors import ConfigError as ConfigError
+    from meshnode.errors import DamagedError as DamagedError
+    from meshnode.errors import FileFormatError as FileFormatError
+    from meshnode.errors import IdentityError as IdentityError
+    from meshnode.errors import InviteError as InviteError
+    from meshnode.errors import LockedError as LockedError
+    from meshnode.errors import MembershipError as MembershipError
+    from meshnode.errors import MeshError as MeshError
+    from meshnode.errors import NoRoomError as NoRoomError
+    from meshnode.errors import NotAllowedError as NotAllowedError
+    from meshnode.errors import NotFoundError as NotFoundError
+    from meshnode.errors import PairingError as PairingError
+    from meshnode.errors import RegistrationError as RegistrationError
+    from meshnode.errors import RowError as RowError
+    from meshnode.errors import StoreError as StoreError
+    from meshnode.errors import TransportError as TransportError
+    from meshnode.errors import UsageError as UsageError
+    from meshnode.features.backup.backup import backup as backup
+    from meshnode.features.backup.restore import restore as restore
+    from meshnode.features.pairing.invite_join import join as join
+    from meshnode.features.tables.change import Change as Change
+    from meshnode.features.tables.table import Table as Table
+    from meshnode.features.tables.transaction import Transaction as Transaction
+    from meshnode.features.tables.transaction import WritableTable as WritableTable
+    from meshnode.features.tables.where import Where as Where
+    from meshnode.home.app_home import app_home as app_home
+    from meshnode.home.config import Config as Config
+    from meshnode.home.database_file import open_database as open_database
+    from meshnode.home.directory import Home as Home
+    from meshnode.model.blobs import Attachment as Attachment
+    from meshnode.model.policy import TableClass as TableClass
+    from meshnode.node.blocking import BlockingNode as BlockingNode
+    from meshnode.node.blocking_attached import BlockingAttached as BlockingAttached
+    from meshnode.node.blocking_table import BlockingTable as BlockingTable
+    from meshnode.node.callbacks import CallQueue as CallQueue
+    from meshnode.node.callbacks import Subscription as Subscription
+    from meshnode.node.database.blocking import BlockingDatabase as BlockingDatabase
+    from meshnode.node.database.database import Database as Database
+    from meshnode.node.node import Node as Node
+    from meshnode.node.open_options import Settings as Settings
+    from meshnode.node.threaded import BlockingIterator as BlockingIterator
 
 __version__ = "0.3.0"
 
 _MODULES = {
-    "errors": (
-        "BackupError BehindError BundleError BusyError ClosedError ConfigError DamagedError IdentityError InviteError "
-        "LockedError MembershipError MeshError NoRoomError NotAllowedError NotFoundError PairingError "
-        "FileFormatError RegistrationError RowError StoreError TransportError UsageError"
-    ),
-    "control.attached.app": "Attached attach",
-    "node.blocking_attached": "BlockingAttached",
-    "model.blobs": "Attachment",
-    "api.views.blobs": "AttachmentProgress",
-    "model.policy": "TableClass",
-    "features.backup.backup": "backup",
     "api.views.adoption": "AdoptedView ReleasedView",
     "api.views.backup": "BackupView RestoreView",
-    "node.blocking": "BlockingNode",
-    "node.blocking_table": "BlockingTable",
+    "api.views.blobs": "AttachmentProgress",
     "api.views.bundles": "ExportView IntakeView",
-    "api.views.table_files": "ExportChunk ImportOptions ImportProblem TableExport TableImport",
-    "node.callbacks": "CallQueue Subscription",
-    "features.tables.change": "Change",
-    "home.app_home": "app_home",
-    "home.config": "Config",
-    "api.views.settings": "BeforeAfter ConfigReceipt ConfigView ReloadView SettingView",
+    "api.views.clock": "ClockRepair ClockStatus",
+    "api.views.common": (
+        "AcknowledgedView AdoptedFileView AvailableDatabaseView BehindView BlobsView CatchUpView CellView ChangeView "
+        "CheckReport ClockView ColumnView ConflictCounts DifferenceView ForgetReport GroupView HistoryRequest "
+        "IdentityView ImportReport LaggingView NoticeView PeerView PolicyView Receipt RetentionReport "
+        "RetirementPreview RowChange RowExplanation RowView Status SuspectView TableDetails TableDigest TableView "
+        "WaitResult"
+    ),
     "api.views.conflicts": (
         "CardChoice CardField CardSide ConflictCard ConflictReceipt ConflictView SettleReceipt SideView TextPart "
         "VersionView"
     ),
-    "home.database_file": "open_database",
     "api.views.discovery": (
         "AnnouncementView DialView DiscoverView FoundMemberView InterfaceView PassedOverView PeerAddressView"
     ),
     "api.views.doctor": "DoctorView FindingView",
     "api.views.events": "EventPage EventQuery EventView",
     "api.views.history": (
-        "ActivityPage CellChange ChangedRow HistoryEntry QueryResult RevertReport RevertedRow RowHistory RowPage "
+        "ActivityPage CellChange ChangedRow HistoryEntry QueryResult RevertedRow RevertReport RowHistory RowPage "
         "TransactionView"
     ),
-    "home.directory": "Home",
-    "features.pairing.invite_join": "join",
-    "api.views.clock": "ClockRepair ClockStatus",
     "api.views.members": "LeaveView MemberView RecordView",
     "api.views.metrics": "MetricView Sample",
+    "api.views.pairing": "CandidateView InvitedView InviteView JoinStatus JoinView NearbyView OpenInviteView",
+    "api.views.reconcile": "ComparedEvent ComparedRowView ComparedTableView VerifyProgress VerifyReport",
+    "api.views.replication": "AskedView FrontierView RequestView StagedView SyncRequest SyncStateView SyncStatus",
+    "api.views.schema": "MismatchView RemovedTableView",
+    "api.views.settings": "BeforeAfter ConfigReceipt ConfigView ReloadView SettingView",
+    "api.views.table_files": "ExportChunk ImportOptions ImportProblem TableExport TableImport",
+    "control.attached.app": "Attached attach",
+    "errors": (
+        "BackupError BehindError BundleError BusyError ClosedError ConfigError DamagedError FileFormatError "
+        "IdentityError InviteError LockedError MembershipError MeshError NoRoomError NotAllowedError NotFoundError "
+        "PairingError RegistrationError RowError StoreError TransportError UsageError"
+    ),
+    "features.backup.backup": "backup",
+    "features.backup.restore": "restore",
+    "features.pairing.invite_join": "join",
+    "features.tables.change": "Change",
+    "features.tables.table": "Table",
+    "features.tables.transaction": "Transaction WritableTable",
+    "features.tables.where": "Where",
+    "home.app_home": "app_home",
+    "home.config": "Config",
+    "home.database_file": "open_database",
+    "home.directory": "Home",
+    "model.blobs": "Attachment",
+    "model.policy": "TableClass",
+    "node.blocking": "BlockingNode",
+    "node.blocking_attached": "BlockingAttached",
+    "node.blocking_table": "BlockingTable",
+    "node.callbacks": "CallQueue Subscription",
     "node.database.blocking": "BlockingDatabase",
     "node.database.database": "Database",
     "node.node": "Node",
     "node.open_options": "Settings",
-    "api.views.pairing": "CandidateView InviteView InvitedView JoinStatus JoinView NearbyView OpenInviteView",
-    "features.backup.restore": "restore",
-    "features.tables.table": "Table",
     "node.threaded": "BlockingIterator",
-    "features.tables.transaction": "Transaction WritableTable",
-    "api.views.replication": "AskedView FrontierView RequestView StagedView SyncRequest SyncStateView SyncStatus",
-    "api.views.reconcile": "ComparedEvent ComparedRowView ComparedTableView VerifyProgress VerifyReport",
-    "api.views.schema": "MismatchView RemovedTableView",
-    "features.tables.where": "Where",
 }
-"""The module of each public name. The default is `api.views.common`."""
+"""The public names of each module."""
+
+if not TYPE_CHECKING:  # type checkers would take a computed list for an empty one
+    __all__ = sorted(" ".join(_MODULES.values()).split())
 
 
 def __getattr__(name: str) -> Any:
     """Import a public name on first use, so that a command loads only the modules that it needs."""
-    if name not in __all__:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    module = next((module for module, names in _MODULES.items() if name in names.split()), "api.views.common")
-    return getattr(import_module(f"meshnode.{module}"), name)
+    for module, names in _MODULES.items():
+        if name in names.split():
+            return getattr(import_module(f"meshnode.{module}"), name)
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

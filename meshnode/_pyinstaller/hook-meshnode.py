@@ -4,7 +4,7 @@ from PyInstaller.utils.hooks import can_import_module, collect_data_files, colle
 
 from meshnode import _MODULES
 
-hiddenimports = [f"meshnode.{module}" for module in (*_MODULES, "api.views.common")]  # lazy public names
+hiddenimports = [f"meshnode.{module}" for module in _MODULES]  # lazy public names
 hiddenimports += collect_submodules("zeroconf")  # compiled modules that import each other
 hiddenimports += ["email.mime.text", "email.parser", "fractions", "ipaddress"]  # imported by cbor2's C extension
 hiddenimports += ["dataclasses", "datetime", "decimal", "enum", "uuid"]  # imported by msgspec's C extension
