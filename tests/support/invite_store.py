@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+from meshnode.api.views.pairing import CandidateView
 from meshnode.errors import CloseCode
 from meshnode.features.pairing import approval, invite_store, invite_validation
 from meshnode.features.pairing.invite_validation import InviterReply, PendingApproval
@@ -46,7 +47,7 @@ class SyncInviteStore:
         await ChangeNotifier.wait(rung, seconds)
         return False
 
-    def decide(self, named: str, *, approve: bool) -> approval.Candidate:
+    def decide(self, named: str, *, approve: bool) -> CandidateView:
         context = self.device.context
         candidate = self.device.run(lambda tx: approval.decide(context, tx, named, approve=approve))
         self._changed.notify()

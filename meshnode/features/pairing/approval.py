@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-import msgspec
-
+from meshnode.api.views.pairing import CandidateView
 from meshnode.errors import CloseCode, NotFoundError, PairingError, UsageError
 from meshnode.features.pairing import invite_store
 from meshnode.features.pairing.invite_store import StoredInvite
@@ -17,57 +16,53 @@ if TYPE_CHECKING:  # keeps read-only commands fast
     from meshnode.engine.core.context import Context
 
 
-class Candidate(msgspec.Struct, frozen=True):
-    """A joiner that proved it holds an invite. `name` is self-reported."""
-
-    invite_id: bytes
-    public_key: bytes
-    site: bytes
-    name: str
-    since_ms: int
-    expires_ms: int
-
-    @classmethod
-    def of(cls, invite: StoredInvite) -> Candidate | None:
-        """Return an invite's candidate, whether pending or decided, or None."""
-        key = invite.candidate
-        if key is None:
-            return None
-        name, since_ms = invite.candidate_name, invite.candidate_ms
-        return cls(invite.invite_id, key, site_id_of(key), name, since_ms, invite.expires_ms)
+def candidate_of(invite: StoredInvite) -> CandidateView | None:
+    """Describe the joiner that proved it holds an invite, whether pending or decided. Its name is self-reported."""
+    if invite.candidate is None:
+        return None
+    site, name = site_id_of(invite.candidate), invite.candidate_name
+    return CandidateView(
+        site=site_text(site),
+        short=short_text(site),
+        name=name,
+        since_ms=invite.candidate_ms,
+        expires_ms=invite.expires_ms,
+    )
 
 
-def candidates(tx: Tx, now_ms: int) -> list[Candidate]:
-    return [each for each in map(Candidate.of, invite_store.awaiting_approval(tx, now_ms)) if each is not None]
+def candidates(tx: Tx, now_ms: int) -> list[CandidateView]:
+    return list(filter(None, map(candidate_of, invite_store.awaiting_approval(tx, now_ms))))
 
 
-def decide(context: Context, tx: Tx, named: str, *, approve: bool) -> Candidate:
+def decide(context: Context, tx: Tx, named: str, *, approve: bool) -> CandidateView:
     """Approve or deny the candidate with this site id, short id or name.
 
     Approval consumes the invite and vouches. Denial invalidates the invite, since its holder could otherwise retry.
     """
     from meshnode.features.pairing.invite_validation import cannot_admit_reason, consume  # loads the engine
 
-    candidate = _find_candidate(candidates(tx, context.env.wall_ms()), named)
+    invite, candidate = _find_candidate(invite_store.awaiting_approval(tx, context.env.wall_ms()), named)
+    assert invite.candidate is not None
     if not approve:
-        invite_store.invalidate(tx, candidate.invite_id)
+        invite_store.invalidate(tx, invite.invite_id)
         return candidate
-    rejection = cannot_admit_reason(context, candidate.public_key)
+    rejection = cannot_admit_reason(context, invite.candidate)
     if rejection is not None:
         why = (
             "it was retired from the mesh" if rejection is CloseCode.RETIRED else "this device is not allowed to add it"
         )
-        raise PairingError(f"cannot approve {short_text(candidate.site)}: {why}")
-    consume(context, tx, candidate.invite_id, candidate.public_key, candidate.name)
+        raise PairingError(f"cannot approve {candidate.short}: {why}")
+    consume(context, tx, invite.invite_id, invite.candidate, candidate.name)
     return candidate
 
 
-def _find_candidate(waiting: list[Candidate], named: str) -> Candidate:
+def _find_candidate(invites: list[StoredInvite], named: str) -> tuple[StoredInvite, CandidateView]:
     """Return the candidate with this id or name. Raises NotFoundError, or UsageError if several devices match."""
+    waiting = [(invite, who) for invite in invites if (who := candidate_of(invite))]
     # Match ids first: a joiner chooses its name, and must not be able to shadow another's id.
-    found = [each for each in waiting if named in (short_text(each.site), site_text(each.site))]
-    found = found or [each for each in waiting if each.name == named]
-    if len({each.site for each in found}) > 1:
+    found = [(invite, who) for invite, who in waiting if named in (who.short, who.site)]
+    found = found or [(invite, who) for invite, who in waiting if who.name == named]
+    if len({who.site for _, who in found}) > 1:
         raise UsageError(f"several waiting devices are named {quoted(named)}: use the site id instead")
     if not found:
         raise NotFoundError(

@@ -96,7 +96,14 @@ async def pair(
     require_enabled(config)
     search, last_error = InviterSearch(invite, key, config), ""
     who = f"this device is {name!r}, site {short_text(key.site)}"
-    announce_waiting = _Once(tell, f"waiting for the other device, which may require approval: {who}")
+    has_waited = False
+
+    def announce_waiting() -> None:
+        nonlocal has_waited
+        if not has_waited:
+            has_waited = True
+            tell(f"waiting for the other device, which may require approval: {who}")
+
     clock = asyncio.get_running_loop().time
     deadline = clock() + timeout_s  # for finding the inviter; the handshake has its own timeout
     async with search.running():
@@ -114,7 +121,7 @@ async def pair(
                     deadline = clock() + max(0.0, (invite.expires_ms - wall_ms()) / 1000)
             except PairingError as error:
                 # A denial invalidates the invite, so a refusal after waiting for approval probably means one.
-                if announce_waiting.called and error.refusal is CloseCode.NOT_AUTHENTICATED:
+                if has_waited and error.refusal is CloseCode.NOT_AUTHENTICATED:
                     raise PairingError(DECLINED_MESSAGE) from error
                 raise
             await asyncio.sleep(AGAIN_S)
@@ -132,16 +139,3 @@ def _handshake(link: Link, invite: Invite, key: SiteKey, name: str, on_asked: Ca
     return run_joiner(
         link, parties, invite, key=key, name=name, random_bytes=secrets.token_bytes, now_ms=wall_ms, on_asked=on_asked
     )
-
-
-class _Once:
-    """Reports a message on the first call only."""
-
-    def __init__(self, tell: ProgressCallback, text: str) -> None:
-        self.called = False
-        self._tell, self._text = tell, text
-
-    def __call__(self) -> None:
-        if not self.called:
-            self.called = True
-            self._tell(self._text)

@@ -78,15 +78,6 @@ def founder_public_key(engine: Engine) -> bytes:
     return engine.context.founder
 
 
-def decide(engine: Engine, named: str, *, approve: bool) -> CandidateView:
-    context = engine.context
-    return _candidate_view(context.transact(lambda tx: approval.decide(context, tx, named, approve=approve)))
-
-
-def pending_candidates(tx: Tx, now_ms: int) -> list[CandidateView]:
-    return [_candidate_view(each) for each in approval.candidates(tx, now_ms)]
-
-
 def open_invites(tx: Tx, now_ms: int) -> list[OpenInviteView]:
     """Return the usable invites, soonest expiry first."""
     return [_open_view(each) for each in invite_store.list_open(tx, now_ms)]
@@ -106,7 +97,7 @@ def invite_status(tx: Tx, membership: Membership, invite_id: str, now_ms: int) -
     if invite is None:
         return InvitedView(state="expired")  # expired invites are deleted when a new one is created
     # The device that asked for approval, if any. Without one, "burnt" means too many wrong proofs.
-    candidate = _candidate_of(invite)
+    candidate = approval.candidate_of(invite)
     if invite.consumed_by is not None:
         return InvitedView(state="joined", who=_joined_view(membership, invite.consumed_by, invite))
     if invite.withdrawn:
@@ -137,23 +128,7 @@ def _joined_view(membership: Membership, public_key: bytes, invite: StoredInvite
 
 
 def _open_view(invite: StoredInvite) -> OpenInviteView:
-    hex_id, who = invite.invite_id.hex(), _candidate_of(invite)
+    hex_id, who = invite.invite_id.hex(), approval.candidate_of(invite)
     return OpenInviteView(
         id=hex_id, expires_ms=invite.expires_ms, confirm=bool(invite.confirm), who=who, role=invite.role
-    )
-
-
-def _candidate_of(invite: StoredInvite) -> CandidateView | None:
-    """Describe the device that has asked to join with this invite, or return None if none has."""
-    candidate = approval.Candidate.of(invite)
-    return None if candidate is None else _candidate_view(candidate)
-
-
-def _candidate_view(candidate: approval.Candidate) -> CandidateView:
-    return CandidateView(
-        site=site_text(candidate.site),
-        short=short_text(candidate.site),
-        name=candidate.name,
-        since_ms=candidate.since_ms,
-        expires_ms=candidate.expires_ms,
     )

@@ -74,8 +74,12 @@ def withdraw(tx: Tx, invite_id: bytes) -> None:
 
 def list_open(tx: Tx, now_ms: int) -> list[StoredInvite]:
     """Return the open invites, soonest expiry first."""
-    rows = tx.execute(f"SELECT {_COLUMNS} FROM meshnode_invites ORDER BY expires_ms, invite_id").fetchall()  # noqa: S608
-    return [invite for invite in (StoredInvite(*row) for row in rows) if invite.open(now_ms)]
+    return [invite for invite in _read_all(tx) if invite.open(now_ms)]
+
+
+def _read_all(tx: Tx) -> list[StoredInvite]:
+    rows = tx.execute(f"SELECT {_COLUMNS} FROM meshnode_invites ORDER BY expires_ms, invite_id")  # noqa: S608
+    return [StoredInvite(*row) for row in rows]
 
 
 def request_approval(tx: Tx, invite_id: bytes, public_key: bytes, name: str, now_ms: int) -> None:
@@ -87,10 +91,8 @@ def request_approval(tx: Tx, invite_id: bytes, public_key: bytes, name: str, now
 
 def awaiting_approval(tx: Tx, now_ms: int) -> list[StoredInvite]:
     """Return the invites with a pending candidate, oldest request first."""
-    rows = tx.execute(
-        f"SELECT {_COLUMNS} FROM meshnode_invites WHERE candidate IS NOT NULL ORDER BY candidate_ms, invite_id"  # noqa: S608
-    ).fetchall()
-    return [invite for invite in (StoredInvite(*row) for row in rows) if invite.awaits_approval(now_ms)]
+    waiting = (invite for invite in _read_all(tx) if invite.awaits_approval(now_ms))
+    return sorted(waiting, key=lambda invite: (invite.candidate_ms, invite.invite_id))
 
 
 def consume(tx: Tx, invite_id: bytes, public_key: bytes) -> None:
@@ -103,19 +105,12 @@ def remove_expired(tx: Tx, now_ms: int) -> None:
 
 
 def open_count(tx: Tx, now_ms: int) -> int:
-    row = tx.execute(
-        "SELECT count(*) FROM meshnode_invites WHERE expires_ms >= ? AND tries < ? AND consumed_by IS NULL",
-        (now_ms, limits.INVITE_TRIES),
-    ).fetchone()
-    return int(row[0])
+    return sum(invite.open(now_ms) for invite in _read_all(tx))
 
 
 def expired_count(tx: Tx, now_ms: int) -> int:
-    row = tx.execute(
-        "SELECT count(*) FROM meshnode_invites WHERE expires_ms < ? AND tries < ? AND consumed_by IS NULL",
-        (now_ms, limits.INVITE_TRIES),
-    ).fetchone()
-    return int(row[0])
+    """Count the invites that were open until they expired."""
+    return sum(invite.expires_ms < now_ms and invite.open(invite.expires_ms) for invite in _read_all(tx))
 
 
 def answered_until(tx: Tx) -> int | None:

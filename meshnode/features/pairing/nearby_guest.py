@@ -23,7 +23,7 @@ from meshnode.net.host.addresses import Address, parse_address
 from meshnode.net.mdns.announcement import attestation_opener
 from meshnode.net.mdns.announcement_cache import DiscoveredSite
 from meshnode.net.mdns.discovery import Discovery
-from meshnode.net.quic.endpoint import ALPN_NEARBY, Admission, Endpoint, EndpointConfig, EndpointIdentity, Link
+from meshnode.net.quic.endpoint import ALPN_NEARBY, Admission, Endpoint, EndpointIdentity, Link
 from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, check_name, initialize_joined_home, join_view
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.tasks import ChangeNotifier
@@ -149,12 +149,22 @@ async def pair_as_guest(
     """Find the host and run the handshake. Return its mesh and its name."""
     require_enabled(config)
     addresses, expected = await _resolve(config, where, timeout_s)
-    async with _dialing_endpoint(NO_MESH, key, endpoint_config()) as endpoint:
+    endpoint = await Endpoint.create(
+        "",
+        0,
+        identity=EndpointIdentity.create(NO_MESH, key, wall_ms()),
+        admit=lambda _site, _key, _alpn: Admission.REFUSED,  # a guest only dials
+        on_link=lambda _link: None,
+        config=endpoint_config(),
+    )
+    try:
         link = await _reach(endpoint, addresses, expected, min(DIAL_S, timeout_s))
         host, at = link.site, parse_address(link.remote_address)
         parties = NearbyParties(Party(link.public_key, link.spki), Party(key.public_key, link.own_spki))
         nonce = secrets.token_bytes(NONCE_BYTES)
         welcome, host_name = await run_guest(link, parties, ask, name=name, nonce=nonce, now_ms=wall_ms)
+    finally:
+        await endpoint.close(CloseCode.DONE, "")
     # The host syncs on the port in its welcome, not on the pairing port that was dialed.
     return welcome.at(host, Address(at.host, welcome.port).text()), host_name
 
@@ -195,20 +205,3 @@ def _view(sighting: DiscoveredSite) -> NearbyDeviceView:
         mesh_tag=sighting.tag.hex(),
         addresses=[Address(host, sighting.nearby).text() for host in sighting.addresses],
     )
-
-
-@asynccontextmanager
-async def _dialing_endpoint(mesh_id: bytes, key: SiteKey, config: EndpointConfig) -> AsyncIterator[Endpoint]:
-    """Open an endpoint that refuses all incoming connections."""
-    endpoint = await Endpoint.create(
-        "",
-        0,
-        identity=EndpointIdentity.create(mesh_id, key, wall_ms()),
-        admit=lambda _site, _key, _alpn: Admission.REFUSED,
-        on_link=lambda _link: None,
-        config=config,
-    )
-    try:
-        yield endpoint
-    finally:
-        await endpoint.close(CloseCode.DONE, "")

@@ -31,6 +31,13 @@ _MARGIN_S = 5.0  # lets the handshake time out before the endpoint closes it
 _FRAMES = 4  # limit on received frames; the handshake has three each way
 _RETIRED = "the other device was retired from the mesh and cannot rejoin with its old key"
 _UNABLE = "this device is not allowed to add the other device"
+_GUEST_MESSAGES = {
+    DECLINED: "declined at the other device",
+    BUSY: "the other device is busy pairing with another one: try again",
+    TOO_LATE: "not confirmed on both devices in time: reopen pairing on the other device and try again",
+    CLOSED: "the other device is no longer open to pairing: reopen it and try again",
+    REFUSED: "the other device is not allowed to add this one: pair with an authority of the mesh",
+}
 
 Confirm = Callable[[CodeComparison], Awaitable[bool]]
 """Shows the code to the user and returns whether it matches. Cancelled if the other side disconnects."""
@@ -189,9 +196,7 @@ async def run_guest(
         raise PairingError(_guest_message(error)) from error
     except TimeoutError as error:
         close_reason = TOO_LATE
-        raise PairingError(
-            "not confirmed on both devices in time: reopen pairing on the other device and try again"
-        ) from error
+        raise PairingError(_GUEST_MESSAGES[TOO_LATE]) from error
     finally:
         link.close(close_code, close_reason)
 
@@ -230,12 +235,5 @@ def _guest_message(error: LinkClosedError) -> str:
     """Translate the host's close reason into a message for the guest's user."""
     if error.code is CloseCode.RETIRED:
         return "this device was retired from the mesh and cannot rejoin with its old key: start with a new home"
-    messages = {
-        DECLINED: "declined at the other device",
-        BUSY: "the other device is busy pairing with another one: try again",
-        TOO_LATE: "not confirmed on both devices in time: reopen pairing on the other device and try again",
-        CLOSED: "the other device is no longer open to pairing: reopen it and try again",
-        REFUSED: "the other device is not allowed to add this one: pair with an authority of the mesh",
-    }
     lost = f"the connection to the other device was lost ({error}): reopen pairing there and try again"
-    return messages.get(str(error), lost)
+    return _GUEST_MESSAGES.get(str(error), lost)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TYPE_CHECKING, TypeVar
 
 from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, NearbyView, OpenInviteView
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.features.pairing import invite_management
+from meshnode.features.pairing import approval, invite_management
 from meshnode.features.replication.mesh import Mesh
 from meshnode.home.config import require_enabled
 from meshnode.limits import INVITE_TTL_MS, NEARBY_LONGEST_MS, NEARBY_TTL_MS
@@ -15,10 +17,13 @@ from meshnode.model.iroh_address import IrohAddress
 from meshnode.model.transports import TRANSPORT_IROH, TRANSPORT_QUIC
 from meshnode.runtime.runtime import NOT_RUNNING, Runtime
 from meshnode.runtime.storage import wall_ms
+from meshnode.store.sqlite.database import Tx
 from meshnode.util.tasks import ChangeNotifier
 
 if TYPE_CHECKING:
     from meshnode.features.pairing.nearby_host import PairingMode
+
+V = TypeVar("V", InvitedView, NearbyView)
 
 EXPIRY_POLL_S = 1.0  # an invite expires without a change notification
 
@@ -56,19 +61,21 @@ class PairingService:
     async def invited(
         self, invite_id: str, *, seen: str = invite_management.OPEN, timeout_s: float = 0.0
     ) -> InvitedView:
-        # Long poll: wait until the invite's state differs from the one that the caller has `seen`.
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + timeout_s
+        def read(tx: Tx) -> InvitedView:
+            return invite_management.invite_status(tx, self._runtime.membership(tx), invite_id, wall_ms())
+
+        return await self._long_poll(lambda: self._runtime.storage.read(read), seen, timeout_s)
+
+    async def _long_poll(self, read: Callable[[], Awaitable[V]], seen: str, timeout_s: float) -> V:
+        """Return a view once its state differs from the one that the caller has `seen`, or after the timeout."""
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + timeout_s
         while True:
             changed = self._runtime.storage.changed.listen()
-            view = await self._runtime.storage.read(
-                lambda tx: invite_management.invite_status(tx, self._runtime.membership(tx), invite_id, wall_ms())
-            )
-            remaining_s = deadline - loop.time()
-            if view.state != seen or remaining_s <= 0 or self._runtime.closed:
+            view = await read()
+            if view.state != seen or clock() >= deadline or self._runtime.closed:
                 return view
-            # An invite expires without a write, so poll as well.
-            await ChangeNotifier.wait(changed, min(remaining_s, EXPIRY_POLL_S))
+            await ChangeNotifier.wait(changed, min(deadline - clock(), EXPIRY_POLL_S))
 
     async def invites(self) -> list[OpenInviteView]:
         return await self._runtime.storage.read(lambda tx: invite_management.open_invites(tx, wall_ms()))
@@ -79,7 +86,8 @@ class PairingService:
     async def decide(self, named: str, *, approve: bool) -> CandidateView:
         """Approve or deny a waiting joiner, given by name or id. Only an approval changes the membership."""
         write = self._runtime.write_membership if approve else self._runtime.write
-        return await write(lambda engine: invite_management.decide(engine, named, approve=approve))
+        decide = partial(approval.decide, named=named, approve=approve)
+        return await write(lambda engine: engine.context.transact(partial(decide, engine.context)))
 
     async def nearby_open(self, ttl_ms: int = NEARBY_TTL_MS) -> NearbyView:
         self._runtime.check_running()
@@ -100,16 +108,11 @@ class PairingService:
     async def nearby(self, *, seen: str = "", timeout_s: float = 0.0) -> NearbyView:
         if not self._runtime.running:
             return NearbyView(state="closed", reason=NOT_RUNNING)
-        # Long poll: wait until the state differs from the one that the caller has `seen`.
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + timeout_s
-        while True:
-            changed = self._runtime.storage.changed.listen()
-            view = NearbyView(state="closed") if self._nearby is None else self._nearby.view
-            remaining_s = deadline - loop.time()
-            if view.state != seen or remaining_s <= 0 or self._runtime.closed:
-                return view
-            await ChangeNotifier.wait(changed, remaining_s)
+
+        async def read() -> NearbyView:
+            return NearbyView(state="closed") if self._nearby is None else self._nearby.view
+
+        return await self._long_poll(read, seen, timeout_s)
 
     async def nearby_answer(self, code: str, *, yes: bool) -> NearbyView:
         self._runtime.check_running()

@@ -17,7 +17,7 @@ from meshnode.features.clock.service import clock_warning
 from meshnode.features.conflicts.conflict_queries import count_open
 from meshnode.features.members.roster import membership_warnings
 from meshnode.features.mismatches.report import MISMATCHES_SHOWN, find_mismatches
-from meshnode.features.pairing import invite_management, invite_store
+from meshnode.features.pairing import approval, invite_store
 from meshnode.features.replication.lag import GROUPS_SHOWN
 from meshnode.features.replication.peer_status import MeshSnapshot, catch_up_views, lagging_groups, peer_views
 from meshnode.features.status.summary import with_peer_states
@@ -44,6 +44,7 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
     lagging, move_marker = lagging_groups(mesh), read_move_marker(home)
     tables, mismatches = row_queries.table_views(tx), find_mismatches(mesh)
     events, held_events = queries.event_counts(tx)
+    certain, possible = count_open(tx)
     clock = clock_warning(tx, mesh.membership, mesh.now_ms) or ""
     return Status(
         running=False,
@@ -74,8 +75,8 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
         blobs=blobs_view(tx),
         open_invites=invite_store.open_count(tx, mesh.now_ms),
         expired_invites=invite_store.expired_count(tx, mesh.now_ms),
-        asking=invite_management.pending_candidates(tx, mesh.now_ms),
-        conflicts=_unresolved(tx),
+        asking=approval.candidates(tx, mesh.now_ms),
+        conflicts=ConflictCounts(certain=certain, possible=possible),
         publishing=may_publish(tx, incarnation) and move_marker is None,
         moved="" if move_marker is None else moved_text(move_marker),
         notices=row_queries.notice_views(tx),
@@ -137,8 +138,3 @@ def _all_files(mesh: MeshSnapshot, home: Home) -> list[AdoptedFileView]:
         for each in file_views(mesh.tx, home.path)
     )
     return [*by_rows, *whole_status.file_views(mesh.tx, home.path, mesh.membership)]
-
-
-def _unresolved(tx: Tx) -> ConflictCounts:
-    certain, possible = count_open(tx)
-    return ConflictCounts(certain=certain, possible=possible)

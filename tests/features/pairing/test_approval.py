@@ -14,6 +14,7 @@ from support.mesh_context import Device, TestTime
 from support.records import FOUNDER, MESH_ID, site_key
 
 from meshnode import limits
+from meshnode.api.views.pairing import CandidateView
 from meshnode.engine.members.authority import issue_retirement, issue_role, issue_vouch
 from meshnode.errors import CloseCode, NotFoundError, PairingError, UnansweredError, UsageError
 from meshnode.features.pairing import approval, invite_handshake, invite_store, invite_validation
@@ -70,7 +71,7 @@ async def asked(desk: SyncInviteStore, invite: Invite, key: SiteKey, **how: Any)
     return ceremony
 
 
-def waiting(device: Device) -> list[approval.Candidate]:
+def waiting(device: Device) -> list[CandidateView]:
     return device.run(lambda tx: approval.candidates(tx, device.time.now_ms))
 
 
@@ -78,7 +79,7 @@ async def test_a_candidate_is_not_a_member_until_approved(inviter: Device, time:
     desk, invite = SyncInviteStore(inviter), make_invite(inviter)
     paired = await asked(desk, invite, PHONE)
     (candidate,) = waiting(inviter)
-    assert (candidate.site, candidate.name, candidate.since_ms) == (PHONE.site, "phone", time.now_ms)
+    assert (candidate.site, candidate.name, candidate.since_ms) == (site_text(PHONE.site), "phone", time.now_ms)
     assert PHONE.site not in inviter.context.membership.by_site
     assert len(paired.link.other.sent) == 1  # pair-open, and no record
     desk.decide(short_text(PHONE.site), approve=True)
@@ -128,7 +129,7 @@ async def test_only_the_first_proven_joiner_becomes_the_candidate(inviter: Devic
     paired = await asked(desk, invite, PHONE)
     _, second = await Ceremony(desk, invite, LAPTOP).both
     assert type(second) is PairingError
-    assert [each.site for each in waiting(inviter)] == [PHONE.site]
+    assert [each.site for each in waiting(inviter)] == [site_text(PHONE.site)]
     desk.decide("phone", approve=True)
     assert isinstance((await paired.both)[1], Joined)
 
@@ -171,7 +172,7 @@ async def test_a_frame_sent_while_awaiting_approval_closes_the_connection(invite
     assert isinstance(refused, PairingError)
     assert paired.link.ending is not None
     assert paired.link.ending.code is CloseCode.PROTOCOL_ERROR
-    assert [each.site for each in waiting(inviter)] == [PHONE.site]
+    assert [each.site for each in waiting(inviter)] == [site_text(PHONE.site)]
 
 
 async def test_a_joiner_that_gives_up_frees_the_link_at_once(inviter: Device) -> None:
@@ -213,7 +214,7 @@ async def test_candidates_with_the_same_name_need_an_id(inviter: Device) -> None
         desk.decide("phone", approve=True)
     desk.decide(site_text(LAPTOP.site), approve=True)
     assert isinstance((await both[1].both)[1], Joined)
-    assert [each.site for each in waiting(inviter)] == [PHONE.site]
+    assert [each.site for each in waiting(inviter)] == [site_text(PHONE.site)]
     both[0].link.close(CloseCode.DONE, "")
     await both[0].both
 
@@ -239,7 +240,7 @@ async def test_an_invalid_approval_changes_nothing(
     with pytest.raises(PairingError, match=why):
         desk.decide("phone", approve=True)
     assert inviter.context.membership == before
-    assert [each.site for each in waiting(inviter)] == [PHONE.site]
+    assert [each.site for each in waiting(inviter)] == [site_text(PHONE.site)]
     paired.link.close(CloseCode.DONE, "")
     await paired.both
 
