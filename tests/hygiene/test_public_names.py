@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import re
 import subprocess
 import sys
 import typing
@@ -104,8 +105,7 @@ def test_every_class_in_a_public_signature_is_exported() -> None:
 
 def test_exports_are_sorted_and_visible_to_type_checkers() -> None:
     assert meshnode.__all__ == sorted(set(meshnode.__all__))
-    told = inspect.getsource(meshnode).partition("\n__all__")[0]
-    assert [name for name in meshnode.__all__ if f" {name}" not in told] == []
+    assert sorted(re.findall(r"import (\w+) as \1\n", inspect.getsource(meshnode))) == meshnode.__all__
 
 
 def test_importing_the_package_loads_no_submodules() -> None:
