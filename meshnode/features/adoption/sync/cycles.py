@@ -58,10 +58,11 @@ class FileCycles:
                 changes = dict(page.changes_to_known_rows(table.no))
                 # A found row's moves are unknown, so `queue_found` has a checkout examine its cycles.
                 found = {key for key, each in changes.items() if each.action is Action.FOUND}
-                moved = (key for key, each in changes.items() if not set(reference.columns).isdisjoint(each.written))
+                columns = set(reference.columns)
+                moved = (key for key, each in changes.items() if columns.intersection([*each.written, *each.unproven]))
                 for cycle in _cycles(_Parents(self._workspace, table, reference, {}).of, sorted({*found, *moved})):
                     for key in cycle:
-                        self._columns.setdefault((table.no, key), set()).update(reference.columns)
+                        self._columns.setdefault((table.no, key), set()).update(columns)
                     if not found.isdisjoint(cycle):
                         self._found += [(table.no, key) for key in cycle]
 
