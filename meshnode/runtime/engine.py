@@ -95,11 +95,6 @@ class Engine:
         context.transact(lambda tx: _on_start(context, tx))
         return cls(context)
 
-    @property
-    def incarnation(self) -> bytes:
-        """The random ID that identifies this copy of the database (profile §8)."""
-        return self.context.incarnation
-
     def verify(self, events: Sequence[bytes]) -> list[VerificationResult]:
         """Verify the signatures of untrusted events. Thread-safe."""
         snapshot = self.context.snapshot

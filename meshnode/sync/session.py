@@ -163,11 +163,6 @@ class SyncSession:
         return self._sender is not None and self._sender.is_sending
 
     @property
-    def next_inbound(self) -> int:
-        """The number of the peer's next frame, or 0 if it has not opened a stream."""
-        return self._receiver.next_no
-
-    @property
     def uncommitted_bytes(self) -> int:
         """The size of received, uncommitted event frames. The driver uses it for back-pressure."""
         return self._receiver.uncommitted_bytes + self._early.event_bytes

@@ -709,7 +709,7 @@ def test_a_frame_of_an_epoch_that_is_not_current_gets_a_nak_with_that_epoch() ->
 def test_open_for_the_current_epoch_changes_nothing() -> None:
     session = receiving(InboundStream(PEER_EPOCH, 3, stored(2).digest, (stored(2),)))
     assert session.events_untrusted(wire(Open(epoch=PEER_EPOCH, next=9)), NOW) == []
-    assert session.next_inbound == 3
+    assert session._receiver.next_no == 3
 
 
 def test_a_new_epoch_discards_queued_frames_of_the_previous_one() -> None:

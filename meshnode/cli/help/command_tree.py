@@ -34,7 +34,6 @@ class Argument:
     choices: tuple[str, ...]
     about: str
     many: bool
-    optional: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +111,7 @@ def _option(action: argparse.Action, *, shared: bool) -> Option:
 def _argument(action: argparse.Action) -> Argument:
     choices = tuple(str(each) for each in action.choices or ())
     name = _metavar(action) or ("|".join(choices) if choices else action.dest.upper())
-    return Argument(name, choices, _about(action), many=action.nargs in MANY, optional=action.nargs in ("*", "?"))
+    return Argument(name, choices, _about(action), many=action.nargs in MANY)
 
 
 def _metavar(action: argparse.Action) -> str:

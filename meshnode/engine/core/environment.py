@@ -1,4 +1,4 @@
-"""The injected dependencies of the engine and the store: clock, randomness, faults and the SQLite module."""
+"""The injected dependencies of the engine and the store: clock, randomness and the SQLite module."""
 
 from __future__ import annotations
 
@@ -7,8 +7,6 @@ from types import ModuleType
 from typing import TYPE_CHECKING
 
 import msgspec
-
-from meshnode.store.sqlite.database import Fault, no_fault
 
 if TYPE_CHECKING:
     from meshnode.engine.core.manifest_writer import ManifestStore
@@ -23,7 +21,6 @@ class Environment(msgspec.Struct, frozen=True):
     """Returns the given number of unpredictable bytes."""
     sqlite: ModuleType
     """The DB-API module: sqlite3, or one that encrypts."""
-    fault: Fault = no_fault
     """Called before each statement or named point, so that a test can inject a failure."""
     manifests: ManifestStore | None = None
     """Where the state needed to rebuild a lost database is kept."""

@@ -62,7 +62,13 @@ def peer_groups(
     name_of: _Names,
 ) -> PeerGroups:
     """Compare a peer's watermarks (`reported`) with ours (`applied`), in the tables that each side replicates."""
-    behind, ahead = list(_behind(applied, reported, wants)), list(_ahead(applied, reported, accepts))
+    behind, ahead = [], []
+    for group in applied.keys() | reported.keys():
+        ours, mark = applied.get(group), reported.get(group)
+        if ours is not None and (mark is None or mark.hlc < ours) and wants(*group[1:]):
+            behind.append(GroupDifference(group, BEHIND, ours, mark))
+        elif mark is not None and (ours is None or ours < mark.hlc) and accepts(*group[1:]):
+            ahead.append(GroupDifference(group, AHEAD, ours, mark))
     largest = [each for side in (behind, ahead) for each in nsmallest(GROUPS_SHOWN // 2, side, _by_largest_gap)]
     return PeerGroups(
         behind=len(behind),
@@ -97,26 +103,6 @@ def lagging_views(
         lagging = StalledGroup(group, applied.get(group, ZERO), known, MISSING)
         views[group] = _lagging_view(lagging, name_of, told_by=name_of(peer))
     return sorted(views.values(), key=lambda view: (*_largest_first(view.gap_ms), view.table, view.site))
-
-
-def _behind(
-    applied: Mapping[GroupName, Hlc], reported: Mapping[GroupName, PeerWatermark], wants: Allows
-) -> Iterable[GroupDifference]:
-    """Yield the groups in which the peer lacks events that this node has."""
-    for group, hlc in applied.items():
-        mark = reported.get(group)
-        if (mark is None or mark.hlc < hlc) and wants(*group[1:]):
-            yield GroupDifference(group, BEHIND, hlc, mark)
-
-
-def _ahead(
-    applied: Mapping[GroupName, Hlc], reported: Mapping[GroupName, PeerWatermark], accepts: Allows
-) -> Iterable[GroupDifference]:
-    """Yield the groups in which the peer has events that this node lacks."""
-    for group, mark in reported.items():
-        ours = applied.get(group)
-        if (ours is None or ours < mark.hlc) and accepts(*group[1:]):
-            yield GroupDifference(group, AHEAD, ours, mark)
 
 
 def _by_largest_gap(difference: GroupDifference) -> tuple[int, int, GroupName]:

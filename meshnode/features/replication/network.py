@@ -364,9 +364,9 @@ class Network:
             on_commit=self._on_commit,
             on_state_change=self._wake_waiters,
             on_end=self._on_session_end,
-            on_rollback=self._on_rollback,
+            on_rollback=lambda driver: self._own_history.on_claim(driver.peer),
             on_comparison=self.comparisons.on_frame_untrusted,
-            on_retirement_proof=self._on_retirement_proof,
+            on_retirement_proof=lambda _driver: self._spawn(self.membership_changed()),
             on_progress=self._reports.receive_untrusted,
             on_iroh_records=self._iroh_directory.receive_untrusted,
         )
@@ -488,10 +488,6 @@ class Network:
             self._spawn(self._record_retirement_claim(peer, text))
             self._discovery.redial(peer)
 
-    def _on_retirement_proof(self, _driver: SessionDriver) -> None:
-        """Follow the membership change after a peer's records have proved that this device is retired."""
-        self._spawn(self.membership_changed())
-
     async def _finish_session(self, driver: SessionDriver) -> None:
         """Wait for a closed connection's store jobs, then record when the peer was last seen."""
         await driver.stopped()
@@ -500,10 +496,6 @@ class Network:
             await self._storage.transact(
                 lambda context, tx: peers.update_last_seen(tx, driver.peer, context.env.wall_ms()), driver.peer
             )
-
-    def _on_rollback(self, driver: SessionDriver) -> None:
-        """Block local writes after a restore, until the peer returns the own events that we lost (profile §8.8)."""
-        self._own_history.on_claim(driver.peer)
 
     @property
     def recovering(self) -> bool:

@@ -10,6 +10,7 @@ from collections.abc import Container, Mapping, Sequence
 from math import inf
 
 import msgspec
+from msgspec.structs import replace
 
 from meshnode.api.states import LEFT_IN_FOLDER, is_delivered
 from meshnode.api.views.common import BehindView, CatchUpView, LaggingView, PeerView, WaitResult, table_text
@@ -223,7 +224,7 @@ def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> 
             note = note or "retired"
     except CorruptStateError as error:
         note, stuck = str(error), True
-    return PeerView(
+    view = PeerView(
         site=site_text(member.site),
         short=short_text(member.site),
         name=row.name if row else member.name,
@@ -247,10 +248,14 @@ def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> 
         stuck=stuck,
         note=note,
         told_ms=groups.told_ms,
-        groups_behind=groups.behind,
-        groups_ahead=groups.ahead,
-        groups=list(groups.shown),
-        groups_more=groups.behind + groups.ahead - len(groups.shown),
+    )
+    return _with_groups(view, groups)
+
+
+def _with_groups(view: PeerView, groups: PeerGroups) -> PeerView:
+    more = groups.behind + groups.ahead - len(groups.shown)
+    return replace(
+        view, groups_behind=groups.behind, groups_ahead=groups.ahead, groups=[*groups.shown], groups_more=more
     )
 
 
@@ -265,7 +270,7 @@ def _with_report(mesh: MeshSnapshot, site: bytes, view: PeerView) -> PeerView:
     lag = mesh.reports.lag(stored)
     ahead = lag.ahead
     if not lag.behind:  # until it has the events, a member cannot know which blobs it needs
-        view = msgspec.structs.replace(view, blobs_behind=min(view.blobs_behind, stored.signed.content.blobs))
+        view = replace(view, blobs_behind=min(view.blobs_behind, stored.signed.content.blobs))
     if not mesh.reports.overrides_acks(stored):
         # The report may be outdated, so still count the events that the member has announced directly.
         ahead = max(ahead, _count_missing_here(mesh, site, mesh.peer_states.get(site, PeerState())))
@@ -276,17 +281,13 @@ def _with_report(mesh: MeshSnapshot, site: bytes, view: PeerView) -> PeerView:
     groups = peer_groups(
         mesh.applied, lag.watermarks, lambda *table: table in lag.tables, mesh.applies_history, mesh.name_of
     )
-    return msgspec.structs.replace(
-        view,
+    return replace(
+        _with_groups(view, groups),
         behind=lag.behind,
         in_folder=view.in_folder and bool(lag.behind or view.blobs_behind),
         unconfirmed=0,
         ahead=ahead,
         told_ms=stored.received_ms,
-        groups_behind=groups.behind,
-        groups_ahead=groups.ahead,
-        groups=list(groups.shown),
-        groups_more=groups.behind + groups.ahead - len(groups.shown),
         reported_ms=stored.received_ms,
         via=mesh.relay_of(site),
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 
 from meshnode.codec.framing import frame
 from meshnode.engine.members.membership import load_retirement_proof
@@ -34,12 +35,7 @@ class RetirementNotifier:
             encoded = encode_frame(Introduce(records=proof))
             if len(encoded) <= INTRODUCE_BYTES:  # if the proof is too large, the peer gets only the close code
                 self._link.send_control(frame(encoded))
-                await self._drain()
+                with suppress(TimeoutError, TransportError):  # the records are sent again on its next connection
+                    async with asyncio.timeout(READ_S):
+                        await self._link.drained(0)
         self._link.close(CloseCode.RETIRED, WHY)
-
-    async def _drain(self) -> None:
-        try:
-            async with asyncio.timeout(READ_S):
-                await self._link.drained(0)
-        except (TimeoutError, TransportError):
-            return  # the records are sent again on its next connection

@@ -16,9 +16,7 @@ from meshnode.features.replication.mesh import Mesh
 ANSWER_S: Final = 2.0  # the least time that a member gets to answer, so that a short wait can succeed
 CHANGING_ROUNDS: Final = 20  # a member that never stops writing must not keep a wait from ending
 
-_SeenChecksums: TypeAlias = tuple[
-    set[Hashable], set[Hashable]
-]  # the checksums that a table has had here, and on a member
+_SeenChecksums: TypeAlias = tuple[set[Hashable], set[Hashable]]  # those of a table here, and on a member
 
 
 class RowCheck:
@@ -30,9 +28,7 @@ class RowCheck:
         self._mesh = mesh
         self._deadline = deadline
         self._changing_rounds: Counter[str] = Counter()  # consecutive rounds, by site
-        self._never_equal: dict[
-            str, dict[str, _SeenChecksums]
-        ] = {}  # by site, the tables whose checksums have not matched yet
+        self._never_equal: dict[str, dict[str, _SeenChecksums]] = {}  # by site, the tables that have not matched yet
 
     async def add_to(self, result: WaitResult, peers: Sequence[PeerView]) -> WaitResult:
         """If `result` says that all events are delivered, compare rows and add the members whose rows differ.

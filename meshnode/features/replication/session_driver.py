@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
-from contextlib import suppress
 from functools import partial
 
 import msgspec
@@ -50,7 +49,7 @@ from meshnode.sync.effects import (
 from meshnode.sync.link_reports import BacklogReports
 from meshnode.sync.session import SyncSession
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.tasks import EarliestTimer
+from meshnode.util.tasks import ChangeNotifier, EarliestTimer
 from meshnode.wire.frames import FEATURE_BACKLOG, CompareFrame, IrohRecords, Progress
 from meshnode.wire.stream_state import PATH, CommitResult, GroupName, PeerWatermark
 
@@ -423,7 +422,7 @@ class SessionDriver:
         while self._pending_notices:
             notices, self._pending_notices = self._pending_notices, {}
             await self._storage.transact(partial(store, notices), self.peer)
-            await self._sleep_unless_closed(NOTICE_PAUSE_S)
+            await ChangeNotifier.wait(self._link_closed, NOTICE_PAUSE_S)
         self._saving_notices = False
 
     # --- watermarks of the peer
@@ -445,15 +444,10 @@ class SessionDriver:
             first = not self._watermarks_saved
             self._watermarks_saved = True
             await self._storage.transact(partial(store, watermarks, first), self.peer)
-            await self._sleep_unless_closed(WATERMARK_PAUSE_S)
+            await ChangeNotifier.wait(self._link_closed, WATERMARK_PAUSE_S)
         self._saving_watermarks = False
 
     # --- time and tasks
-
-    async def _sleep_unless_closed(self, seconds: float) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self._link_closed.wait()
 
     def _on_hello_timeout(self) -> None:
         if self.session.hello is None:

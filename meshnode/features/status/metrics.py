@@ -9,7 +9,7 @@ from __future__ import annotations
 import mmap
 import os
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeAlias
@@ -41,7 +41,7 @@ _NO_PEER_STATE: Final = PeerState()
 
 
 class LinkMetrics(msgspec.Struct, frozen=True):
-    in_flight: int  # frames that the peer has not acknowledged
+    in_flight_frames: int  # those that the peer has not acknowledged
     uncommitted_bytes: int  # received but not yet on disk
     unacknowledged_bytes: int  # sent but not acknowledged at the QUIC level
     control_backlog_bytes: int  # the control stream's share of `unacknowledged_bytes`
@@ -132,12 +132,7 @@ def _store_metrics(stored: StoredMetrics, database: Path) -> Iterator[MetricView
     yield single("meshnode_ignored_values", GAUGE, "Values ignored in those columns.", sum(stored.ignored))
     yield single("meshnode_schema_mismatches", GAUGE, "Differences from other members' tables.", stored.mismatches)
     yield single("meshnode_tables", GAUGE, "Registered tables.", stored.tables)
-    yield single(
-        "meshnode_rows",
-        GAUGE,
-        f"Visible rows, counted up to {queries.ROWS_COUNTED}.",
-        stored.rows,
-    )
+    yield single("meshnode_rows", GAUGE, f"Visible rows, counted up to {queries.ROWS_COUNTED}.", stored.rows)
     yield single("meshnode_stored_notices", GAUGE, "Stored notices, one per kind, site and table.", stored.notices)
     certain, possible = stored.conflicts
     counts: Numbers = {("certain",): certain, ("possible",): possible}
@@ -150,41 +145,31 @@ _FILES: Final = (("main", ""), ("wal", "-wal"))
 
 
 def _peer_metrics(stored: StoredMetrics) -> Iterator[MetricView]:
-    def each(name: str, help_text: str, of: Mapping[str, float]) -> MetricView:
-        return labelled(f"meshnode_peer_{name}", GAUGE, help_text, ["peer"], {(site,): of[site] for site in of})
+    def gauge(name: str, help_text: str, value_of: Callable[[PeerView], float | None]) -> MetricView:
+        values: Numbers = {(peer.short,): value for peer in stored.peers if (value := value_of(peer)) is not None}
+        return labelled(f"meshnode_peer_{name}", GAUGE, help_text, ["peer"], values)
 
-    peers = {view.short: view for view in stored.peers}
-    yield each("linked", "1 if the peer is connected.", {site: view.linked for site, view in peers.items()})
-    yield each(
-        "behind_events",
-        "Events and records that the peer has not acknowledged.",
-        {site: view.behind for site, view in peers.items()},
-    )
-    yield each(
+    yield gauge("linked", "1 if the peer is connected.", attrgetter("linked"))
+    yield gauge("behind_events", "Events and records that the peer has not acknowledged.", attrgetter("behind"))
+    yield gauge(
         "behind_seconds",
         "Age of the oldest event that the peer has not acknowledged.",
-        {short: stored.lag_ms.get(view.site, 0) / 1000 for short, view in peers.items()},
+        lambda peer: stored.lag_ms.get(peer.site, 0) / 1000,
     )
-    yield each(
+    yield gauge(
         "unconfirmed_events",
         "Events that the peer should get from their authors; this node offers them later.",
-        {site: view.unconfirmed for site, view in peers.items()},
+        attrgetter("unconfirmed"),
     )
-    yield each(
-        "ahead_groups",
-        "Groups in which the peer reported newer events, plus unanswered requests.",
-        {site: view.ahead for site, view in peers.items()},
+    yield gauge(
+        "ahead_groups", "Groups in which the peer reported newer events, plus unanswered requests.", attrgetter("ahead")
     )
-    yield each("staged_frames", "Frames staged for the peer.", {site: view.in_flight for site, view in peers.items()})
-    yield each(
-        "stuck",
-        "1 if delivery to the peer is stalled by unreadable state.",
-        {site: view.stuck for site, view in peers.items()},
-    )
-    yield each(
+    yield gauge("staged_frames", "Frames staged for the peer.", attrgetter("in_flight"))
+    yield gauge("stuck", "1 if delivery to the peer is stalled by unreadable state.", attrgetter("stuck"))
+    yield gauge(
         "clock_offset_seconds",
         "The peer's wall clock minus the local one, at the last hello.",
-        {short: view.clock_offset_ms / 1000 for short, view in peers.items() if view.clock_offset_ms is not None},
+        lambda peer: peer.clock_offset_ms and peer.clock_offset_ms / 1000,
     )
 
 
@@ -192,13 +177,13 @@ def _connection_metrics(meter: Meter, runtime: RuntimeMetrics) -> Iterator[Metri
     yield single("meshnode_links", GAUGE, "Open peer connections.", len(runtime.links))
     yield single("meshnode_handshaking", GAUGE, "Connections not yet authenticated.", runtime.handshaking)
     links = dict(sorted(runtime.links.items())[:PEERS_SHOWN])
-    for name, help_text, value_of in (
-        ("in_flight_frames", "Frames sent and not acknowledged.", attrgetter("in_flight")),
-        ("uncommitted_bytes", "Received bytes not yet on disk.", attrgetter("uncommitted_bytes")),
-        ("unacknowledged_bytes", "Sent bytes not yet acknowledged by QUIC.", attrgetter("unacknowledged_bytes")),
-        ("control_backlog_bytes", "Unacknowledged bytes on the control stream.", attrgetter("control_backlog_bytes")),
+    for name, help_text in (
+        ("in_flight_frames", "Frames sent and not acknowledged."),
+        ("uncommitted_bytes", "Received bytes not yet on disk."),
+        ("unacknowledged_bytes", "Sent bytes not yet acknowledged by QUIC."),
+        ("control_backlog_bytes", "Unacknowledged bytes on the control stream."),
     ):
-        values: Numbers = {(short_text(site),): value_of(link) for site, link in links.items()}
+        values: Numbers = {(short_text(site),): getattr(link, name) for site, link in links.items()}
         yield labelled(f"meshnode_link_{name}", GAUGE, help_text, ["peer"], values)
     traffic: Numbers = {
         (short_text(site), direction): float(number)
@@ -235,7 +220,7 @@ def _work_metrics(meter: Meter, now: RuntimeMetrics) -> Iterator[MetricView]:
 
 
 def _counts(name: str, help_text: str, labels: list[str], numbers: Mapping[Labels, int]) -> MetricView:
-    return labelled(name, COUNTER, help_text, labels, {key: float(number) for key, number in numbers.items()})
+    return labelled(name, COUNTER, help_text, labels, numbers)
 
 
 def _process_metrics() -> Iterable[MetricView]:

@@ -39,23 +39,16 @@ _OLDEST_SCAN_ROWS = 8_192  # log rows scanned for the oldest unacknowledged even
 
 
 class Backlog(msgspec.Struct, frozen=True):
-    """The stored state of both streams between this node and one peer."""
+    """What this node and one peer have yet to deliver to each other."""
 
-    epoch: bytes | None = None  # None until a stream to the peer is opened
-    cursor: int = 0
-    offer_cursor: int | None = None  # if set, tracks other sites' events, and `cursor` tracks only ours
-    settled_no: int = 0
     events_behind: int = 0  # unacknowledged events that the peer should receive, including resends
     waiting: int = 0  # further events whose offer is deferred because the peer is connected to their authors
     records_behind: int = 0
     staged: int = 0  # frames in flight
-    attempts: int = 0  # how often the oldest frame in flight was resent
     reoffers: int = 0  # events and records that the peer rejected or asked for
     unanswered: int = 0  # requests of the peer that are not marked answered
     backfills: int = 0  # backfills that are not fully queued yet
     requests: int = 0  # requests of ours that the peer has not answered
-    inbound_epoch: bytes | None = None
-    next_inbound: int = 0  # number of the peer's next frame, 0 before it opened a stream
 
     @property
     def settled(self) -> bool:
@@ -80,7 +73,7 @@ def backlog(
     stream = find_stream(reads, peer, path)
     outbound = read_outbound(reads, stream)
     staged = read_staged(reads, stream, outbound) if outbound else []
-    inbound = read_inbound(reads, stream)
+    read_inbound(reads, stream)  # raises if it is unreadable
     # Resent items lie behind the cursors and have left the resend queue, so they are counted separately.
     resent = {
         kind: sum(len(each.items.positions) for each in staged if each.items.kind == kind) for kind in _RESENT_KINDS
@@ -89,25 +82,16 @@ def backlog(
     behind, waiting = count_undelivered(reads, stream, acknowledged, allows, now_ms, linked)
     queued_events, queued_records = (_count(reads, stream, "meshnode_reoffers", f"kind = {kind}") for kind in _KINDS)
     return Backlog(
-        epoch=outbound.epoch if outbound else None,
-        cursor=outbound.cursor if outbound else 0,
-        offer_cursor=outbound.offer_cursor if outbound else None,
-        settled_no=outbound.settled_no if outbound else 0,
         events_behind=behind + queued_events + resent[EVENTS_RESENT],
         waiting=waiting,
         records_behind=records_after(reads, stream, acknowledged.record_cursor, allows)
         + queued_records
         + resent[RECORDS_RESENT],
         staged=len(staged),
-        attempts=staged[0].attempts if staged else 0,
         reoffers=queued_events + queued_records,
         unanswered=_count(reads, stream, "meshnode_answers"),
         backfills=_count(reads, stream, "meshnode_backfills"),
-        requests=int(
-            reads.execute("SELECT count(*) FROM meshnode_requests WHERE site_no = ?", (stream.no,)).fetchone()[0]
-        ),
-        inbound_epoch=inbound.epoch if inbound else None,
-        next_inbound=inbound.next if inbound else 0,
+        requests=reads.execute("SELECT count(*) FROM meshnode_requests WHERE site_no = ?", (stream.no,)).fetchone()[0],
     )
 
 
@@ -196,7 +180,11 @@ def count_undelivered(
     # Own and relayed events have separate cursors.
     for after, of_own in ((at.cursors.own, True), (at.cursors.others, False)):
         for group in event_counts.parts_after(reads, after, own_no, of_author=of_own):
-            description = _describe_group(reads, group)
+            description = reads.execute(
+                "SELECT t.schema, t.name, t.class, s.site FROM meshnode_tables AS t, meshnode_sites AS s"
+                " WHERE t.no = ? AND s.no = ?",
+                (group.table_no, group.site_no),
+            ).fetchone()
             if description is None:
                 continue
             schema, table, class_name, author = description
@@ -211,17 +199,6 @@ def count_undelivered(
             else:
                 behind += count
     return behind, waiting
-
-
-def _describe_group(reads: Queryable, group: event_counts.GroupCount) -> tuple[str, str, str, bytes] | None:
-    """Return the schema, table, table class and author of a group of counted events."""
-    found = reads.execute(
-        "SELECT t.schema, t.name, t.class, s.site FROM meshnode_tables AS t, meshnode_sites AS s"
-        " WHERE t.no = ? AND s.no = ?",
-        (group.table_no, group.site_no),
-    )
-    named: tuple[str, str, str, bytes] | None = found.fetchone()
-    return named
 
 
 def _count_recent(reads: Queryable, group: event_counts.GroupCount, after: int, oldest_ms: int) -> int:

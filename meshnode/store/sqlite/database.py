@@ -295,18 +295,6 @@ class Database:
         finally:
             self._connection.rollback()
 
-    @contextmanager
-    def beside(self, path: Path) -> Iterator[None]:
-        """Attach an unencrypted database as `source`. Raises StoreError if it cannot be read."""
-        try:
-            self._connection.execute("ATTACH ? AS source", (str(path),))
-        except self.sqlite.Error as error:
-            raise _store_error(path, error) from error
-        try:
-            yield
-        finally:
-            self._connection.execute("DETACH source")
-
     def disable_fsync(self) -> None:
         """Stop waiting for fsync. A power cut may undo the latest commits, so use this only for reproducible data."""
         self._connection.execute("PRAGMA synchronous = NORMAL")

@@ -156,19 +156,6 @@ class Writer:
         return None
 
 
-class InlineExecutor(Executor):
-    """Runs work immediately on the caller's thread, for the simulator and for commands without an event loop."""
-
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        """Run `fn` now; its result or exception is in the returned future."""
-        future: Future[T] = Future()
-        try:
-            future.set_result(fn(*args, **kwargs))
-        except BaseException as error:  # the future carries whatever the work raised
-            future.set_exception(error)
-        return future
-
-
 def writer_executor() -> Executor:
     """Create the single-threaded executor for a running node."""
     return ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-writer")

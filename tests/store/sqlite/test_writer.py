@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshnode.store.sqlite.writer import OWN, InlineExecutor, Turns, Writer
+from meshnode.store.sqlite.writer import OWN, Turns, Writer, writer_executor
 
 PEERS = [bytes([number]) * 16 for number in range(1, 6)]
 LANES = st.sampled_from([OWN, *PEERS])
@@ -109,10 +109,12 @@ def test_turns_keep_the_order_of_each_lane_and_bound_every_wait(actions: list[An
 
 
 def test_a_future_carries_the_result_or_error_of_its_job() -> None:
-    writer = Writer(InlineExecutor())
-    assert writer.submit(lambda: 7).result(0) == 7
+    writer = Writer(writer_executor())
+    answer, failure = writer.submit(lambda: 7), writer.submit(lambda: {}["x"], PEERS[0])
+    writer.shutdown()
+    assert answer.result(0) == 7
     with pytest.raises(KeyError):
-        writer.submit(lambda: {}["x"], PEERS[0]).result(0)
+        failure.result(0)
 
 
 def test_a_job_that_was_cancelled_before_its_turn_does_not_run(stepped: Stepped) -> None:
