@@ -11,7 +11,7 @@ from support.command import meshnode
 from support.memory_node import PEER, MemoryNode
 
 from meshnode.api.views.common import GroupView, LaggingView, PeerView, Status
-from meshnode.cli import lag_report
+from meshnode.cli import status_report
 from meshnode.control.server import ControlServer
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
@@ -24,7 +24,7 @@ def group(side: str, gap_ms: int | None, table: str = "notes", name: str = "desk
 
 
 def lines(**changes: object) -> list[str]:
-    return list(lag_report.peer_lines([replace(PEER, linked=True, **changes)]))
+    return list(status_report.peer_lines([replace(PEER, linked=True, **changes)]))
 
 
 def test_a_peer_that_has_everything_needs_no_line() -> None:
@@ -55,7 +55,7 @@ def test_peer_with_all_events_but_no_confirmation_is_not_called_behind() -> None
 def test_disconnected_peer_shows_the_age_of_its_report() -> None:
     told_ms = time.time_ns() // 1_000_000 - 3 * 3_600_000 - 60_000
     peer = replace(PEER, groups_behind=1, groups=[group("behind", 0)], told_ms=told_ms)
-    assert list(lag_report.peer_lines([peer])) == [
+    assert list(status_report.peer_lines([peer])) == [
         "nas: 1 group behind, largest gap: notes from desk, less than 1 ms (as of 3 h ago)"
     ]
 
@@ -72,7 +72,7 @@ def test_disconnected_peer_shows_the_age_of_its_report() -> None:
     ],
 )
 def test_a_span_has_one_unit(ms: int, text: str) -> None:
-    assert lag_report.span(ms) == text
+    assert status_report.span(ms) == text
 
 
 def status(*views: LaggingView, more: int = 0) -> Status:
@@ -101,7 +101,7 @@ def test_local_lag_includes_the_reason() -> None:
         lagging("hole", 1_000),
         lagging("missing", 5, told_by="nas\x1b[31m"),
     ]
-    assert list(lag_report.own_lines(status(*views))) == [
+    assert list(status_report.own_lines(status(*views))) == [
         "this node: t from lap: nothing applied, held until the table exists: 4 events",
         "this node: *.* from lap: 1 min behind, some events were rejected and will be resent",
         "this node: t from lap: 1 s behind, later events arrived but earlier ones may be missing",
@@ -110,7 +110,7 @@ def test_local_lag_includes_the_reason() -> None:
 
 
 def test_a_few_groups_have_a_line_and_the_others_are_counted() -> None:
-    shown = list(lag_report.own_lines(status(*[lagging("hole", 1)] * 7, more=10)))
+    shown = list(status_report.own_lines(status(*[lagging("hole", 1)] * 7, more=10)))
     assert (len(shown), shown[-1]) == (6, "this node: 12 groups more, `--output json` lists them")
 
 

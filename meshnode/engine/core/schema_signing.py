@@ -9,8 +9,7 @@ from msgspec.structs import replace
 from meshnode.errors import MalformedError
 from meshnode.limits import MIB, SCHEMA_BYTES_PER_SIGNER, SCHEMA_RECORDS_PER_SIGNER
 from meshnode.model.hlc import Hlc
-from meshnode.model.schema_codec import SchemaRecord, seal_schema_record
-from meshnode.model.schema_records import PAUSES_TABLE, HistoryCut, SchemaBody
+from meshnode.model.schema_records import PAUSES_TABLE, HistoryCut, SchemaBody, SchemaRecord, seal_schema_record
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 

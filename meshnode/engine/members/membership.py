@@ -21,7 +21,7 @@ from meshnode.model.hlc import beyond_skew
 from meshnode.model.introduction import evaluate_records_untrusted, introduction, retirement_proof
 from meshnode.model.membership import Membership, evaluate_membership
 from meshnode.model.record import Record, Retirement, Void, parse_record_untrusted, split_record_untrusted
-from meshnode.model.schema_codec import is_schema_record
+from meshnode.model.schema_records import is_schema_record
 from meshnode.store.log import records as rows
 from meshnode.store.sqlite.database import Tx
 

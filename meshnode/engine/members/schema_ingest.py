@@ -10,8 +10,12 @@ from meshnode.codec.digest import blake3_256
 from meshnode.engine.core.schema_signing import store_within_quota
 from meshnode.engine.members.history_cuts import record_cut
 from meshnode.errors import EnvelopeError
-from meshnode.model.schema_codec import parse_schema_record_untrusted, split_schema_record_untrusted
-from meshnode.model.schema_records import HistoryCut, TableDefinition
+from meshnode.model.schema_records import (
+    HistoryCut,
+    TableDefinition,
+    parse_schema_record_untrusted,
+    split_schema_record_untrusted,
+)
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 

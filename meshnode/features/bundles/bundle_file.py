@@ -17,8 +17,7 @@ import msgspec
 from meshnode.codec.digest import Digest, blake3_256
 from meshnode.codec.framing import FrameReader
 from meshnode.errors import BundleError, CloseCode, ProtocolError
-from meshnode.features.bundles.bundle_format import MAGIC, Bundle
-from meshnode.features.bundles.decoder import check_seal_untrusted, decode_head_untrusted
+from meshnode.features.bundles.bundle_format import MAGIC, Bundle, check_seal_untrusted, decode_head_untrusted
 from meshnode.home.database_file import open_input
 from meshnode.home.output_file import OutputFile
 from meshnode.limits import FRAME_BYTES, KIB

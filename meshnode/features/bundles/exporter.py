@@ -17,8 +17,14 @@ from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.engine.members.membership import load_introduction
 from meshnode.errors import MembershipError, StoreError, UsageError
 from meshnode.features.bundles import content, peer_cursors
-from meshnode.features.bundles.bundle_format import SCHEMA_SITE, Bundle, BundleRequests, encode_bundle_frame, seal
-from meshnode.features.bundles.decoder import FEATURES
+from meshnode.features.bundles.bundle_format import (
+    FEATURES,
+    SCHEMA_SITE,
+    Bundle,
+    BundleRequests,
+    encode_bundle_frame,
+    seal,
+)
 from meshnode.features.bundles.peer_cursors import BundleStart, received_positions, start_for, start_for_all
 from meshnode.limits import (
     BATCH_EVENTS,

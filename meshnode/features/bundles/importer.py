@@ -18,8 +18,7 @@ from meshnode.features.blobs.upload import write_part_untrusted
 from meshnode.features.blobs.wanted import wanted_blobs
 from meshnode.features.bundles import content
 from meshnode.features.bundles.bundle_file import BundleReader, VerifiedBundle
-from meshnode.features.bundles.bundle_format import SCHEMA_SITE, Bundle, BundleRequests
-from meshnode.features.bundles.decoder import Part, decode_part_untrusted
+from meshnode.features.bundles.bundle_format import SCHEMA_SITE, Bundle, BundleRequests, Part, decode_part_untrusted
 from meshnode.features.bundles.ingest import ImportStart, IngestOutcome, verify_frame
 from meshnode.limits import BUNDLE_SCHEMA_BYTES, FRONTIER_SITES
 from meshnode.model.blobs import Blob

@@ -9,7 +9,7 @@ from meshnode.codec.digest import blake3_256
 from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.features.blobs.outgoing import unconfirmed
 from meshnode.features.blobs.wanted import wanted_blobs
-from meshnode.features.bundles.decoder import FEATURES
+from meshnode.features.bundles.bundle_format import FEATURES
 from meshnode.model.blobs import Blob
 from meshnode.store.delivery import folder_state, inbound, peers, policies, resend_queue
 from meshnode.store.delivery.backlog import count_unacknowledged

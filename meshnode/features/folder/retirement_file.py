@@ -7,7 +7,7 @@ from functools import partial
 
 from meshnode.engine.members.membership import accept_retirement_untrusted, load_retirement_proof
 from meshnode.errors import MalformedError
-from meshnode.features.bundles.decoder import decode_part_untrusted
+from meshnode.features.bundles.bundle_format import decode_part_untrusted
 from meshnode.features.folder.channel import RETIREMENT_NAME, Channel
 from meshnode.limits import INTRODUCE_BYTES
 from meshnode.runtime.runtime import Runtime

@@ -13,8 +13,7 @@ from meshnode.features.integrity import database_rebuild
 from meshnode.features.integrity.check_adopted import file_damage, shown_rows, synced_tables
 from meshnode.features.integrity.page_reader import Pages
 from meshnode.features.integrity.salvage import SalvageReport
-from meshnode.features.integrity.salvage_reader import SCHEMA, Salvage, insert
-from meshnode.features.integrity.salvage_tables import TableCopier
+from meshnode.features.integrity.salvage_reader import SCHEMA, Salvage, TableCopier, insert
 from meshnode.home.database_file import DatabaseFile, database_of, read_adopted_files
 from meshnode.home.directory import Home
 from meshnode.model.collations import define_collations

@@ -16,7 +16,7 @@ from meshnode.codec.digest import blake3_256
 from meshnode.engine.members.membership import load_membership
 from meshnode.errors import CodecError, CorruptStateError, EnvelopeError
 from meshnode.model.record import split_record_untrusted
-from meshnode.model.schema_codec import split_schema_record_untrusted
+from meshnode.model.schema_records import split_schema_record_untrusted
 from meshnode.store.delivery import bundles, frontier, policies
 from meshnode.store.log import changes, epochs, schema_records
 from meshnode.store.sqlite import meta, migrations

@@ -26,8 +26,7 @@ from meshnode.features.integrity.check_state import UNREADABLE, mistyped
 from meshnode.features.integrity.clock_stride import start_stride
 from meshnode.features.integrity.repair import MENDED
 from meshnode.features.integrity.salvage_log import LogSalvage, LogTally
-from meshnode.features.integrity.salvage_reader import SCHEMA, Salvage, insert
-from meshnode.features.integrity.salvage_tables import TableCopier
+from meshnode.features.integrity.salvage_reader import SCHEMA, Salvage, TableCopier, insert
 from meshnode.limits import ATTACHMENT_BYTES
 from meshnode.model.blobs import Blob
 from meshnode.model.formatting import pluralize

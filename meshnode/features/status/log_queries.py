@@ -170,7 +170,7 @@ class _Page:
         verify = self._query.verify
         prefix, data = search.event_at(self._tx, entry.position)  # `prefix` is the stored start of the event's id
         row = UncheckedLogRow(site, entry.hlc, prefix, table, data)
-        event, fault = check_log_row(row, self._mesh_id, self._key_of if verify else _no_key)
+        event, fault = check_log_row(row, self._mesh_id, self._key_of if verify else lambda _site: None)
         if verify and event is not None and not fault and self._key_of(event.site) is None:
             fault = "unknown-signer: the author is not a member, so the signature cannot be verified"
         return EventView(
@@ -202,8 +202,3 @@ class _Page:
             row = self._tx.execute("SELECT schema, name FROM meshnode_tables WHERE no = ?", (number,)).fetchone()
             self._tables[number] = None if row is None else (row[0], row[1])
         return self._tables[number]
-
-
-def _no_key(_site: bytes) -> bytes | None:
-    """Return None for every site, which skips signature verification."""
-    return None

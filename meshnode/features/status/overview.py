@@ -18,8 +18,13 @@ from meshnode.features.conflicts.conflict_queries import count_open
 from meshnode.features.members.roster import membership_warnings
 from meshnode.features.mismatches.report import MISMATCHES_SHOWN, find_mismatches
 from meshnode.features.pairing import approval, invite_store
-from meshnode.features.replication.lag import GROUPS_SHOWN
-from meshnode.features.replication.peer_status import MeshSnapshot, catch_up_views, lagging_groups, peer_views
+from meshnode.features.replication.peer_status import (
+    GROUPS_SHOWN,
+    MeshSnapshot,
+    catch_up_views,
+    lagging_groups,
+    peer_views,
+)
 from meshnode.features.status.summary import with_peer_states
 from meshnode.features.whole_files import status as whole_status
 from meshnode.home.directory import Home

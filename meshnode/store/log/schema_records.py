@@ -12,8 +12,16 @@ from typing import Any, Final, NamedTuple
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError, EnvelopeError
 from meshnode.model.ancestry import NODE_FILE
 from meshnode.model.hlc import ZERO, Hlc
-from meshnode.model.schema_codec import SchemaRecord, parse_schema_record_untrusted, split_schema_record_untrusted
-from meshnode.model.schema_records import PAUSES_TABLE, HistoryCut, Published, TableDefinition, VersionChange
+from meshnode.model.schema_records import (
+    PAUSES_TABLE,
+    HistoryCut,
+    Published,
+    SchemaRecord,
+    TableDefinition,
+    VersionChange,
+    parse_schema_record_untrusted,
+    split_schema_record_untrusted,
+)
 from meshnode.store.log import records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Queryable, Tx

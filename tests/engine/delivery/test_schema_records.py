@@ -18,10 +18,11 @@ from meshnode.engine.members.membership import RecordsOutcome, add_records, all_
 from meshnode.engine.schema.publishing import publish
 from meshnode.model.hlc import Hlc
 from meshnode.model.policy import Policy, TableClass
-from meshnode.model.schema_codec import TABLE, VERSION, is_schema_record, seal_schema_record
 from meshnode.model.schema_records import (
     MAX_STEPS,
     PAUSES_TABLE,
+    TABLE,
+    VERSION,
     ColumnDefinition,
     FileVersion,
     HistoryCut,
@@ -29,6 +30,8 @@ from meshnode.model.schema_records import (
     SchemaBody,
     TableDefinition,
     VersionChange,
+    is_schema_record,
+    seal_schema_record,
 )
 from meshnode.model.scope import Scope
 from meshnode.store.log import pauses, schema_records

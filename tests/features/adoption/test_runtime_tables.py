@@ -11,7 +11,7 @@ from support.records import site_key
 from support.working_copies import Killed, adopted, agreed, devices, migrate, open_conflicts, sync
 
 from meshnode.errors import MalformedError
-from meshnode.model import schema_codec
+from meshnode.model import schema_records
 from meshnode.model.schema_records import MAX_ORIGINS, MAX_SQL_BYTES, Creation, FileTable, SchemaObject
 from meshnode.store.tables.adopted_files import Existing
 
@@ -115,7 +115,7 @@ def test_a_readers_tables_are_neither_created_nor_dropped_elsewhere(pair):
 )
 def test_a_record_beyond_the_limits_is_malformed(creation):
     with pytest.raises(MalformedError):
-        schema_codec._check_file(FileTable(1, "field_1", creation=creation))
+        schema_records._check_file(FileTable(1, "field_1", creation=creation))
 
 
 def test_a_refused_table_leaves_nothing_and_its_rows_wait(tmp_path):

@@ -4,7 +4,7 @@ import pytest
 from support.blobs import Note, data, eventually, notes
 
 from meshnode import BehindError
-from meshnode.cli import lag_report
+from meshnode.cli import status_report
 from meshnode.control.web.pages.mesh import attention_of
 from meshnode.features.blobs import exchange
 from meshnode.features.progress import report_store
@@ -51,7 +51,7 @@ async def test_a_device_behind_an_on_demand_relay(monkeypatch):
         await eventually(is_reported)
         with pytest.raises(BehindError, match="1 large values or attachments not confirmed"):
             await a.wait_synced("far", timeout_s=0.1)
-        assert "far: not in sync" in "\n".join(lag_report.peer_lines(await a.peers()))
+        assert "far: not in sync" in "\n".join(status_report.peer_lines(await a.peers()))
         assert (await relay.status()).blobs.on_demand == 1
         assert any("on demand" in each.text for each in attention_of(await far.status()))
 

@@ -21,8 +21,7 @@ from meshnode.features.definitions import follow
 from meshnode.features.definitions.service import exchange
 from meshnode.model.hlc import Hlc
 from meshnode.model.policy import Policy, TableClass
-from meshnode.model.schema_codec import seal_schema_record
-from meshnode.model.schema_records import ColumnDefinition, FileTable, TableDefinition
+from meshnode.model.schema_records import ColumnDefinition, FileTable, TableDefinition, seal_schema_record
 from meshnode.model.scope import Scope
 from meshnode.store.log import schema_records
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from support.records import site_key
 
 from meshnode.api.views.common import GroupView, LaggingView
-from meshnode.features.replication.lag import (
+from meshnode.features.replication.peer_status import (
     AHEAD,
     BEHIND,
     GROUPS_SHOWN,

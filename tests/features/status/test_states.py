@@ -10,7 +10,7 @@ from support.table_mesh import devices
 
 from meshnode.api.states import file_state
 from meshnode.api.views.common import AdoptedFileView, AvailableDatabaseView, ConflictCounts, PeerView, Status
-from meshnode.cli import mismatch_report
+from meshnode.cli import status_report
 from meshnode.control.web.navigation import state_of
 from meshnode.features.replication.peer_status import wait_result
 from meshnode.features.status.summary import with_states
@@ -91,7 +91,10 @@ async def test_advice_about_a_missing_table_is_shown_where_it_is_missing(tmp_pat
         await mesh.sync()
         here, there = await desk.status(), await lap.status()
         assert (here.state, there.state) == ("syncing", "needs attention")
-        assert ["to fix" in "".join(mismatch_report.lines(each.mismatches)) for each in (here, there)] == [False, True]
+        assert ["to fix" in "".join(status_report.mismatch_lines(each.mismatches)) for each in (here, there)] == [
+            False,
+            True,
+        ]
         assert here.peers[0].state == (await desk.peers())[0].state == "tables differ"
 
 
@@ -168,7 +171,7 @@ async def test_advice_to_upgrade_is_shown_on_the_device_that_is_behind(tmp_path,
             status, findings = await node.status(), (await node.doctor(["schema"])).findings
             assert (len(status.mismatches), len(status.files[0].versions)) == (1, version)
             assert (status.state == "needs attention") == (node is lap)
-            assert ("to fix" in "".join(mismatch_report.lines(status.mismatches))) == (node is lap)
+            assert ("to fix" in "".join(status_report.mismatch_lines(status.mismatches))) == (node is lap)
             assert ("upgrade the application" in str(findings)) == (node is lap)
 
 

@@ -17,8 +17,7 @@ from meshnode.errors import UsageError, unreadable_file
 _RUNNERS = {  # by file name: the module with its `run_NAME`, imported on demand
     **dict.fromkeys(("cbor.json", "identity.json", "hlc.json", "signatures.json"), "encodings"),
     **dict.fromkeys(("records.json", "frames.json", "pairing.json", "membership.json"), "structures"),
-    "events.json": "verdicts",
-    "merge.json": "rows",
+    **dict.fromkeys(("events.json", "merge.json"), "engine_cases"),
 }
 
 

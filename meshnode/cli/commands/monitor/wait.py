@@ -13,7 +13,7 @@ import math
 import sys
 
 from meshnode.api.views.common import WaitResult
-from meshnode.cli import connect, mismatch_report
+from meshnode.cli import connect, status_report
 from meshnode.cli.output import print_note, print_one, print_warnings, printable
 from meshnode.errors import UsageError
 
@@ -38,7 +38,7 @@ def run(options: argparse.Namespace) -> int:
     if options.output in ("json", "jsonl"):
         print_one(result, options.output)
     else:
-        for line in mismatch_report.lines(result.mismatches, result.mismatches_more):
+        for line in status_report.mismatch_lines(result.mismatches, result.mismatches_more):
             print_note(line)
         print_warnings([*result.versions, *result.warnings])
     if result.complete:

@@ -21,7 +21,7 @@ from meshnode.api.views.common import (
     PeerView,
     Status,
 )
-from meshnode.cli import connect, lag_report, mismatch_report
+from meshnode.cli import connect, status_report
 from meshnode.cli.output import cell, print_one, print_table, printable
 from meshnode.home.config import DISABLED, ENABLE_HINT
 from meshnode.model.formatting import pluralize
@@ -57,7 +57,7 @@ def _print_table_problems(status: Status) -> None:
         added = f"is added with `meshnode table add {cell(table)} …` or `meshnode adopt FILE`"
         until = "is fixed" if table in status.unusable else added
         print(f"events held until table {cell(table)} {until}: {held_count}")
-    for line in mismatch_report.lines(status.mismatches, status.mismatches_more):
+    for line in status_report.mismatch_lines(status.mismatches, status.mismatches_more):
         print(line)
 
 
@@ -133,7 +133,7 @@ def _print_notices(status: Status) -> None:
     for notice in notices:
         label = " ".join(("notice", notice.kind, *filter(None, (notice.site[:8], notice.table))))
         times = f" ×{notice.count}" if notice.count > 1 else ""
-        print(f"{cell(label)}{times}, {lag_report.ago(notice.last_ms)}: {cell(notice.sample)}")
+        print(f"{cell(label)}{times}, {status_report.ago(notice.last_ms)}: {cell(notice.sample)}")
     if notices:
         print("`meshnode notices acknowledge --all` hides them until they recur.")
 
@@ -177,6 +177,6 @@ def _print(status: Status) -> None:
             f"run `meshnode invite approve {who.short}` or `deny`"
         )
     _print_peers(status)
-    for line in (*lag_report.peer_lines(status.peers), *lag_report.own_lines(status)):
+    for line in (*status_report.peer_lines(status.peers), *status_report.own_lines(status)):
         print(line)
     _print_notices(status)

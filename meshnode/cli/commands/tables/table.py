@@ -10,7 +10,7 @@ from __future__ import annotations
 import argparse
 
 from meshnode.api.views.common import TableDetails, TableView, parse_class, parse_table
-from meshnode.cli import connect, mismatch_report
+from meshnode.cli import connect, status_report
 from meshnode.cli.output import print_many, print_one, print_result, print_table, print_warnings, printable
 from meshnode.errors import UsageError
 from meshnode.model.formatting import pluralize
@@ -156,7 +156,7 @@ def _show(options: argparse.Namespace) -> None:
         print_one(details, options.output)
         return
     _print_definition(details)
-    for line in mismatch_report.lines(details.mismatches):
+    for line in status_report.mismatch_lines(details.mismatches):
         print(line)
     print_warnings(details.definition.warnings if details.definition else ())
 

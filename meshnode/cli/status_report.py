@@ -1,4 +1,4 @@
-"""Describes how far this node and its peers are behind (SSP/1 §14.2).
+"""Describe how far this node and its peers are behind (SSP/1 §14.2), and how their tables differ.
 
 A group's *gap* is the time between the watermarks of two devices.
 """
@@ -11,6 +11,7 @@ from typing import Final
 
 from meshnode.api.states import UP_TO_DATE, is_delivered
 from meshnode.api.views.common import CatchUpView, GroupView, LaggingView, PeerView, Status
+from meshnode.api.views.schema import MismatchView
 from meshnode.cli.output import printable
 from meshnode.model.formatting import pluralize
 
@@ -102,3 +103,13 @@ def _groups(count: int) -> str:
 
 def ago(at_ms: int) -> str:
     return f"{span(max(time.time_ns() // 1_000_000 - at_ms, 0))} ago"
+
+
+def mismatch_lines(mismatches: Iterable[MismatchView], omitted: int = 0) -> Iterator[str]:
+    """Yield each mismatch and, if this device can follow it, its advice."""
+    for mismatch in mismatches:
+        yield printable(f"mismatch in {mismatch.message}")
+        if not mismatch.fix_elsewhere:
+            yield printable(f"  to fix: {mismatch.advice}")
+    if omitted:
+        yield f"and {omitted} more: `meshnode table show TABLE` lists the mismatches of one table"
