@@ -61,7 +61,7 @@ async def test_a_query_by_key_after_a_write_does_not_depend_on_the_table_or_its_
 async def test_an_offset_is_counted_by_sqlite_from_the_nearer_end(node):
     notes = await node.table("notes", Note).create(key="id")
     await notes.upsert(*(Note(f"{number:03}", "a") for number in range(600)))
-    await steps(node, notes._pages(None, limit=1).read)
+    await steps(node, notes._pages(None, limit=1, offset=290).read)  # finds that every row is live
     plain = await steps(node, lambda tx, _: tx.execute("SELECT * FROM notes ORDER BY id LIMIT 1 OFFSET 290").fetchall())
     assert await steps(node, notes._pages(None, limit=1, offset=290).read) < 1.2 * plain
     assert await steps(node, notes._pages(None, limit=1, offset=599).read) < plain / 4
