@@ -86,7 +86,8 @@ class BlockingTable(Generic[T]):
 
     def get(self, key: Key, /) -> T | None:
         """Return the row with this key, or None."""
-        return next(self._read(self._table._getting(key)).rows(), None)
+        row: T | None = self._read(self._table._getting(key)).first()
+        return row
 
     def rows(
         self,

@@ -314,9 +314,10 @@ class Node(LocalNode):
 
     async def _open_storage(self, key: SiteKey) -> None:
         """Open the database. Local writes wait while a restored node fetches its own history from a peer."""
-        self._runtime.opened_storage = await asyncio.to_thread(
-            open_storage, self.home, key, lambda: self._runtime.peers.recovering
-        )
+        storage = await asyncio.to_thread(open_storage, self.home, key, lambda: self._runtime.peers.recovering)
+        if self._runtime.opened_storage is not None:  # subscribers still wait for the database that a rebuild closed
+            storage.changed = self._runtime.opened_storage.changed
+        self._runtime.opened_storage = storage
         # Opening may have moved the store out of an adopted file, which changes the setting `database`.
         self._services.live_config.follow_store_move()
 

@@ -48,13 +48,13 @@ class ReaderPool:
         self._returned = threading.Condition(self._lock)
         self._idle: list[Reader] = []  # the most recent is reused first, because its caches are current
         self._loans: set[Loan] = set()
-        self._generation = 0
+        self.generation = 0  # counts the times that the database has become another file
         self._closed = False
 
     def run(self, query: Callable[[Tx], T], loan: Loan | None = None) -> T:
         """Run a query over one snapshot, on this thread. Raises ClosedError if the pool closes first."""
         loan, succeeded = loan or Loan(), False
-        generation = self._generation
+        generation = self.generation
         try:
             with self._lock:
                 if self._closed or loan.stopped:
@@ -90,7 +90,7 @@ class ReaderPool:
         with self._lock:
             reader, loan.reader = loan.reader, None
             self._loans.discard(loan)
-            if reader is not None and generation == self._generation and len(self._idle) < _IDLE_READERS:
+            if reader is not None and generation == self.generation and len(self._idle) < _IDLE_READERS:
                 self._idle.append(reader)
             elif reader is not None:
                 reader.close()
@@ -107,7 +107,7 @@ class ReaderPool:
     def reset(self) -> None:
         """Close every connection, each when its read ends, because the database is now another file."""
         with self._lock:
-            self._generation += 1
+            self.generation += 1
             while self._idle:
                 self._idle.pop().close()
 

@@ -105,9 +105,8 @@ def table_classes(tx: Tx) -> dict[str, str]:
 
 
 def one_row(tx: Tx, schema: str, name: str, key: Values) -> RowView | None:
-    table = queries.Table(tx, schema, name)
-    row = table.get(key)
-    return None if row is None or table.is_hidden(row.key) else row_view(row)
+    row = queries.Table(tx, schema, name).get_shown(key)
+    return None if row is None else row_view(row)
 
 
 def rows_of(tx: Tx, found: Sequence[ChangeView], *, by_id: bool = False) -> list[RowView | None]:

@@ -58,7 +58,7 @@ class Runtime:
             )
         if self.opened_storage is None:
             raise ClosedError("enter the node first: `async with Node.open(…) as node:`")
-        if self.loop is not None and _running_loop() not in (None, self.loop):
+        if self.loop is not None and asyncio._get_running_loop() not in (None, self.loop):
             raise UsageError(
                 "this node belongs to another event loop: call it from that loop, or use a BlockingNode, which "
                 "any thread may call"
@@ -141,10 +141,3 @@ class Runtime:
         """Tell the peer sessions about a write that has succeeded."""
         if done.exception() is None:  # retrieving the exception also stops asyncio from logging it
             self.peers.log_grew()
-
-
-def _running_loop() -> asyncio.AbstractEventLoop | None:
-    try:
-        return asyncio.get_running_loop()
-    except RuntimeError:  # on a query thread
-        return None

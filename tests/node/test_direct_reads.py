@@ -7,9 +7,12 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 import pytest
+from support.embedded import in_a_fork
 from support.nodes import PATIENCE_S
 
 from meshnode import BlockingNode, ClosedError
+from meshnode.features.integrity import database_rebuild
+from meshnode.features.integrity.repair_service import _load_manifest
 from meshnode.home.directory import Home
 
 pytestmark = pytest.mark.slow
@@ -59,6 +62,52 @@ def test_a_thread_with_its_own_event_loop_can_read(node):
         return node.table("notes", Note).get("a")
 
     assert asyncio.run(read()) == Note("a")
+
+
+def test_a_forked_child_cannot_use_the_parents_connections(node):
+    notes = node.table("notes", Note)
+    begun = notes.rows()
+    for read in (lambda: notes.get("a"), notes.count, lambda: node.query("SELECT 1"), lambda: next(begun)):
+        assert notes.get("a") == Note("a")
+        assert in_a_fork(read).startswith("this node belongs to process")
+
+
+def test_threads_that_read_while_the_node_closes_get_rows_or_closed_error(node, tmp_path):
+    notes, reading = node.table("notes", Note), threading.Barrier(5)
+
+    def read():
+        reading.wait(PATIENCE_S)
+        while True:
+            assert [notes.get("a")] == list(notes.rows()) == node.query("SELECT * FROM notes", row=Note) == [Note("a")]
+
+    with ThreadPoolExecutor(4) as threads:
+        running = [threads.submit(read) for _ in range(4)]
+        reading.wait(PATIENCE_S)
+        node.close()
+        assert [type(each.exception(PATIENCE_S)) for each in running] == [ClosedError] * 4
+    assert not (tmp_path / "home" / "meshnode.db-wal").exists()
+
+
+def test_reads_and_subscribers_move_to_a_rebuilt_database(node):
+    async def rebuild(inner):
+        key = inner.home.site_key()
+        async with inner._suspended():
+            await asyncio.to_thread(
+                database_rebuild.rebuild, inner.home, key, _load_manifest(inner.home, key), lambda _: None
+            )
+
+    notes = node.table("notes", Note)
+    with node.live("SELECT id FROM notes") as live, notes.changes() as changes, ThreadPoolExecutor(1) as thread:
+        notes.upsert(Note("a", 1))
+        assert (next(live), next(changes).row, notes.get("a")) == ([{"id": "a"}], Note("a", 1), Note("a", 1))
+        node.run(rebuild)
+        notes.upsert(Note("b"))
+        assert list(notes.rows()) == [Note("a", 1), Note("b")]
+        told = thread.submit(lambda: (next(live), next(changes).row, next(changes).row))
+        try:
+            assert told.result(PATIENCE_S) == ([{"id": "a"}, {"id": "b"}], Note("a", 1), Note("b"))
+        finally:
+            node.close()  # ends a wait
 
 
 def test_closing_ends_a_running_query_and_closes_its_connection(node, tmp_path):

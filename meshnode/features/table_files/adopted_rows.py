@@ -20,6 +20,7 @@ from meshnode.model.conflict import same_value
 from meshnode.model.event import Cell
 from meshnode.model.tokens import without_internal
 from meshnode.runtime.row_queries import row_view
+from meshnode.store.tables import file_rows
 from meshnode.store.tables.queries import presentable
 
 
@@ -42,8 +43,9 @@ class AdoptedRows:
         """Yield the changes without the cells that have their exported value, and skip those with no cell left."""
         # The columns written so far, by key. A later row with that key must overwrite them, even with exported values.
         written = defaultdict[bytes, set[str]](set)
+        versions = file_rows.last_valid_versions(self._history.tx, self._history.table.no)
         for change in changes:
-            if not (rows := self._history.rows.get_all(change.key)):
+            if not (rows := [each.as_in_file(versions) for each in self._history.rows.get_all(change.key)]):
                 yield change
                 continue
             (row, *hidden), cells = map(row_view, rows), change.columns or {}

@@ -47,6 +47,8 @@ class ChangeFeed:
         storage, prefetched = self._storage(), None
         read = partial(_read_page, table_name, with_rows)
         while not self._closed():
+            if storage is not self._storage():  # the database was rebuilt, without its change feed
+                storage, prefetched, cursor = self._storage(), None, change_cursor.snapshot_cursor()
             changed = storage.changed.listen()
             previous_cursor = cursor
             latest_seq = storage.last_change()  # None if this process is not the writer
@@ -65,7 +67,7 @@ class ChangeFeed:
                 while caught_up and not self._closed():
                     await storage.changed.wait(changed, self._poll_s)
                     changed = storage.changed.listen()
-                    if latest_seq is None or storage.last_change() != latest_seq:
+                    if latest_seq is None or storage.last_change() != latest_seq or storage is not self._storage():
                         break  # most notifications concern delivery to peers and add no change
             prefetched = prefetch.found  # the page and the cursor after it, if the writer has read them
 

@@ -15,10 +15,12 @@ from meshnode.store.tables.definition import ReplicatedTable
 
 def stored_key(table: str, key: Key) -> Scalar | dict[str, Scalar]:
     """Convert a key's values, such as UUIDs, to column values. Raises RowError."""
+    if type(key) is str and key.isascii():  # the common case
+        return key
     if key is None:
         raise RowError(table, "", "a key cannot be None")
     try:
-        if type(key) is not str and isinstance(key, Mapping):  # the second test is slow
+        if isinstance(key, Mapping):
             return {name: to_column_value(value) for name, value in key.items()}
         return to_column_value(key)
     except ValueError as error:
@@ -27,8 +29,6 @@ def stored_key(table: str, key: Key) -> Scalar | dict[str, Scalar]:
 
 def named_key(destination: ReplicatedTable, key: Key) -> dict[str, Any]:
     """Return the key as a mapping. Raises UsageError if a composite key is given as a single value."""
-    if type(key) is str and len(destination.key) == 1:  # the common case
-        return {destination.key[0].name: key}
     if isinstance(key, Mapping):
         return dict(key)
     # Callers do not give the internal key columns, which the protocol adds.

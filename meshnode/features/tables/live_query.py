@@ -95,6 +95,7 @@ async def live_rows(
     if host._ended():
         return
     changed, loop = host.storage.changed, asyncio.get_running_loop()
+    opened = host.storage, host.storage.pool.generation
     thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-live")
     query: LiveQuery | None = None
     try:
@@ -102,6 +103,8 @@ async def live_rows(
         query = await loop.run_in_executor(thread, LiveQuery, files, sql, params, row, misfit)
         while not host._ended():
             notified, began = changed.listen(), loop.time()
+            if opened != (opened := (host.storage, host.storage.pool.generation)):  # as after a join or a rebuild
+                await loop.run_in_executor(thread, query.reconnect)
             # Some applications' files are synced only while closed, so the query must not keep one open between polls.
             adopted = await host.storage.read(adopted_files.primary) if len(files) > 1 else None
             must_close = adopted is not None and adopted.options.profile.access is Access.WHEN_CLOSED
@@ -188,32 +191,36 @@ class LiveQuery:
     def poll(self) -> list[Any] | None:
         """Return the rows, or None if they are unchanged. Raises UsageError if SQLite rejects the query."""
         if self._stamp_when_closed is not None:  # `poll_and_close` closed the file
-            self._reader = self._file.reader()
-            self._version = self._stamp_when_closed = None
+            self.reconnect()
         try:
             return self._poll_once()
         except UsageError as error:
             if not (self._other_files and "no such table" in str(error)):
                 raise
         # This file lacks one of the query's tables, so try the next.
-        self._reader.close()
         self._file, *self._other_files = self._other_files
-        self._reader, self._version = self._file.reader(), None
+        self.reconnect()
         return self.poll()
+
+    def reconnect(self) -> None:
+        """Open the file again, and let the next poll run the query."""
+        self._reader.close()
+        self._reader = self._file.reader()
+        self._version = self._stamp_when_closed = None
 
     def _poll_once(self) -> list[Any] | None:
         """Run the query if its tables may have changed. Return the rows, or None if they are the same as last time."""
         with self._reader.snapshot() as tx:
             cache = ReadCache.of(tx)
             version = _VersionCounters(cache.commit, cache.schema_version, cache.last_change)
-            numbers = {each.text: each.no for each in cache.entries}
+            numbers = {each.text: each.no for each in cache.entries if each.no not in cache.adopted}
             if self._version is not None and not self._may_differ(tx, numbers, self._version, version):
                 self._version = version
                 return None
             if self._ended:  # SQLite ignores an interrupt that comes before the statement starts
                 return None
             page = self._run(tx)
-            self.reads_local_tables = not self._query.reads <= numbers.keys()
+            self.reads_local_tables = not self._query.reads <= {each.text for each in cache.entries}
             self._version = version
         if self._last is not None and _rows_equal(self._last.cells, page.cells):
             return None
@@ -241,13 +248,14 @@ class LiveQuery:
     ) -> bool:
         """Return whether a table that the query reads may have changed.
 
-        The change feed covers only replicated tables. For any other, or if the feed was trimmed, every commit counts.
+        The change feed does not cover unreplicated tables, or what an adopted file hides. For those, or if the feed was
+        trimmed, every commit counts.
         """
-        if self.reads_local_tables or before.schema != now.schema:
+        if not self._query.reads <= tables.keys() or before.schema != now.schema:
             return before != now
         if before.change == now.change:
             return False
-        numbers = [tables[name] for name in self._query.reads if name in tables]
+        numbers = [tables[name] for name in self._query.reads]
         marks = ", ".join("?" * len(numbers))
         newest = tx.execute(
             f"SELECT max(seq) FROM meshnode_changes WHERE seq > ? AND table_no IN ({marks})",  # noqa: S608

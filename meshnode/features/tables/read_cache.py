@@ -13,7 +13,7 @@ from meshnode.store.log import changes
 from meshnode.store.sqlite import migrations
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import adopted_files, pending_rows, queries, row_states
+from meshnode.store.tables import adopted_files, file_rows, pending_rows, queries, row_states
 from meshnode.store.tables.key_sql import KeySql
 from meshnode.store.tables.whole_rows import is_whole
 
@@ -92,21 +92,35 @@ class CachedTable:
         self.definition = table.destination
         self.keys = KeySql(tx, table.destination)
         self.is_adopted = table.destination.no in cache.adopted
+        self._counted: tuple[int | None, int, int | None] = None, 0, None  # a commit, its last change, and `count`
         self._table = table
         self._last_change = cache.last_change
         self._matches = self.keys.matches("meshnode_keys.column1")
-        self._count: tuple[int | None, int] | None = None  # a commit, and the number of rows then
+        self._versions: tuple[int | None, dict[bytes, dict[str, Any]]] = None, {}  # as of a commit
         self._examples: dict[str, bytes | None] = {}  # for each condition, the key of a matching row if there is one
         self._partial: dict[frozenset[str], set[bytes]] = {}  # by the required columns
 
     def rows(self, tx: Tx) -> queries.Table:
         return self._table.in_snapshot(tx)
 
-    def count(self, tx: Tx) -> int:
-        """Count the rows of the SQL table. SQLite visits only its pages for that."""
-        if self._count is None or self._count[0] != self.cache.commit:
-            self._count = self.cache.commit, tx.fetch_all(f"SELECT count(*) FROM {self.definition.quoted}")[0][0]  # noqa: S608
-        return self._count[1]
+    def count(self, tx: Tx) -> int | None:
+        """Count the rows of the SQL table. Return None if plain SQL has added or removed some."""
+        commit, since, known = self._counted
+        if commit != self.cache.commit:
+            total = tx.execute(f"SELECT count(*) FROM {self.definition.quoted}").fetchone()[0]  # noqa: S608
+            # Counting the live rows takes a scan, which is needless if the change feed explains the total.
+            changed = None if known is None else self._changes_after(tx, since)
+            is_explained = known is not None and changed is not None and total == known + sum(map(_rows_added, changed))
+            self.note_count(total if is_explained or total == row_states.count_live(tx, self.definition.no) else None)
+        return self._counted[2]
+
+    def note_count(self, total: int | None) -> None:
+        self._counted = self.cache.commit, self.cache.last_change, total
+
+    def last_valid_versions(self, tx: Tx) -> dict[bytes, dict[str, Any]]:
+        if self.is_adopted and self._versions[0] != self.cache.commit:
+            self._versions = self.cache.commit, file_rows.last_valid_versions(tx, self.definition.no)
+        return self._versions[1]
 
     def any_row(self, tx: Tx, condition: str) -> bool:
         """Return whether a row matches an SQL condition."""
@@ -136,10 +150,8 @@ class CachedTable:
         # Until the update is complete, an error must leave no outdated facts.
         examples, partial = self._examples, self._partial
         self._examples, self._partial, self._last_change = {}, {}, now
-        if not since < now <= since + _CHANGES_FOLLOWED or queries.oldest_change(tx) > since + 1:
+        if (changed := self._changes_after(tx, since)) is None:
             return
-        sql = "SELECT change FROM meshnode_changes WHERE seq > ? AND table_no = ?"
-        changed = (changes.unpack(data) for (data,) in tx.execute(sql, (since, self.definition.no)))
         keys = {each.key_bytes for each in changed if each.op != changes.FORGET}
         for condition, example in examples.items():
             if example is not None and example not in keys:
@@ -148,6 +160,13 @@ class CachedTable:
                 self._examples[condition] = found  # otherwise only a scan can tell whether another row matches
         states = [(key, state) for key, (state, _) in row_states.load(tx, self.definition.no, list(keys)).items()]
         self._partial = {each: (known - keys) | self._partial_among(states, each) for each, known in partial.items()}
+
+    def _changes_after(self, tx: Tx, since: int) -> list[changes.RowEffect] | None:
+        """Return the table's latest changes, or None if they are too many or no longer retained."""
+        if not since <= self.cache.last_change <= since + _CHANGES_FOLLOWED or queries.oldest_change(tx) > since + 1:
+            return None
+        sql = "SELECT change FROM meshnode_changes WHERE seq > ? AND table_no = ?"
+        return [changes.unpack(data) for (data,) in tx.execute(sql, (since, self.definition.no))]
 
     def _example_among(self, tx: Tx, keys: list[bytes], condition: str) -> bytes | None:
         for chunk in row_states.chunks(keys):
@@ -158,3 +177,8 @@ class CachedTable:
             if found := tx.execute(sql, chunk).fetchall():
                 return bytes(found[0][0])
         return None
+
+
+def _rows_added(change: changes.RowEffect) -> int:
+    """Estimate a change's effect on the number of rows. The feed does not tell every edit from an insert."""
+    return int(not (change.old or change.old_delta)) if change.exists else -1

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from operator import itemgetter
 from typing import Any, Final
 
 from msgspec import UNSET
 
 from meshnode.api.views.common import Key
+from meshnode.codec import cbor
 from meshnode.errors import RowError, UsageError
 from meshnode.features.tables.keys import named_key
 from meshnode.features.tables.read_cache import CachedTable, ReadCache
@@ -18,15 +20,20 @@ from meshnode.features.tables.where import Condition
 from meshnode.model.event import Scalar
 from meshnode.model.tokens import is_internal
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import queries, row_states
+from meshnode.store.tables import file_rows, queries, row_states
+from meshnode.store.tables.affinity import Affinity
 from meshnode.store.tables.definition import ReplicatedTable, quote
 
 _STATEMENT_ERRORS: Final = (1, 18, 21, 25)  # ERROR, TOOBIG, MISUSE and RANGE blame the statement, not the database
 _PAGE: Final = 256  # rows read at a time
+_STATE: Final = itemgetter(-1)  # of a record
 
 
 class _Layout:
-    """The cells that a row type reads from a table. A *record* has those cells, and then the row's packed state."""
+    """The cells that a row type reads from a table. A *record* has those cells, and then the row's packed state.
+
+    The state is null for a *stray*: a row that is in the SQL table without being live, as when plain SQL inserted it.
+    """
 
     def __init__(self, table: CachedTable, row_type: RowType[Any]) -> None:
         definition = table.definition
@@ -40,10 +47,15 @@ class _Layout:
         self._values = frozenset(self.columns) - definition.key_names
         self._key_names = [name for name in table.keys.names if not is_internal(name)]
         self._cells = [f"meshnode_{index}" for index in range(len(self.columns))]
-        key = table.keys.encoded(lambda name: self._cells[self.columns.index(name)])
-        self._state = f"SELECT state FROM main.meshnode_rows WHERE table_no = {definition.no} AND key = {key}"  # noqa: S608
+        self._state = self.state(lambda name: self._cells[self.columns.index(name)])
+        self.has_text_key = [column.affinity for column in definition.key] == [Affinity.TEXT]
         by_key = " AND ".join(f"{quote(column.name)} = ?" for column in definition.key)
         self.by_key = self.select(list(map(quote, self.columns)), f"FROM {definition.quoted} WHERE {by_key}")
+
+    def state(self, column: Callable[[str], str]) -> str:
+        """Return the SQL of a row's state, given that of each key column."""
+        row = f"table_no = {self.table.definition.no} AND key = {self.table.keys.encoded(column)}"
+        return f"(SELECT state FROM main.meshnode_rows AS s WHERE {row} AND {row_states.is_live('s')})"  # noqa: S608
 
     def select(self, cells: Sequence[str], rest: str) -> str:
         """Return a SELECT of records, given the SQL of the cells and the clauses that follow them.
@@ -51,40 +63,44 @@ class _Layout:
         States are looked up outside those clauses, so that skipped and sorted rows do not pay for one.
         """
         named = ", ".join(f"{cell} AS {name}" for cell, name in zip(cells, self._cells, strict=True))
-        return f"SELECT *, ({self._state} AND reason IS NULL) FROM (SELECT {named} {rest})"  # noqa: S608
+        return f"SELECT *, {self._state} FROM (SELECT {named} {rest})"  # noqa: S608
 
     def key(self, record: Sequence[Any]) -> dict[str, Any]:
         return {name: record[self.columns.index(name)] for name in self.table.keys.names}
 
     def page(self, tx: Tx, records: list[Any]) -> Page:
-        """Return the rows that the row type sees. A row without a state is withheld, or was inserted by plain SQL."""
-        records = [each for each in records if each[-1] is not None]
-        for index in reversed(row_states.irregular([each[-1] for each in records], self._values)):
-            if (cells := self._irregular(tx, records[index])) is None:
+        """Return the rows that the row type sees, given records that are not strays."""
+        # Picking out the irregular rows in bulk is quicker only if there are several.
+        singly = len(records) == 1 or self.table.last_valid_versions(tx)
+        indexes = range(len(records)) if singly else row_states.irregular([each[-1] for each in records], self._values)
+        for index in reversed(indexes):
+            if (cells := self._shown_cells(tx, records[index])) is None:
                 del records[index]
             else:
                 records[index] = cells
         return Page(self._row_type, self._names, self._key_names, records)
 
-    def _irregular(self, tx: Tx, record: Sequence[Any]) -> list[Any] | None:
-        """Return a record without the cells that no event has written, or None if the row reads as absent."""
+    def _shown_cells(self, tx: Tx, record: Sequence[Any]) -> Sequence[Any] | None:
+        """Return a record with UNSET in the cells that no event has written, or None if the row reads as absent."""
+        versions = self.table.last_valid_versions(tx)
+        if versions and (values := versions.get(cbor.encode(key := self.key(record)))):
+            return [key[name] if name in key else values.get(name, UNSET) for name in self.columns]
         state = row_states.unpack_state(record[-1])
+        if state.tombstone is None and state.columns.keys() >= self._values:
+            return record
         is_typed, is_cleared = bool(self._row_type.fields), bool(state.cleared(self.table.definition.columns))
-        if not state.exists:
-            return None
         if is_typed and is_cleared and self._row_type.hides(self.table.rows(tx).row_of(self.key(record), state, {})):
             return None
         missing = None if is_cleared and not is_typed else UNSET  # a dict shows a cleared cell as null
         unwritten = self._values - state.columns.keys()
         return [missing if name in unwritten else cell for name, cell in zip(self.columns, record, strict=False)]
 
-    def stored_rows(self, tx: Tx, records: list[Any]) -> Iterator[queries.Row]:
-        """Yield the live rows with the columns that were read, and their full keys."""
-        table = self.table.rows(tx)
+    def stored_rows(self, tx: Tx, records: list[Any], *, hidden: bool) -> Iterator[queries.Row]:
+        """Yield the rows with the columns that were read, and their full keys."""
+        table, versions = self.table.rows(tx), {} if hidden else self.table.last_valid_versions(tx)
         for *cells, packed in records:
-            if packed is not None and (state := row_states.unpack_state(packed)).exists:
-                values = {name: cell for name, cell in zip(self.columns, cells, strict=True) if name in self._values}
-                yield table.row_of(self.key(cells), state, values)
+            values = {name: cell for name, cell in zip(self.columns, cells, strict=True) if name in self._values}
+            yield table.row_of(self.key(cells), row_states.unpack_state(packed), values).as_in_file(versions)
 
 
 def _layout(tx: Tx, cache: ReadCache, name: tuple[str, str], row_type: RowType[Any]) -> _Layout:
@@ -92,14 +108,19 @@ def _layout(tx: Tx, cache: ReadCache, name: tuple[str, str], row_type: RowType[A
     return cache.plan((name, row_type.python), lambda: _Layout(cache.table(tx, name), row_type))
 
 
-def row_by_key(tx: Tx, cache: ReadCache, name: tuple[str, str], row_type: RowType[Any], key: Key) -> Page:
+def row_by_key(name: tuple[str, str], row_type: RowType[Any], key: Key, tx: Tx, cache: ReadCache) -> Page:
     """Return a page with the row that has this key, or an empty one. Raises UsageError for an invalid key."""
     layout = _layout(tx, cache, name, row_type)
     definition = layout.table.definition
-    full_key = queries.valid_key(tx, definition, named_key(definition, key))
-    if layout.table.is_adopted and layout.table.rows(tx).is_hidden(full_key):
-        return layout.page(tx, [])
-    return layout.page(tx, tx.fetch_all(layout.by_key, [full_key[each.name] for each in definition.key]))
+    if type(key) is str and layout.has_text_key and not layout.table.is_adopted:  # the common case
+        values: list[Any] = [key]
+    else:
+        full_key = queries.valid_key(tx, definition, named_key(definition, key))
+        if layout.table.is_adopted and file_rows.is_hidden(tx, definition.no, cbor.encode(dict(full_key))):
+            return layout.page(tx, [])
+        values = [full_key[each.name] for each in definition.key]
+    records = tx.fetch_all(layout.by_key, values)
+    return layout.page(tx, records if records and records[0][-1] is not None else [])
 
 
 class _Selection:
@@ -112,13 +133,16 @@ class _Selection:
         _check_columns(definition, [*condition.columns, *(name for name, _ in order)])
         terms = [quote(name) + (" DESC" if descending else "") for name, descending in order]
         self.layout = layout
+        self.saw_strays = False
         self._view = TypedView(tx, layout.table, condition.row_type, " ".join((condition.sql, *terms)), hidden=hidden)
         # Records and paging need the stored value of a column that the view replaces.
-        stored = {name: f"meshnode_stored_{index}" for index, name in enumerate(self._view.replacements)}
+        stored = {name: f"meshnode_stored_{index}" for index, name in enumerate(self._view.fields)}
         self._extra = [f"{quote(name)} AS {alias}" for name, alias in stored.items()]
         self._cells = [stored.get(name, quote(name)) for name in layout.columns]
         key = [stored.get(column.name, quote(column.name)) for column in definition.key]
         self._after = f" AND ({', '.join(key)}) > ({', '.join('?' * len(key))})"
+        state = layout.state(lambda name: f"{quote(definition.text)}.{stored.get(name, quote(name))}")
+        self._no_strays = f" AND {state} IS NOT NULL"
         self._order = ", ".join((*terms, *key))
         self._where = f"({condition.sql}\n)" if condition.sql else "1"  # the condition may end in a comment
         self._has_clauses = bool(condition.sql or order)
@@ -130,30 +154,48 @@ class _Selection:
         view = self._view.select(tx, definition.aliases, self._extra)
         return f"FROM {f'({view})' if view else definition.quoted} AS {quote(definition.text)} WHERE {self._where}"
 
-    def key_before(self, tx: Tx, offset: int) -> list[Scalar]:
-        """Return the key of the last row that an offset skips, if it is quicker to find from the end of the table."""
+    def is_whole_table(self, tx: Tx) -> bool:
+        """Return whether the rows are those of the SQL table, in key order."""
+        return not (self._has_clauses or self._view.select(tx, ()))
+
+    def records(self, tx: Tx, parameters: Sequence[Scalar], after: list[Scalar], limit: int, offset: int) -> list[Any]:
+        """Return the records that follow the key `after` and an offset. A limit of -1 is none.
+
+        Strays must not count. They are rare, and slow to filter out, so that is done only once one has been noticed.
+        """
+        total = self.layout.table.count(tx) if offset > _PAGE else 0
+        if total and offset > total // 2 and self.is_whole_table(tx):
+            after, offset = self._key_from_end(tx, max(total - offset, 0)), 0
+        if total is not None:
+            read_anyway = offset if offset <= _PAGE else 0  # quicker than counting the table's rows
+            size = limit if limit < 0 else limit + read_anyway
+            records = self._fetch(tx, parameters, after, size, offset - read_anyway)
+            if None not in map(_STATE, records):
+                return records[read_anyway:]
+        self.saw_strays = True
+        return self._fetch(tx, parameters, after, limit, offset, self._no_strays)
+
+    def _key_from_end(self, tx: Tx, offset: int) -> list[Scalar]:
         definition = self.layout.table.definition
-        if offset <= _PAGE or self._has_clauses or self._view.select(tx, ()):
-            return []
-        if offset <= (total := self.layout.table.count(tx)) // 2:
-            return []
         key = [quote(column.name) for column in definition.key]
         sql = f"SELECT {', '.join(key)} FROM {definition.quoted} ORDER BY {' DESC, '.join(key)} DESC LIMIT 1 OFFSET ?"  # noqa: S608
-        return list(next(iter(tx.fetch_all(sql, (max(total - offset, 0),))), ()))
+        return list(next(iter(tx.fetch_all(sql, (offset,))), ()))
 
-    def page(self, tx: Tx, *, resumes: bool) -> str:
-        """Return a page's SELECT. Its last parameters are the previous key if it `resumes`, limit and offset."""
-        version = self.layout.table.cache.commit, resumes
+    def _fetch(
+        self, tx: Tx, parameters: Sequence[Scalar], after: list[Scalar], limit: int, offset: int, terms: str = ""
+    ) -> list[Any]:
+        terms += self._after if after else ""
+        version = self._view.update(tx), terms
         if self._page is None or self._page[0] != version:
-            rest = f"{self.source(tx)}{self._after if resumes else ''} ORDER BY {self._order} LIMIT ? OFFSET ?"
+            rest = f"{self.source(tx)}{terms} ORDER BY {self._order} LIMIT ? OFFSET ?"
             self._page = version, self.layout.select(self._cells, rest)
-        return self._page[1]
+        return tx.fetch_all(self._page[1], (*parameters, *after, limit, offset))
 
 
 class RowPages:
     """The rows that match a condition. Each page may be read in another snapshot.
 
-    With `hidden`, they include the rows that an adopted file hides. Methods raise UsageError for an invalid condition.
+    With `hidden`, they are the store's rows, not an adopted file's. Methods raise UsageError for an invalid condition.
     """
 
     def __init__(
@@ -177,6 +219,8 @@ class RowPages:
         self._remaining = limit
         self._skip = offset
         self._after: list[Scalar] = []  # the key of the last row returned
+        self._count = 0
+        self._scan: tuple[_Selection, int | None] | None = None  # where a read without limit or offset began
 
     @property
     def may_be_slow(self) -> bool:
@@ -196,24 +240,26 @@ class RowPages:
     def read_stored(self, tx: Tx, cache: ReadCache) -> Iterator[queries.Row]:
         """Yield the rows of the next page as they are stored."""
         layout, records = self._records(tx, cache)
-        return layout.stored_rows(tx, records)
+        return layout.stored_rows(tx, records, hidden=self._hidden)
 
     def _records(self, tx: Tx, cache: ReadCache) -> tuple[_Layout, list[Any]]:
         selection = self._selection(tx, cache)
         size = -1 if self._remaining is None else self._remaining  # SQLite takes -1 for no limit
         if not self._order and not 0 <= size <= _PAGE:
             size = _PAGE
-        if key := selection.key_before(tx, self._skip):
-            self._after, self._skip = key, 0
-        sql = selection.page(tx, resumes=bool(self._after))
         with reporting_invalid(self._condition):
-            records = tx.fetch_all(sql, (*self._condition.parameters, *self._after, size, self._skip))
+            records = selection.records(tx, self._condition.parameters, self._after, size, self._skip)
+        if not (self._after or self._skip) and self._remaining is None:
+            self._scan = selection, cache.commit
+        self._count += len(records)
         self._skip = 0
         self._remaining = None if self._remaining is None else self._remaining - len(records)
         self.done = len(records) != size or self._remaining == 0
         if not self.done:
             last = selection.layout.key(records[-1])
             self._after = [last[column.name] for column in selection.layout.table.definition.key]
+        elif self._scan == (selection, cache.commit) and not selection.saw_strays and selection.is_whole_table(tx):
+            selection.layout.table.note_count(self._count)  # saves counting them for a later offset
         return selection.layout, records
 
     def _selection(self, tx: Tx, cache: ReadCache) -> _Selection:
@@ -225,8 +271,8 @@ class RowPages:
 
 
 def matching_keys(tx: Tx, table: queries.Table, condition: Condition) -> list[dict[str, Any]]:
-    """Return the keys of all matching rows, including those that an adopted file would show in their place."""
-    pages = RowPages((table.entry.schema, table.entry.name), condition, hidden=True)
+    """Return the keys of the matching rows, without those that an adopted file hides."""
+    pages = RowPages((table.entry.schema, table.entry.name), condition)
     cache, keys = ReadCache().update(tx), list[dict[str, Any]]()
     while not pages.done:
         keys += (row.key for row in pages.read_stored(tx, cache))

@@ -7,9 +7,10 @@ does not allow None, reads as the field's default. Without a default, the row fi
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from copy import copy
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar, cast
 
 from msgspec import UNSET
@@ -30,8 +31,8 @@ R = TypeVar("R", bound=Row | RowView)
 
 SHARED_COLUMN: Final = "another field has a former or later name of the same column; choose a name that was never used"
 
-# These readers only check a value's type, which can be done for a whole column at once.
-_CHECKS_ONLY: Final = {FIELD_CODECS[kind].read: {kind} for kind in (int, str, bytes)}
+# These readers only check a value's type, which is quicker done without calling them.
+_CHECKS_ONLY: Final = {FIELD_CODECS[kind].read: kind for kind in (int, str, bytes)}
 _EMPTY: Final = frozenset({type(None), type(UNSET)})
 
 MismatchHandler: TypeAlias = Callable[[RowError], object]
@@ -48,22 +49,27 @@ class Page(NamedTuple):
 
     def rows(self, misfit: MismatchHandler | None = None) -> Iterator[Any]:
         """Build typed rows. One that does not fit raises RowError in its turn, or is passed to `misfit` and skipped."""
-        try:
-            return iter(self.row_type.build(self.names, self.cells))
-        except RowError:
-            return self._rows_singly(misfit)
+        if len(self.cells) > 1:
+            with suppress(ValueError, TypeError, RowError):  # building them singly finds the row and reports it
+                return iter(self.row_type.build_all(self.names, self.cells))
+        return self._rows_singly(misfit)
+
+    def first(self) -> Any:
+        return self._row(self.cells[0]) if self.cells else None
 
     def _rows_singly(self, misfit: MismatchHandler | None) -> Iterator[Any]:
         for cells in self.cells:
-            key = {name: presentable(cells[self.names.index(name)]) for name in self.key_names if name in self.names}
             try:
-                (row,) = self.row_type.build(self.names, [cells], key)
+                row = self._row(cells)
             except RowError as error:
                 if misfit is None:
                     raise
                 misfit(error)
             else:
                 yield row
+
+    def _row(self, cells: Sequence[Any]) -> Any:
+        return self.row_type.build(dict(zip(self.names, cells, strict=False)), self.key_names)
 
 
 @lru_cache(maxsize=256)
@@ -87,6 +93,7 @@ class RowType(Generic[T]):
         self.python = python
         self.fields = fields
         self._by_column = {field.column: field for field in fields}
+        self._readers = [(field.column, _CHECKS_ONLY.get(field.kind.read), field) for field in fields]
         self._construct = construct
         self._field_names: dict[str, str] = {}  # by the other names of their columns
 
@@ -169,7 +176,10 @@ class RowType(Generic[T]):
         field = self._by_column[column]
         if column not in row.columns and column not in row.unmaterialized:
             raise RowError(self.table, column, "the table has no such column")
-        value = self._read(field, UNSET if column in row.cleared else row.columns.get(column, UNSET), row.key)
+        try:
+            value = _read(field, UNSET if column in row.cleared else row.columns.get(column, UNSET))
+        except ValueError as error:
+            raise RowError(self.table, column, str(error), row.key) from error
         return None if value is None else self._convert(column, field.kind.write, value)
 
     def value(self, column: str, value: Any) -> Scalar:
@@ -199,27 +209,40 @@ class RowType(Generic[T]):
         """Build a typed row. Raises RowError if the stored values do not fit."""
         view = self._with_field_names(view)
         values = view.flat() | dict.fromkeys(view.cleared if self.fields else (), UNSET)
-        return self.build(list(values), [list(values.values())], view.key)[0]
+        return self.build(values, view.key)
 
-    def build(self, names: Sequence[str], rows: Sequence[Sequence[Any]], key: dict[str, Any] | None = None) -> list[T]:
-        """Build typed rows, converting a column at a time. Raises RowError, with `key`, if one does not fit."""
-        if not rows:
-            return []
-        columns = dict(zip(names, zip(*rows, strict=False), strict=False))
+    def build(self, cells: Mapping[str, Any], key_names: Iterable[str]) -> T:
+        """Build a row from its cells. Raises RowError, with the row's key, if they do not fit."""
+        if not self.fields:
+            return self._construct({name: presentable(cell) for name, cell in cells.items() if cell is not UNSET})
+        values, column = [], ""
+        try:
+            for column, kept_type, field in self._readers:
+                cell = cells.get(column, UNSET)
+                values.append(cell if type(cell) is kept_type else _read(field, presentable(cell)))
+            column = ""
+            return self._construct(*values)
+        except (TypeError, ValueError) as error:
+            why = str(error)
+            if not column:  # raised by __post_init__ or a validator
+                column, why = pydantic_models.first_problem(error)
+                why = f"not a valid {self.python.__name__}: {why}"
+            key = {name: presentable(cells[name]) for name in key_names if name in cells}
+            raise RowError(self.table, column, why, key) from error
+
+    def build_all(self, names: Sequence[str], rows: Sequence[Sequence[Any]]) -> list[T]:
+        """Build rows a column at a time, which is quicker. An error does not say which row has caused it."""
+        columns: dict[str, Sequence[Any]] = dict(zip(names, zip(*rows, strict=False), strict=False))
         if not self.fields:
             return self._dicts(columns)
         values = []
-        for field in self.fields:
-            cells = columns.get(field.column) or [UNSET] * len(rows)
-            kinds = set(map(type, cells))
-            values.append(
-                cells if kinds == _CHECKS_ONLY.get(field.kind.read) else self._column(field, cells, kinds, key)
-            )
-        try:
-            return list(map(self._construct, *values))
-        except (TypeError, ValueError) as error:  # raised by __post_init__ or a validator
-            column, why = pydantic_models.first_problem(error)
-            raise RowError(self.table, column, f"not a valid {self.python.__name__}: {why}", key) from error
+        for column, kept_type, field in self._readers:
+            cells = columns.get(column) or [UNSET] * len(rows)
+            if (kinds := set(map(type, cells))) != {kept_type}:
+                read = field.kind.read if kinds.isdisjoint(_EMPTY) else partial(_read, field)
+                cells = list(map(read, presentable_column(cells, kinds)))
+            values.append(cells)
+        return list(map(self._construct, *values))
 
     def _dicts(self, columns: Mapping[str, Sequence[Any]]) -> list[T]:
         rows = [
@@ -231,16 +254,6 @@ class RowType(Generic[T]):
                 if cell is UNSET:
                     del row[name]
         return cast("list[T]", rows) if self.python is dict else list(map(self._construct, rows))
-
-    def _column(self, field: Field, cells: Sequence[Any], kinds: set[type], key: dict[str, Any] | None) -> list[Any]:
-        """Return a field's values, given its cells and their types."""
-        cells = presentable_column(cells, kinds)
-        if not kinds.isdisjoint(_EMPTY):
-            return [self._read(field, cell, key) for cell in cells]
-        try:
-            return list(map(field.kind.read, cells))
-        except ValueError as error:
-            raise RowError(self.table, field.column, str(error), key) from error
 
     def read(self, values: Mapping[str, Any]) -> dict[str, Any]:
         """Convert column values to field values, leaving those that do not fit unchanged."""
@@ -256,21 +269,6 @@ class RowType(Generic[T]):
             return field.kind.read(value)
         except ValueError:
             return value
-
-    def _read(self, field: Field, cell: Any, key: dict[str, Any] | None) -> Any:
-        """Return a field's value. An optional field keeps a written null, and other empty cells get the default."""
-        if cell is not None and cell is not UNSET:
-            try:
-                return field.kind.read(cell)
-            except ValueError as error:
-                raise RowError(self.table, field.column, str(error), key) from error
-        # `default` is a factory, or None if the field has no default.
-        if field.optional and (cell is None or field.default is None):
-            return None
-        if field.default is not None:
-            return field.default()
-        why = f"the value is {'null' if cell is None else 'unset'}; give the field a default or make it optional"
-        raise RowError(self.table, field.column, why, key)
 
     def _convert(self, column: str, convert: Callable[[Any], V], value: Any) -> V:
         try:
@@ -310,3 +308,17 @@ class RowType(Generic[T]):
         if missing and self.fields:
             what = f"the column is part of the key, but {self.python.__name__} has no such field"
             raise RowError(self.table, missing[0], what)
+
+
+def _read(field: Field, cell: Any) -> Any:
+    """Return a field's value, or raise ValueError. An optional field keeps a written null."""
+    if cell is not None and cell is not UNSET:
+        return field.kind.read(cell)
+    # `default` is a factory, or None if the field has no default.
+    if field.optional and (cell is None or field.default is None):
+        return None
+    if field.default is not None:
+        return field.default()
+    raise ValueError(
+        f"the value is {'null' if cell is None else 'unset'}; give the field a default or make it optional"
+    )

@@ -199,7 +199,8 @@ class Table(Generic[T]):
 
     async def get(self, key: Key, /) -> T | None:
         """Return the row with this key, or None. Raises RowError if it does not fit the row type."""
-        return next((await self._read(self._getting(key))).rows(), None)
+        row: T | None = (await self._read(self._getting(key))).first()
+        return row
 
     async def rows(
         self,
@@ -230,8 +231,7 @@ class Table(Generic[T]):
         return await self._read(self._pages(where).count, slow=True)
 
     def _getting(self, key: Key) -> Callable[[Tx, ReadCache], Page]:
-        stored = stored_key(self.name, key)
-        return lambda tx, cache: row_by_key(tx, cache, (self.schema, self.plain_name), self.row_type, stored)
+        return partial(row_by_key, (self.schema, self.plain_name), self.row_type, stored_key(self.name, key))
 
     def _pages(
         self,

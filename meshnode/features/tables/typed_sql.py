@@ -1,13 +1,13 @@
 """A SELECT that shows a table as its row type reads it, so that conditions and ordering agree with reads.
 
-It fills in defaults, compares Decimals as numbers, and leaves out incomplete rows and those that an adopted file hides.
+It fills in defaults, compares Decimals as numbers, leaves out incomplete rows, and agrees with an adopted file.
 A column is replaced only if it needs to be, because an expression cannot use the column's indexes.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from decimal import Decimal
 from functools import lru_cache
 from operator import attrgetter
@@ -27,21 +27,28 @@ from meshnode.store.tables.row_states import unpack_state
 STATES_TABLE: Final = "meshnode_rows"  # the SELECT may read it besides the table itself
 _DECIMAL: Final = FIELD_CODECS[Decimal]
 _ROWID: Final = re.compile(r"\b(?:rowid|oid|_rowid_)\b")
+# A SELECT whose result columns have no subquery, and are neither compared as a whole nor referred to by number.
+_SIMPLE_SELECT: Final = re.compile(
+    r"\s*select\s(?!\s*distinct\b)([^()']*?)(\bfrom\b(?!.*(?:\b(?:union|except|intersect)\b|(?:\bby|,)\s*\d)).*)",
+    re.IGNORECASE | re.DOTALL,
+)
+_BARE_COLUMN: Final = re.compile(r'\s*[\w."*]+\s*')
 
 
-class _Replacement(NamedTuple):
-    """The SQL that stands for a column, depending on whether any of its cells may be unwritten."""
+class _Replaced(NamedTuple):
+    """A column whose stored values can differ from its field's."""
 
-    plain: str
-    is_unwritten: str = ""  # a condition; empty if such a cell reads as SQL shows it
-    with_default: str = ""
+    column: Column
+    field: Field
+    is_compared: bool  # the statement may do more than return it
+    may_be_unwritten: str  # a condition; empty if such a cell reads as SQL shows it
 
 
 class TypedView:
     """The SELECT that the statement `sql` should read in place of a table. It is valid until the schema changes.
 
     A row type that does not describe the table, as for a joined one, only leaves out incomplete rows. With `hidden`,
-    the rows that an adopted file hides stay.
+    it shows the store's rows even where an adopted file differs.
     """
 
     def __init__(self, tx: Tx, table: CachedTable, row_type: RowType[Any], sql: str, *, hidden: bool = False) -> None:
@@ -56,10 +63,40 @@ class TypedView:
         self._required = frozenset(required) - definition.key_names
         self._follows_file = table.is_adopted and not hidden
         self._names = _column_names(tx, definition.text, sql)
-        self.replacements = dict(self._replacements(tx, fields, sql))
+        compared = _without_returned_columns(sql)
+        columns = {**{column.name: column for column in definition.key}, **definition.columns}
+        self.fields: dict[str, _Replaced] = {}  # by column
+        for field in fields:
+            column = columns[definition.current_name(field.column)]
+            # Python gives a returned null its default, unless it could pass for a written one.
+            text = sql if field.optional or column.shows_default else compared
+            if _uses(text, column, field) or (field.optional and "*" in sql):
+                condition = "" if column.name in definition.key_names else self._may_be_unwritten(tx, column, field)
+                if condition or field.kind is _DECIMAL:
+                    self.fields[column.name] = _Replaced(column, field, _uses(compared, column, field), condition)
         self._commit: int | None = None
+        self._defaults: list[tuple[Field, Scalar]] = []  # those that the expressions contain
         self._expressions: dict[str, str] = {}
         self._where = ""
+        self._version = 0
+
+    def update(self, tx: Tx) -> int:
+        """Follow the rows, and defaults such as `date.today`. Return a number that changes if the SELECT may have."""
+        table = self._table
+        if self._commit == table.cache.commit and all(each.stored_default() == was for each, was in self._defaults):
+            return self._version
+        self._commit, self._defaults = None, []
+        versions = table.last_valid_versions(tx) if self._follows_file else {}
+        self._expressions = self._cells_in_file(tx, versions) if versions else {}
+        for name, replaced in self.fields.items():
+            if value := self._field_value(tx, replaced, self._expressions.get(name)):
+                self._expressions[name] = value
+        terms = [self._complete_rows(tx, versions)] if self._is_typed else []
+        if self._follows_file:
+            terms.append(file_rows.shown_condition(tx, table.definition.no, table.keys.encoded()))
+        self._where = " AND ".join(filter(None, terms))
+        self._commit, self._version = table.cache.commit, self._version + 1
+        return self._version
 
     def select(self, tx: Tx, aliases: Collection[str], extra: Sequence[str] = ()) -> str:
         """Return the SELECT for this snapshot, or an empty string if it would not differ from the table.
@@ -67,8 +104,7 @@ class TypedView:
         Renamed columns also appear under those of their other names that are in `aliases`. `extra` has further terms.
         """
         definition = self._table.definition
-        if self._commit != self._table.cache.commit:
-            self._update(tx)
+        self.update(tx)
         expressions = self._expressions
         # SQL ignores case, so an alias that differs only in that would be a duplicate.
         renamed = [
@@ -80,65 +116,72 @@ class TypedView:
         shown = [f"{expressions.get(name, quote(name))} AS {quote(alias)}" for alias, name in named]
         return f"SELECT {', '.join((*shown, *extra))} FROM {definition.quoted} WHERE {self._where or 1}"  # noqa: S608
 
-    def _update(self, tx: Tx) -> None:
-        """Work out the parts of the SELECT that depend on the rows."""
-        table, self._expressions = self._table, {}
-        for name, each in self.replacements.items():
-            if each.is_unwritten and table.any_row(tx, each.is_unwritten):
-                self._expressions[name] = each.with_default
-            elif each.plain != quote(name):
-                self._expressions[name] = each.plain
-        terms = [self._complete_rows(tx)] if self._is_typed else []
-        if self._follows_file:
-            terms.append(file_rows.shown_condition(tx, table.definition.no, table.keys.encoded()))
-        self._where = " AND ".join(filter(None, terms))
-        self._commit = table.cache.commit
+    def _cells_in_file(self, tx: Tx, versions: Mapping[bytes, Any]) -> dict[str, str]:
+        """Return the SQL of each column in which the last valid version of a row differs from the store's."""
+        table, rows = self._table.definition, self._table.rows(tx)
+        stored = [row for key in versions for row in rows.get_all(queries.key_of(key))]
+        pairs = [(row.columns, row.as_in_file(versions).columns) for row in stored]
+        key = self._table.keys.encoded()
+        return {
+            name: file_rows.last_valid_cell(tx, table.no, key, _literal(tx, name), self._cell(name))
+            for name in table.columns
+            if any(one.get(name) != other.get(name) for one, other in pairs)
+        }
 
-    def _complete_rows(self, tx: Tx) -> str:
+    def _complete_rows(self, tx: Tx, versions: Mapping[bytes, Any]) -> str:
         """Return a condition that leaves out the rows that the row type hides, or an empty string if there are none."""
         if not (candidates := self._table.partial_rows(tx, self._required)):
             return ""
         table, names = self._table.rows(tx), self._table.keys.names
-        rows = (row for key in sorted(candidates) for row in table.get_all(queries.key_of(key)))
+        rows = (row.as_in_file(versions) for key in sorted(candidates) for row in table.get_all(queries.key_of(key)))
         hidden = [", ".join(_literal(tx, row.key[name]) for name in names) for row in rows if self._hides(row)]
         return f"({', '.join(map(quote, names))}) NOT IN (VALUES ({'), ('.join(hidden)}))" if hidden else ""
 
-    def _replacements(self, tx: Tx, fields: Sequence[Field], sql: str) -> Iterator[tuple[str, _Replacement]]:
-        """Yield each column that `sql` mentions and whose stored values can differ from its field's."""
-        definition = self._table.definition
-        columns = {**{column.name: column for column in definition.key}, **definition.columns}
-        for field in fields:
-            column = columns[definition.current_name(field.column)]
-            # `*` counts for an optional field: in the result, an unwritten cell would pass for a written null.
-            if mentions(sql, column.name) or mentions(sql, field.column) or (field.optional and "*" in sql):
-                is_unwritten, with_default = self._with_default(tx, column, field)
-                values = [quote(column.name), with_default]
-                if field.kind is _DECIMAL:
-                    texts = values if column.affinity is Affinity.TEXT else (f"CAST({each} AS TEXT)" for each in values)
-                    values = [f"{each} COLLATE meshnode_decimal" for each in texts]
-                if is_unwritten or field.kind is _DECIMAL:
-                    yield column.name, _Replacement(values[0], is_unwritten, values[1])
+    def _cell(self, name: str) -> str:
+        return f"{self._table.definition.quoted}.{quote(name)}"
 
-    def _with_default(self, tx: Tx, column: Column, field: Field) -> tuple[str, str]:
-        """Return a condition for a cell that may be unwritten, and SQL that reads one as the field's default."""
-        definition, default = self._table.definition, field.stored_default()
-        name = f"{definition.quoted}.{quote(column.name)}"
+    def _may_be_unwritten(self, tx: Tx, column: Column, field: Field) -> str:
+        """Return a condition for a cell that may be unwritten, or an empty string if one reads as SQL shows it."""
+        cell, default = self._cell(column.name), field.stored_default()
         # With `shows_default`, an unwritten cell holds the column's SQL default instead of null.
-        if column.name in definition.key_names or (default is None and not (column.shows_default and field.optional)):
-            return "", ""  # no default to fill in, and no SQL default to turn back into None
-        literal = _literal(tx, default)
-        may_be_unwritten = is_unwritten = (
-            f"{name} IS ({column.default}) AND {name} IS NOT {literal}" if column.shows_default else f"{name} IS NULL"
-        )
+        if column.shows_default and (default is not None or field.optional):
+            return f"{cell} IS ({column.default}) AND {cell} IS NOT {_literal(tx, default)}"
+        return "" if default is None else f"{cell} IS NULL"
+
+    def _field_value(self, tx: Tx, replaced: _Replaced, value: str | None) -> str | None:
+        """Return the SQL of a field, given that of its column. None stands for the column itself."""
+        column, field, is_compared, condition = replaced
+        # Finding out that no cell is unwritten takes a scan, which pays off only if an index could then be used.
+        if condition and (value or not is_compared or self._table.any_row(tx, condition)):
+            value = self._with_default(tx, column, field, value or self._cell(column.name))
+            # An expression has no affinity unless it is a CAST.
+            if is_compared and column.affinity is not Affinity.BLOB and column.affinity.value == field.kind.sql:
+                value = f"CAST({value} AS {'TEXT' if column.affinity is Affinity.TEXT else 'NUMERIC'})"
+        if field.kind is not _DECIMAL:
+            return value
+        value = value or quote(column.name)
+        return f"{value if column.affinity is Affinity.TEXT else f'CAST({value} AS TEXT)'} COLLATE meshnode_decimal"
+
+    def _with_default(self, tx: Tx, column: Column, field: Field, cell: str) -> str:
+        """Return SQL that reads an unwritten cell as the field's default."""
+        self._defaults.append((field, default := field.stored_default()))
+        is_unwritten = f"{cell} IS ({column.default if column.shows_default else 'NULL'})"
         if field.optional or column.shows_default:  # the same SQL value may also have been written
-            row = f"s.table_no = {definition.no} AND s.key = {self._table.keys.encoded()}"
+            row = f"s.table_no = {self._table.definition.no} AND s.key = {self._table.keys.encoded()}"
             state = f"SELECT s.state FROM main.{STATES_TABLE} AS s WHERE {row}"  # noqa: S608
             is_unwritten += f" AND NOT meshnode_has(({state}), {_literal(tx, column.name)})"
-        value = f"CASE WHEN {is_unwritten} THEN {literal} ELSE {name} END"
-        # An expression has no affinity unless it is a CAST.
-        if column.affinity is not Affinity.BLOB and column.affinity.value == field.kind.sql:
-            value = f"CAST({value} AS {'TEXT' if column.affinity is Affinity.TEXT else 'NUMERIC'})"
-        return may_be_unwritten, value
+        return f"CASE WHEN {is_unwritten} THEN {_literal(tx, default)} ELSE {cell} END"
+
+
+def _without_returned_columns(sql: str) -> str:
+    """Return a query without the result columns that it returns as they are."""
+    if not (found := _SIMPLE_SELECT.fullmatch(sql)):
+        return sql
+    return " ".join((*(each for each in found[1].split(",") if not _BARE_COLUMN.fullmatch(each)), found[2]))
+
+
+def _uses(sql: str, column: Column, field: Field) -> bool:
+    return mentions(sql, column.name) or mentions(sql, field.column)
 
 
 def mentions(sql: str, name: str) -> bool:

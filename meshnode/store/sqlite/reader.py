@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Mapping
+from contextlib import AbstractContextManager
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -31,6 +31,33 @@ _LIMIT_LENGTH = 0  # SQLITE_LIMIT_LENGTH
 _PROGRESS_STEPS = 20_000  # SQLite VM steps between deadline checks: a few milliseconds
 
 
+class _Snapshot:
+    """A connection's read transaction. With `contextmanager`, it would cost more than a query by key."""
+
+    def __init__(self, connection: Any, path: Path, sqlite: ModuleType) -> None:
+        self._connection, self._path, self._sqlite = connection, path, sqlite
+        self._tx = Tx(connection, no_fault)
+
+    def __enter__(self) -> Tx:
+        try:
+            self._connection.execute("BEGIN")
+        except self._sqlite.Error as error:
+            raise self._unreadable(error) from error
+        return self._tx
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        try:
+            if self._connection.in_transaction:  # some errors end the transaction by themselves
+                self._connection.execute("ROLLBACK")
+        except self._sqlite.Error as failure:
+            error = failure
+        if error is not None and isinstance(error, self._sqlite.Error):
+            raise self._unreadable(error) from error
+
+    def _unreadable(self, error: Exception) -> Exception:
+        return map_sqlite_error(self._path, f"the database {self._path} cannot be read", error)
+
+
 class Reader:
     """A read-only connection for one thread at a time. Raises StoreError if the file cannot be read.
 
@@ -51,7 +78,6 @@ class Reader:
         self._sqlite = sqlite
         self._path = path
         self._key = key
-        self._cache: dict[str, object] = {}
         try:
             self._connection = connect(
                 sqlite,
@@ -68,20 +94,11 @@ class Reader:
             self._connection.execute("PRAGMA query_only = ON")
         except sqlite.DatabaseError as error:
             raise unreadable_error(path, error, key) from error
+        self._snapshot = _Snapshot(self._connection, path, sqlite)
 
-    @contextmanager
-    def snapshot(self) -> Iterator[Tx]:
+    def snapshot(self) -> AbstractContextManager[Tx]:
         """Run the enclosed queries on one snapshot. Keep it short, because the WAL grows while it is open."""
-        try:
-            tx = Tx(self._connection, no_fault, self._cache)
-            tx.execute("BEGIN")
-            try:
-                yield tx
-            finally:
-                if tx.active:  # some errors end the transaction by themselves
-                    tx.execute("ROLLBACK")
-        except self._sqlite.Error as error:
-            raise map_sqlite_error(self._path, f"the database {self._path} cannot be read", error) from error
+        return self._snapshot
 
     def copy_into(self, path: Path, progress: Callable[[int, int], object]) -> None:
         """Copy the database into an empty file, reporting progress in bytes. Raises StoreError."""

@@ -5,11 +5,11 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.tables import adopted_files
 
 KEY_CLAIMS: Final = b"\x00"
@@ -27,9 +27,15 @@ class _BaseRow(msgspec.Struct, array_like=True):
     parents: msgspec.Raw = msgspec.Raw()
     order: msgspec.Raw = msgspec.Raw()
     hidden: str = ""
+    kept: msgspec.Raw = msgspec.Raw()
+    mapped: msgspec.Raw = msgspec.Raw()
+    unsigned: msgspec.Raw = msgspec.Raw()
+    rival: msgspec.Raw = msgspec.Raw()
+    problem: str = ""
 
 
 _decode = msgspec.msgpack.Decoder(_BaseRow).decode
+_decode_values = msgspec.msgpack.Decoder(dict[str, Any], ext_hook=lambda _code, data: UnreadableText(data)).decode
 
 
 def shown_condition(tx: Tx, table_no: int, key: str) -> str:
@@ -49,12 +55,40 @@ def count_hidden(tx: Tx, table_no: int) -> int:
     return int(tx.execute(f"SELECT count(DISTINCT f.key) {_hidden_rows(tx, table_no)}").fetchone()[0])
 
 
+def last_valid_versions(tx: Tx, table_no: int, key: bytes | None = None) -> dict[bytes, dict[str, Any]]:
+    """Return the values that a file keeps for each row whose version in the store is invalid, or for one such row."""
+    sql = f"SELECT f.key, b.row {_conflicted_rows(table_no)}"
+    found = tx.execute(sql) if key is None else tx.execute(f"{sql} AND f.key = ?", (key,))
+    return {each: values for each, base in found if (values := _last_valid(base))}
+
+
+def last_valid_cell(tx: Tx, table_no: int, key: str, column: str, stored: str) -> str:
+    """Return SQL for a cell as the file has it. The SQL arguments are an encoded key, a name and the store's cell."""
+    functions = {
+        "meshnode_is_invalid": lambda base: bool(_last_valid(base)),
+        "meshnode_last_valid": lambda base, name: _last_valid(base).get(name),
+    }
+    tx.define({}, functions)
+    rows = f"{_conflicted_rows(table_no)} AND f.key = {key} AND meshnode_is_invalid(b.row)"
+    return f"iif(EXISTS (SELECT 1 {rows}), (SELECT meshnode_last_valid(b.row, {column}) {rows}), {stored})"
+
+
+def _last_valid(packed: bytes) -> dict[str, Any]:
+    """Return a base row's values if the file shows them in place of an invalid version, and otherwise none."""
+    base = _decode(packed)
+    return _decode_values(base.values) | _decode_values(base.kept) if base.problem and not base.hidden else {}
+
+
 def _hidden_rows(tx: Tx, table_no: int) -> str:
-    """Return FROM and WHERE clauses. Each hidden row has an active conflict, as has one shown in an older version."""
     tx.define({}, {"meshnode_is_hidden": lambda base: bool(_decode(base).hidden)})
+    return f"{_conflicted_rows(table_no)} AND meshnode_is_hidden(b.row)"
+
+
+def _conflicted_rows(table_no: int) -> str:
+    """Return FROM and WHERE clauses. Each hidden row has an active conflict, as has one shown in an older version."""
     return (
         "FROM main.meshnode_file_conflicts AS f CROSS JOIN main.meshnode_base AS b USING (table_no, key)"
-        f" WHERE f.table_no = {table_no} AND f.active AND meshnode_is_hidden(b.row)"
+        f" WHERE f.table_no = {table_no} AND f.active"
     )
 
 

@@ -50,6 +50,14 @@ class Row(NamedTuple):
     unmaterialized: list[str]  # columns that were never written
     incomplete: bool = False  # only the remainder that an edit left of a deleted row
 
+    def as_in_file(self, versions: Mapping[bytes, Mapping[str, Any]]) -> Row:
+        """Return the row as an adopted file shows it, given the file's `last_valid_versions`."""
+        if (values := versions.get(self.key_bytes)) is None:
+            return self
+        names = (*self.columns, *self.unmaterialized)
+        shown = {name: presentable(values[name]) for name in names if name in values}
+        return Row(self.key, shown, self.key_bytes, [], [name for name in names if name not in shown])
+
 
 class StoredRow(NamedTuple):
     """A live, deleted or withheld row: its merge state, any reason for withholding it, and its visible values."""
@@ -92,14 +100,17 @@ class Table:
         table._tx, table._whole_rows = tx, WholeRows(tx, self.entry, self.destination)
         return table
 
-    def is_hidden(self, key: Mapping[str, KeyValue]) -> bool:
-        """Return whether an adopted file hides the row with this full key."""
-        return file_rows.is_hidden(self._tx, self.destination.no, cbor.encode(dict(key)))
-
     def get(self, key: Mapping[str, KeyValue]) -> Row | None:
         """Return the live row with this key, or None. Raises UsageError for an invalid key."""
         found = self.find(key)
         return None if found is None else found.row
+
+    def get_shown(self, key: Mapping[str, KeyValue]) -> Row | None:
+        """Return a row like `get`, but as the table's adopted file shows it."""
+        row, number = self.get(key), self.destination.no
+        if row is None or file_rows.is_hidden(self._tx, number, row.key_bytes):
+            return None
+        return row.as_in_file(file_rows.last_valid_versions(self._tx, number, row.key_bytes))
 
     def get_all(self, key: Mapping[str, KeyValue]) -> list[Row]:
         """Return the live rows that share a key, starting with the one that `get` returns. An invalid key has none.
@@ -134,13 +145,14 @@ class Table:
     def rows(self, after: bytes = b"", *, backward: bool = False, hidden: bool = True) -> Iterator[Row]:
         """Yield the live rows that follow the encoded key `after`, in the order of those keys or `backward`.
 
-        Unless `hidden`, leave out the rows that an adopted file hides.
+        Unless `hidden`, they are the rows that an adopted file shows, in the versions that it shows.
         """
         key_names, columns = sorted(self.destination.key_names, key=cbor.encode), self.destination.columns
+        versions = {} if hidden else file_rows.last_valid_versions(self._tx, self.destination.no)
         for key_bytes, packed, *cells in self._scan([*key_names, *columns], after, backward=backward, hidden=hidden):
-            if (state := unpack_state(packed)).exists:
-                key = dict(zip(key_names, cells, strict=False))
-                yield self.row_of(key, state, dict(zip(columns, cells[len(key) :], strict=True)), key_bytes)
+            key = dict(zip(key_names, cells, strict=False))
+            values = dict(zip(columns, cells[len(key) :], strict=True))
+            yield self.row_of(key, unpack_state(packed), values, key_bytes).as_in_file(versions)
 
     def sql_values(self, key: Mapping[str, KeyValue]) -> dict[str, Any]:
         """Return a live row's columns as SQL shows them, including the defaults of those that were never written."""
@@ -155,14 +167,12 @@ class Table:
         for page in _pages(self._scan(names, b"", backward=False, hidden=False)):
             rows = [each[2:] for each in page]
             for index in reversed(row_states.irregular([each[1] for each in page], frozenset())):
-                state = unpack_state(page[index][1])
-                cleared = state.cleared(self.destination.columns)
-                cells = [None if name in cleared else cell for name, cell in zip(names, rows[index], strict=True)]
-                rows[index : index + 1] = [cells] if state.exists else []
+                cleared = unpack_state(page[index][1]).cleared(self.destination.columns)
+                rows[index] = [None if name in cleared else cell for name, cell in zip(names, rows[index], strict=True)]
             yield rows
 
     def _scan(self, names: Sequence[str], after: bytes, *, backward: bool, hidden: bool) -> Any:
-        """Return a cursor over the encoded key, packed state and named columns of the rows that the table has."""
+        """Return a cursor over the encoded key, packed state and named columns of the live rows."""
         table = self.destination
         selected = ", ".join(f"{table.quoted}.{quote(name)}" for name in names)
         shown = "" if hidden else file_rows.shown_condition(self._tx, table.no, "meshnode_state.key")
@@ -170,7 +180,7 @@ class Table:
             f"SELECT meshnode_state.key, meshnode_state.state, {selected} FROM meshnode_rows AS meshnode_state"  # noqa: S608
             f" CROSS JOIN {table.quoted} ON {KeySql(self._tx, table).matches('meshnode_state.key')}"
             f" WHERE meshnode_state.table_no = ? AND meshnode_state.key {'<' if backward else '>'} ?"
-            f" AND meshnode_state.reason IS NULL AND {shown or 1}"
+            f" AND {row_states.is_live('meshnode_state')} AND {shown or 1}"
             f" ORDER BY meshnode_state.key {'DESC' if backward else 'ASC'}",
             (table.no, after),
         )

@@ -57,6 +57,16 @@ def unpack_state(stored: bytes) -> RowState:
         raise _corrupt(error) from error
 
 
+def is_live(alias: str) -> str:
+    """Return an SQL condition that a row of `meshnode_rows` is neither deleted nor withheld."""
+    return f"length({alias}.state) <> {_DELETED_BYTES} AND {alias}.reason IS NULL"
+
+
+def count_live(tx: Tx, table_no: int) -> int:
+    sql = f"SELECT count(*) FROM meshnode_rows AS s WHERE table_no = ? AND {is_live('s')}"  # noqa: S608
+    return int(tx.execute(sql, (table_no,)).fetchone()[0])
+
+
 def irregular(states: Sequence[bytes], columns: frozenset[str]) -> list[int]:
     """Return the indexes of the packed states that have a tombstone, or lack one of these columns."""
     # Rows that were written once differ only in that rank, so one of them stands for all with the same columns.

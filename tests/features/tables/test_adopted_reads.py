@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 import pytest
 
+from meshnode import Where
 from meshnode.testing import BlockingLocalMesh
 
 pytestmark = pytest.mark.slow
@@ -56,5 +57,40 @@ def test_reads_leave_out_hidden_rows_and_include_new_sql_writes(tmp_path, schema
             assert (chunks[-1].rows, "lap" in "".join(each.text for each in chunks)) == (2, False)
         assert sum(len(page.rows) for page in node.find_rows(name, hidden=True)) == 3
 
-        sql(path, "DELETE FROM tags WHERE id = 'b'")
+        assert tags.delete_where({"name": "same"}).events == 1  # the hidden row takes its place
         assert tags.get("a") == Tag("a", "same", "lap")
+
+
+@dataclass
+class Span:
+    id: str
+    low: int = 0
+    high: int = 9
+
+
+def test_reads_show_the_last_valid_version_that_a_file_keeps(tmp_path):
+    paths = tmp_path / "desk.db", tmp_path / "lap.db"
+    with BlockingLocalMesh("desk", "lap") as mesh:
+        for node, path, check in zip(mesh, paths, ("", ", CHECK (low < high)"), strict=True):
+            sql(path, f"CREATE TABLE spans (id TEXT PRIMARY KEY, low INTEGER, high INTEGER{check})")
+            node.adopt_file(path)
+        sql(paths[0], "INSERT INTO spans VALUES ('a', 1, 5), ('b', 2, 5)")
+        mesh.wait_synced(timeout_s=60)
+        sql(paths[0], "UPDATE spans SET low = 8 WHERE id = 'a'")
+        node.until("SELECT 1 FROM meshnode_file_conflicts", timeout_s=60)
+
+        spans, shown = node.table("spans", Span), [Span("a", 1, 5), Span("b", 2, 5)]
+        assert [spans.get(key) for key in "ab"] == shown == [Span(*row) for row in sql(path, "SELECT * FROM spans")]
+        assert list(spans.rows()) == list(spans.rows(Where("low < 3"), order_by="low")) == shown
+        assert (spans.count({"low": 8}), node.table("spans").count({"low": 1})) == (0, 1)
+        assert list(node.table("spans").rows()) == [row.flat() for row in node.rows("spans")] == list(map(vars, shown))
+        assert node.get("spans", {"id": "a"}).columns == {"low": 1, "high": 5}
+        assert [row.columns["low"] for page in node.find_rows("spans", hidden=True) for row in page.rows] == [8, 2]
+        for options in ({}, {"where": "low < 3"}):
+            text = "".join(each.text for each in node.export_text("spans", bom=False, **options))
+            assert text.split()[1:] == ['"a",1,5', '"b",2,5']
+
+        (tmp_path / "spans.csv").write_text(text, newline="")
+        seq = node.seq()
+        assert list(node.import_table("spans", tmp_path / "spans.csv"))[-1].rows == 2
+        assert node.seq() == seq  # importing the export does not decide the conflict

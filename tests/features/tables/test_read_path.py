@@ -1,18 +1,20 @@
 """Reads cost what their answers do, and what a connection remembers between them is never outdated."""
 
 import random
-from dataclasses import dataclass
+import sqlite3
+from contextlib import closing
+from dataclasses import dataclass, field
 
 import pytest
 from support.embedded import embedded
 
-from meshnode import Where
+from meshnode import NotFoundError, Where
 from meshnode.api.views.common import RowChange
 from meshnode.codec import cbor
 from meshnode.features.tables.read_cache import ReadCache
 from meshnode.features.tables.sql_query import SqlQuery
 from meshnode.store.log import event_log
-from meshnode.store.tables import queries
+from meshnode.store.tables import queries, row_states
 from meshnode.store.tables.key_sql import KeySql
 
 
@@ -67,6 +69,77 @@ async def test_an_offset_is_counted_by_sqlite_from_the_nearer_end(node):
     assert await steps(node, notes._pages(None, limit=1, offset=599).read) < plain / 4
     for offset in (0, 257, 300, 301, 599, 600, 601):
         assert [row.id async for row in notes.rows(offset=offset)] == [f"{number:03}" for number in range(offset, 600)]
+
+
+async def test_a_first_query_by_key_does_not_scan_for_the_fields_that_it_returns(node):
+    notes = await node.table("notes", Note).create(key="id")
+    costs = []
+    for size in (2, 3, 300):  # the first round defines the connection's functions
+        await notes.upsert(*(Note(str(number), "a") for number in range(size)))
+        query = SqlQuery("SELECT id, title, notes.rank, tag FROM notes WHERE id = '1'", (), Note)
+        costs.append(await steps(node, lambda tx, _, query=query: query.run(tx, ReadCache().update(tx))))
+    assert costs[1] == costs[2]
+
+
+async def test_a_late_page_after_writes_does_not_count_the_live_rows_again(node, monkeypatch):
+    notes = await node.table("notes", Note).create(key="id")
+    await notes.upsert(*(Note(f"{number:03}", "a") for number in range(300)))
+    await steps(node, notes._pages(None, offset=299).read)
+    await notes.upsert(Note("000", "edited"), Note("x", "new"), Note("y", "new"))
+    await notes.delete("001")
+    monkeypatch.delattr(row_states, "count_live")
+    page = await node.storage.read(lambda tx: notes._pages(None, offset=299).read(tx, ReadCache.of(tx)))
+    assert [row.id for row in page.rows()] == ["x", "y"]
+
+
+@pytest.mark.parametrize("order_by", [(), "title"])
+async def test_rows_that_plain_sql_inserted_count_towards_neither_limit_nor_offset(node, order_by):
+    notes, keys = await node.table("notes", Note).create(key="id"), [f"{number:03}" for number in range(600)]
+    await notes.upsert(*(Note(key, "a") for key in (*keys, "002 deleted")))
+    await notes.delete("002 deleted")
+    assert [row.id async for row in notes.rows(offset=599, order_by=order_by)] == keys[599:]
+    with closing(sqlite3.connect(node.storage.file.path)) as db, db:
+        db.execute("INSERT INTO notes (id, title) VALUES ('0', 'a'), ('002 deleted', 'a'), ('400x', 'a'), ('z', 'a')")
+    assert [row.id async for row in notes.rows(order_by=order_by)] == keys
+    for offset in (0, 1, 256, 290, 400, 598, 600):
+        found = notes.rows(offset=offset, limit=5, order_by=order_by)
+        assert [row.id async for row in found] == keys[offset : offset + 5]
+
+
+async def test_a_default_factory_is_asked_again_for_each_read(node):
+    today = ["monday"]
+
+    @dataclass
+    class Task:
+        id: str
+        day: str = field(default_factory=lambda: today[0])
+
+    tasks = await node.table("tasks", Task).create(key="id")
+    await node.put("tasks", {"id": "a"}, {})
+    for today[0] in ("monday", "tuesday"):
+        assert [row async for row in tasks.rows({"day": today[0]})] == [Task("a")]
+        assert await node.query("SELECT id, day FROM tasks WHERE day = ?", today, row=Task) == [Task("a")]
+
+
+async def test_reads_follow_a_schema_change_and_a_table_that_is_added_again(node):
+    await (await node.table("notes", Note).create(key="id")).upsert(Note("a", "t"))
+    rows, expected = node.table("notes"), {"id": "a", "title": "t", "rank": 7, "tag": "new"}
+
+    async def check():
+        assert [await rows.get("a")] == [row async for row in rows.rows(order_by="rank")] == [expected]
+        assert await node.query("SELECT * FROM notes") == [expected]
+        assert await node.table("notes", Note).get("a") == Note("a", "t")
+
+    await check()
+    await node.alter_table("notes", add_columns={"n": "INTEGER"}, rename_columns={"title": "heading"})
+    await rows.patch("a", n=1)
+    expected |= {"heading": expected.pop("title"), "n": 1}
+    await check()
+    await node.remove_table("notes")
+    with pytest.raises(NotFoundError):
+        await rows.get("a")
+    await node.add_table("notes", {}, {})
+    await check()
 
 
 async def test_saving_from_a_base_one_edit_old_parses_only_the_latest_events(node, monkeypatch):
