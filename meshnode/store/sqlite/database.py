@@ -124,6 +124,7 @@ class Tx:
                 self._connection.create_function(name, -1, function)
             for name, compare in collations.items():
                 self._connection.create_collation(name, compare)
+            defined.update(functions)
 
     def allow_schema_edits(self, sqlite: ModuleType) -> None:
         """Let `writable_schema` take effect. Raises StoreError if the connection cannot leave defensive mode."""
