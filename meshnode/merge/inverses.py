@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from meshnode.merge.differences import UnmergeableError
 from meshnode.merge.edits import NOT_IN_LOG, CellHistory, ValueEdit
 from meshnode.merge.heads import RowHeads, Write
-from meshnode.model.ancestry import NOTHING, Ranges, Reading, reading_of
+from meshnode.model.ancestry import NOTHING, PREVIOUS_WRITE, Ranges, Reading, reading_of
 from meshnode.model.event import Cell
 from meshnode.model.hlc import CLOCK_BYTES
 from meshnode.model.schema_records import MergeRule
@@ -77,7 +77,7 @@ class InvertibleCell(CellHistory):
                 links = []
             elif write.is_write_back(column):
                 pass
-            elif any(each.rank in undone or each in unwanted for each in twins):
+            elif any(each.rank in undone for each in twins) or any(each in unwanted for each in twins[1:]):
                 links = links[:1]
             elif any(is_unwanted(each.rank[:CLOCK_BYTES]) for each in twins):
                 unwanted.append(write)
@@ -136,6 +136,14 @@ class InvertibleCell(CellHistory):
             except UnmergeableError:
                 misfits.append(write)
         return value, misfits
+
+    def written_default(self) -> Write | None:
+        """Return the cell's first write if it only states the default from which its author's edit started."""
+        if not self.writes or self.links(first := next(reversed(self.writes.values()))) is not None:
+            return None
+        later = (each for each in reversed(self.writes.values()) if each.site == first.site and each is not first)
+        claim = next((each.claim(self.column) for each in later), None)
+        return first if claim and claim.parents == (PREVIOUS_WRITE,) else None
 
     def ranges_of(self, writes: Collection[Write]) -> Ranges:
         """Return ranges that hold these writes, and no other edit of the cell."""

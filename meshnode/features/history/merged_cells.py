@@ -7,7 +7,7 @@ from functools import cached_property, partial
 from typing import NamedTuple
 
 from meshnode.engine.conflicts import conflict_store
-from meshnode.features.history.table_history import Cutoff, TableHistory, time_of
+from meshnode.features.history.table_history import Cutoff, PastRow, TableHistory, time_of
 from meshnode.merge.differences import UnmergeableError
 from meshnode.merge.edits import NOT_IN_LOG
 from meshnode.merge.heads import Kind, RowHeads, Write
@@ -54,9 +54,11 @@ class MergedCells:
         """Return the columns with a rule that were written after a time."""
         return [name for name in self._columns if time_of(state.columns.get(name)) > at_ms]
 
-    def revert(self, key: bytes, state: RowState, cutoff: Cutoff, only: Callable[[bytes], bool] | None) -> CellReverts:
+    def revert(
+        self, past: PastRow, state: RowState, cutoff: Cutoff, only: Callable[[bytes], bool] | None
+    ) -> CellReverts:
         """Take the edits that a cutoff excludes out of a row's cells, or `only` those of one transaction."""
-        found, history = CellReverts({}, {}, {}), self._history
+        found, history, key = CellReverts({}, {}, {}), self._history, past.key_bytes
         if not (columns := self.changed_after(state, cutoff.at_ms)):
             return found
         heads = RowHeads(self._writes_since(key, cutoff.at_ms, columns))
@@ -64,7 +66,8 @@ class MergedCells:
         for name in columns:
             cell = InvertibleCell(heads, name, history.table.merge_rules[name], partial(large_values.load, history.tx))
             recent = [each for each in cell.writes.values() if cutoff._replace(site=None).excludes(each.rank)]
-            edits = [each for each in recent if not each.is_write_back(name)]
+            default = None if 0 <= time_of(past.state.columns.get(name)) <= cutoff.at_ms else cell.written_default()
+            edits = [each for each in recent if not each.is_write_back(name) and each is not default]
             if only is None:  # revoked writes never come back, so the inverses that removed them stay
                 unwanted = [
                     each for each in edits if cutoff.excludes(each.rank) and not self._is_correction(each, name)

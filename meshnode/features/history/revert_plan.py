@@ -177,7 +177,7 @@ class RevertPlan:
         step = step._replace(view=replace(view, label=label))
         merged = CellReverts({}, {}, {})
         if past.state.exists and not cutoff.excludes(state.tombstone):
-            merged = self._merged.revert(key_bytes, state, cutoff, self._only)
+            merged = self._merged.revert(past, state, cutoff, self._only)
         for name in [name for name, value in merged.values.items() if value is None and name not in past.values]:
             del merged.values[name]  # an unwritten cell goes back to its default, as without a rule
         if merged.problems and cutoff.site is not None:

@@ -135,6 +135,22 @@ def test_undo_refuses_to_take_back_part_of_a_commit(mesh, desk, tmp_path, later)
     assert here.undo().deleted == 2
 
 
+def test_undo_keeps_an_edit_that_was_merged_with_the_commit(mesh, desk, tmp_path):
+    here, there = ledger(desk, tmp_path / "a.db"), ledger(mesh.add("lap"), tmp_path / "b.db")
+    desk.alter_table("entries", merge={"memo": "text"})
+    sql(here, insert("Bus to town"))
+    mesh.wait_synced()
+    mesh.partition()
+    sql(here, "UPDATE entries SET memo = 'Taxi to town'")
+    sql(there, "UPDATE entries SET memo = 'Bus to work'")
+    mesh.heal()
+    mesh.wait_synced()
+    assert memos(here) == ["Taxi to work"]
+    assert here.undo().updated == 1
+    mesh.wait_synced()
+    assert memos(here) == memos(there) == ["Bus to work"]
+
+
 def test_undo_takes_back_all_of_a_slow_commit(desk, tmp_path):
     db = ledger(desk, tmp_path / "a.db")
     with closing(db.connect()) as connection, connection:

@@ -99,6 +99,23 @@ async def test_undoing_a_cells_first_edit(mesh, a, b):
     await expect(mesh, "new", views=2, tags='["work"]')
 
 
+@history("adopted")
+async def test_undoing_the_first_edit_of_a_default(mesh, a, b):
+    for device in (a, b):
+        await mesh.notes.sql(device, f"ALTER TABLE {TABLE} ADD stock NOT NULL DEFAULT 10")
+        await asyncio.sleep(3)
+    await sync_and_part(mesh)
+    await a.node.alter_table(TABLE, merge={"stock": "sum"})
+    await sync_and_part(mesh)
+    await edit(mesh, a, stock=15)
+    mistake = await latest(a)
+    await sync_and_part(mesh)
+    await edit(mesh, b, stock=17)
+    await sync_and_part(mesh)
+    assert (await a.node.revert(transaction=mistake)).updated == 1
+    await expect(mesh, stock=12)
+
+
 @history("api")
 async def test_an_edit_that_a_later_one_overlaps_is_skipped(mesh, a, b):
     then = mesh.now_ms
