@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from meshnode.bench.goodput import own_goodput
-from meshnode.bench.nodes import TIMEOUT_S, NodeProcess
+from meshnode.bench.nodes import TIMEOUT_S
 from meshnode.bench.results import AttachmentTransfer, safe_ratio
 from meshnode.bench.two_nodes import NodePair, live, pair
 from meshnode.bench.workload import TABLE
@@ -17,6 +17,7 @@ from meshnode.limits import MIB
 from meshnode.model.blobs import Attachment
 
 WRITE_PAUSE_S: Final = 0.1  # between live writes
+_SENT: Final = "meshnode_blob_sent_bytes_total"
 
 
 async def attachment_transfer(folder: Path, size: int, stream_s: float) -> AttachmentTransfer:
@@ -80,14 +81,9 @@ async def _timed_download(both: NodePair, attachment: Attachment, share: float =
 
 async def _resent_after_kill(both: NodePair, attachment: Attachment) -> float:
     """Kill `b` halfway and let it finish. Return the bytes of content that `a` sent beyond the attachment's size."""
-    before = await _blob_bytes_sent(both.a)
+    before = await both.a.metric(_SENT)
     await _timed_download(both, attachment, 0.5)
     await both.b.kill()
     await both.b.start()
     await _timed_download(both, attachment)
-    return await _blob_bytes_sent(both.a) - before - attachment.size
-
-
-async def _blob_bytes_sent(node: NodeProcess) -> float:
-    metrics = {metric.name: metric for metric in await node.client.metrics()}
-    return sum(each.value for each in metrics["meshnode_blob_sent_bytes_total"].samples)
+    return await both.a.metric(_SENT) - before - attachment.size

@@ -13,7 +13,8 @@ import sys
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final
+from functools import partial
+from typing import Any, Final
 
 from aioquic.asyncio.client import connect
 from aioquic.asyncio.protocol import QuicConnectionProtocol
@@ -52,15 +53,12 @@ class Received:
         return self.bytes / 1e6 / max(self.ended - self.begun, 1e-9)
 
 
-OnLink = Callable[[Link], None]
-
-
 class BareServer(QuicConnectionProtocol):
     """Counts received bytes and acknowledges every ACK_BYTES."""
 
-    received: Received
-    over: asyncio.Event
-    _acked = 0
+    def __init__(self, *arguments: Any, received: Received, over: asyncio.Event, **named: Any) -> None:
+        super().__init__(*arguments, **named)
+        self.received, self.over, self._acked = received, over, 0
 
     def quic_event_received(self, event: QuicEvent) -> None:
         if not isinstance(event, StreamDataReceived):
@@ -74,18 +72,12 @@ class BareServer(QuicConnectionProtocol):
             self.over.set()
 
 
-async def _serve_bare() -> None:
+async def _serve_bare(port: int) -> None:
     configuration = QuicConfiguration(is_client=False, alpn_protocols=[_ALPN])
     configuration.private_key = ed25519.Ed25519PrivateKey.generate()
     configuration.certificate = self_signed(configuration.private_key, b"")
     received, over = Received(), asyncio.Event()
-
-    def protocol(*arguments: object, **named: object) -> BareServer:
-        made = BareServer(*arguments, **named)  # type: ignore[arg-type]
-        made.received, made.over = received, over
-        return made
-
-    port = int(sys.argv[4])
+    protocol = partial(BareServer, received=received, over=over)
     server = await serve(HOST, port, configuration=configuration, create_protocol=protocol)
     print(port, flush=True)
     await over.wait()
@@ -110,7 +102,7 @@ async def _dial_bare(seconds: float, port: int) -> None:
             acked = int.from_bytes(await reader.readexactly(_TOTAL), "big")
 
 
-async def _serve_own() -> None:
+async def _serve_own(port: int) -> None:
     """Receive a stream on meshnode's endpoint. The sender ends it by sending its size on the control stream."""
     received, total, over = Received(), bytearray(), asyncio.Event()
 
@@ -129,7 +121,7 @@ async def _serve_own() -> None:
 
         link.on_events, link.on_control = events, control
 
-    endpoint = await _endpoint("serve", int(sys.argv[4]), on_link)
+    endpoint = await _endpoint("serve", port, on_link)
     print(endpoint.port, flush=True)
     await over.wait()
     print(received.mb_per_s(), flush=True)
@@ -150,7 +142,7 @@ async def _dial_own(seconds: float, port: int) -> None:
     await endpoint.close()
 
 
-async def _endpoint(who: str, port: int, on_link: OnLink) -> Endpoint:
+async def _endpoint(who: str, port: int, on_link: Callable[[Link], None]) -> Endpoint:
     return await Endpoint.create(
         HOST,
         port,
@@ -160,16 +152,7 @@ async def _endpoint(who: str, port: int, on_link: OnLink) -> Endpoint:
     )
 
 
-def main() -> None:
-    kind = sys.argv[1]
-    side = sys.argv[2]
-    seconds = float(sys.argv[3])
-    port = int(sys.argv[4])
-    if side == "serve":
-        asyncio.run(_serve_bare() if kind == "bare" else _serve_own())
-    else:
-        asyncio.run(_dial_bare(seconds, port) if kind == "bare" else _dial_own(seconds, port))
-
-
 if __name__ == "__main__":
-    main()
+    kind, side, seconds, port = sys.argv[1:]
+    server, client = (_serve_bare, _dial_bare) if kind == "bare" else (_serve_own, _dial_own)
+    asyncio.run(server(int(port)) if side == "serve" else client(float(seconds), int(port)))

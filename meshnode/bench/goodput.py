@@ -40,18 +40,10 @@ async def _stream(kind: str, seconds: float) -> float:
                 await begin("dial")
                 if rate := await server.stdout.readline():
                     return float(rate)
-            raise StoreError(f"the {kind} bulk stream failed: {await _last_error_line(processes)}")
     finally:
         for process in processes:
             if process.returncode is None:
                 process.kill()
-            await process.wait()
-
-
-async def _last_error_line(processes: list[asyncio.subprocess.Process]) -> str:
-    """Kill the processes, and return the last stderr line of the first one that printed any."""
-    for process in processes:
-        if process.returncode is None:
-            process.kill()
-    outputs = [(await process.communicate())[1].decode(errors="replace").strip() for process in processes]
-    return next((text.splitlines()[-1] for text in outputs if text), "no output")
+        errors = [(await process.communicate())[1].decode(errors="replace").strip() for process in processes]
+    last_line = next((text.splitlines()[-1] for text in errors if text), "no output")
+    raise StoreError(f"the {kind} bulk stream failed: {last_line}")

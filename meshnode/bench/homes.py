@@ -14,7 +14,6 @@ from meshnode.features.pairing.invite_listener import PairingJobs
 from meshnode.home.config import Config
 from meshnode.home.directory import JOINING, Home
 from meshnode.model.iroh_address import IrohAddress, iroh_id
-from meshnode.model.site import SiteKey
 from meshnode.node.local import LocalNode, open_local
 from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, create_mesh, initialize_joined_home
 from meshnode.store.sqlite import stored_events
@@ -60,10 +59,6 @@ async def _admit(node: LocalNode, folder: Path, address: str) -> Home:
         home, key, JoinedMesh(context.mesh_id, context.founder, context.site, records, (address,)), folder.name
     )
     return home.reloaded()
-
-
-def new_author() -> SiteKey:
-    return SiteKey.from_seed(secrets.token_bytes(SEED_BYTES))
 
 
 @contextmanager

@@ -158,16 +158,17 @@ class NodeProcess:
 
     async def linked(self, count: int) -> None:
         """Wait for `count` connections. Raises StoreError on timeout."""
-        end = time.perf_counter() + TIMEOUT_S
-        while sum(peer.linked for peer in await self.client.peers()) < count:
-            if time.perf_counter() > end:
-                raise StoreError(f"timed out waiting for {count} local peers to connect: see `meshnode doctor`")
-            await asyncio.sleep(POLL_S)
+        async with fail_on_timeout(TIMEOUT_S, f"{count} local peers did not connect"):
+            while sum(peer.linked for peer in await self.client.peers()) < count:  # noqa: ASYNC110  # another process
+                await asyncio.sleep(POLL_S)
+
+    async def metric(self, name: str, suffix: str = "") -> float:
+        """Return the sum of a metric's samples that have this suffix."""
+        (metric,) = (each for each in await self.client.metrics() if each.name == name)
+        return sum(each.value for each in metric.samples if each.suffix == suffix)
 
     async def commits(self) -> int:
-        metrics = {metric.name: metric for metric in await self.client.metrics()}
-        samples = metrics["meshnode_commit_seconds"].samples
-        return int(next(each.value for each in samples if each.suffix == "_count"))
+        return int(await self.metric("meshnode_commit_seconds", "_count"))
 
     def peak_mb(self) -> float:
         """Return the peak memory of the node and its children. Shared pages count once per process."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -31,7 +31,6 @@ class Line(NamedTuple):
     note: str = ""
 
 
-COLUMNS: Final = ("group", "figure", "value", "unit", "note")
 _RATIOS: Final = {
     "apply_to_verify": ("apply to raw verify of one core", "≥ 0.75"),
     "catchup_to_verify": ("catch-up to raw verify of one core", "≥ 0.5"),
@@ -62,11 +61,6 @@ def as_object(figures: Figures) -> dict[str, Any]:
     return {name: _rounded(value) for name, value in shown.items()}
 
 
-def lines(figures: Figures) -> list[Line]:
-    """Return the report rows, with the ratios last."""
-    return list(_lines(figures))
-
-
 def head(figures: Figures) -> str:
     machine = figures.machine
     rounds = f", medians of {figures.rounds} rounds" if figures.rounds > 1 else ""
@@ -84,14 +78,14 @@ def number(value: float) -> str:
     return f"{value:.3f}"
 
 
-def _lines(figures: Figures) -> Iterator[Line]:
-    """Yield the table's lines. A scenario that was skipped has None as its result, and gets no line."""
-    yield from _of_ceilings(figures.ceilings)
+def lines(figures: Figures) -> Iterator[Line]:
+    """Yield the table's lines, with the ratios last. A scenario that was skipped gets none."""
+    yield from _of_ceilings(figures.ceilings) if figures.ceilings else ()
     if (stream := figures.goodput) is not None:
         yield Line("ceiling", "bulk stream, bare aioquic", number(stream.bare_mb_per_s), "MB/s", "defaults")
         yield Line("goodput", "bulk stream, this node's endpoint", number(stream.own_mb_per_s), "MB/s")
-    yield from _of_author(figures.author)
-    yield from _of_apply(figures.apply)
+    yield from _of_author(figures.author) if figures.author else ()
+    yield from _of_apply(figures.apply) if figures.apply else ()
     for found in figures.reads:
         for name, (what, aim) in _READS.items():
             ratio = number(getattr(found, name))
@@ -101,18 +95,18 @@ def _lines(figures: Figures) -> Iterator[Line]:
         yield Line("start", "to the first row of another node", number(start.to_first_row_s), "s")
         note = f"{number(start.open_cpu_s)} s of CPU, {number(start.import_cpu_s)} s of it for imports; aim: under 0.5"
         yield Line("start", "to import and open an embedded node", number(start.open_s), "s", note)
-    yield from _of_catch_up(figures.catch_up, "catch-up")
-    yield from _of_live(figures.live, "embedded")
-    yield from _of_live(figures.live_control, "by control sockets")
-    yield from _of_attachment(figures.attachment)
+    yield from _of_catch_up(figures.catch_up, "catch-up") if figures.catch_up else ()
+    yield from _of_live(figures.live, "embedded") if figures.live else ()
+    yield from _of_live(figures.live_control, "by control sockets") if figures.live_control else ()
+    yield from _of_attachment(figures.attachment) if figures.attachment else ()
     if (fan := figures.fan_out) is not None:
         note = f"{fan.events} events, all acknowledged"
         yield Line("fan-out", "author's CPU with 1 peer", number(fan.one_cpu_s), "s", note)
         yield Line("fan-out", f"author's CPU with {fan.peers} peers", number(fan.all_cpu_s), "s", note)
-    yield from _of_idle(figures.idle)
+    yield from _of_idle(figures.idle) if figures.idle else ()
     for window in figures.growth:
         yield Line("growth", f"catch-up at {window.events:,} events", number(window.per_s), "events/s")
-    yield from _of_catch_up(figures.growth_run, "growth")
+    yield from _of_catch_up(figures.growth_run, "growth") if figures.growth_run else ()
     if (rates := figures.iroh) is not None:
         yield Line("iroh", "catch-up over the QUIC endpoint", number(rates.quic_per_s), "events/s")
         yield Line("iroh", "catch-up over a direct iroh path", number(rates.iroh_per_s), "events/s")
@@ -121,9 +115,7 @@ def _lines(figures: Figures) -> Iterator[Line]:
         yield Line("ratio", what, number(value), "", target and f"aim: {target}")
 
 
-def _of_ceilings(found: Ceilings | None) -> Iterator[Line]:
-    if found is None:
-        return
+def _of_ceilings(found: Ceilings) -> Iterator[Line]:
     note = f"events of {found.event_bytes:.0f} bytes"
     yield Line("ceiling", "Ed25519 verify, one core", number(found.verify_per_s), "/s", note)
     yield Line("ceiling", "Ed25519 verify, all cores", number(found.verify_all_cores_per_s), "/s", note)
@@ -135,27 +127,21 @@ def _of_ceilings(found: Ceilings | None) -> Iterator[Line]:
     yield Line("ceiling", "fsync of a page", number(found.fsync_ms), "ms")
 
 
-def _of_author(found: Author | None) -> Iterator[Line]:
-    if found is None:
-        return
+def _of_author(found: Author) -> Iterator[Line]:
     note = f"{found.event_bytes:.0f} bytes each; {number(found.fsyncs_per_1000)} fsyncs per 1,000"
     yield Line("author", "in transactions of 500", number(found.per_s), "events/s", note)
     yield Line("author", "raw sign of the same, in turn", number(found.sign_per_s), "/s", "one core")
     yield Line("author", "one by one", number(found.single_per_s), "events/s")
 
 
-def _of_apply(found: Apply | None) -> Iterator[Line]:
-    if found is None:
-        return
+def _of_apply(found: Apply) -> Iterator[Line]:
     note = f"{number(found.fsyncs_per_1000)} fsyncs per 1,000; {found.cpu_us_per_event:.0f} µs of CPU each"
     yield Line("apply", "verified and durable", number(found.per_s), "events/s", note)
     yield Line("apply", "raw verify of the same, in turn", number(found.verify_per_s), "/s", "one core")
 
 
-def _of_catch_up(found: CatchUpResult | None, group: str) -> Iterator[Line]:
-    """Yield the lines of a catch-up under the heading `group`, unless the scenario was skipped."""
-    if found is None:
-        return
+def _of_catch_up(found: CatchUpResult, group: str) -> Iterator[Line]:
+    """Yield the lines of a catch-up under the heading `group`."""
     note = f"{found.events:,} events of {found.event_bytes:.0f} bytes in {number(found.seconds)} s"
     yield Line(group, "between two processes", number(found.per_s), "events/s", note)
     synced = f"{number(found.receiver_fsyncs_per_1000)} fsyncs per 1,000 at the receiver"
@@ -169,18 +155,14 @@ def _of_catch_up(found: CatchUpResult | None, group: str) -> Iterator[Line]:
     yield Line(group, "database, per event", number(found.database_bytes_per_event), "bytes", feed)
 
 
-def _of_live(found: LiveResult | None, how: str) -> Iterator[Line]:
-    """Yield the latency lines, unless the scenario was skipped. `how` labels the way that writes reached the node."""
-    if found is None:
-        return
+def _of_live(found: LiveResult, how: str) -> Iterator[Line]:
+    """Yield the latency lines. `how` labels the way that writes reached the node."""
     note = f"{found.writes} writes, from the call to a subscriber on the other node"
     yield Line("live", f"{how}, median", number(found.median_ms), "ms", note)
     yield Line("live", f"{how}, 99 of 100", number(found.p99_ms), "ms", f"at most {number(found.max_ms)} ms")
 
 
-def _of_attachment(found: AttachmentTransfer | None) -> Iterator[Line]:
-    if found is None:
-        return
+def _of_attachment(found: AttachmentTransfer) -> Iterator[Line]:
     note = f"{number(found.mb)} MB; the endpoint alone moved {number(found.bulk_mb_per_s)} MB/s"
     yield Line("attachment", "transfer", number(found.mb_per_s), "MB/s", note)
     yield Line("attachment", "added memory, sender", number(found.sender_added_mb), "MB", "aim: under 64")
@@ -190,9 +172,7 @@ def _of_attachment(found: AttachmentTransfer | None) -> Iterator[Line]:
     yield Line("attachment", "sent again after a kill", number(found.resent_mb), "MB", "aim: at most 8")
 
 
-def _of_idle(found: Idle | None) -> Iterator[Line]:
-    if found is None:
-        return
+def _of_idle(found: Idle) -> Iterator[Line]:
     yield Line("idle", "CPU with 1 peer", number(found.one_cpu_percent), "% of a core")
     yield Line("idle", f"CPU with {found.peers} peers", number(found.all_cpu_percent), "% of a core")
     yield Line("idle", "memory with 1 peer", number(found.one_memory_mb), "MB")
@@ -208,7 +188,3 @@ def _rounded(value: Any) -> Any:
     if isinstance(value, list | tuple):
         return [_rounded(each) for each in value]
     return value
-
-
-def rows(found: Sequence[Line]) -> list[dict[str, str]]:
-    return [dict(zip(COLUMNS, each, strict=True)) for each in found]

@@ -12,30 +12,26 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Any, Final
 
-import msgspec
+from msgspec.structs import replace
 
 from meshnode import __version__
-from meshnode.bench.apply_rate import apply
 from meshnode.bench.attachment import attachment_transfer
-from meshnode.bench.baseline import SHARE, Baseline, Signatures
-from meshnode.bench.ceilings import measure_ceilings
+from meshnode.bench.ceilings import SHARE, Baseline, Signatures, measure_ceilings
 from meshnode.bench.embedded import live_embedded
 from meshnode.bench.goodput import goodput
-from meshnode.bench.idle_cost import fan_out, idle
+from meshnode.bench.many_peers import fan_out, idle
 from meshnode.bench.plan import BenchPlan
+from meshnode.bench.rates import apply, author
 from meshnode.bench.reads import reads
-from meshnode.bench.results import CatchUpResult, Figure, Figures, LiveResult, Machine, Start, Window, median_result
+from meshnode.bench.results import Figure, Figures, Machine, median_result
 from meshnode.bench.two_nodes import catch_up, compare_transports, live, pair, start
-from meshnode.bench.write_rate import author
 from meshnode.errors import UsageError
 from meshnode.home.config import Config
 from meshnode.home.iroh_settings import require_extra
 from meshnode.model.transports import TRANSPORT_IROH
 from meshnode.runtime.storage import wall_ms
-
-F = TypeVar("F", bound=Figure)
 
 SCENARIOS: Final = (
     "ceilings",
@@ -86,14 +82,6 @@ async def measure(plan: BenchPlan, only: Collection[str], folder: Path, on_progr
 
 
 @dataclass(slots=True)
-class _PairRound:
-    start: Start | None = None
-    live_control: LiveResult | None = None
-    catch_up: CatchUpResult | None = None
-    growth: tuple[Window, ...] = ()
-
-
-@dataclass(slots=True)
 class _Run:
     """One benchmark run of the `wanted` scenarios. `verifying` samples the raw signature verification rate.
 
@@ -123,59 +111,56 @@ class _Run:
         }
         for name in SCENARIOS:
             if name in standalone and name in self.wanted:
-                rounds = [await self._round(name, standalone[name], number) for number in self._rounds]
-                figures = msgspec.structs.replace(figures, **{name.replace("-", "_"): median_result(rounds)})
+                rounds = []
+                for number in range(plan.rounds):
+                    async with self._round_folder(name, number) as folder:
+                        rounds.append(await standalone[name](folder))
+                figures = replace(figures, **{name.replace("-", "_"): median_result(rounds)})
             elif name == "reads" and name in self.wanted:  # its rounds share one table, which is slow to build
                 async with self._round_folder(name, 0) as folder:
-                    figures = msgspec.structs.replace(figures, reads=await asyncio.to_thread(reads, folder, plan))
+                    figures = replace(figures, reads=await asyncio.to_thread(reads, folder, plan))
             elif name == "start" and self.wanted & _PAIR_SCENARIOS:  # these share two nodes, so they run together
                 figures = await self._pairs(figures)
         if figures.ceilings is not None:  # this rate stands for the whole run, so it is sampled after every round
-            ceilings = msgspec.structs.replace(figures.ceilings, verify_per_s=self.verifying.per_s)
-            figures = msgspec.structs.replace(figures, ceilings=ceilings)
-        return msgspec.structs.replace(figures, seconds=time.perf_counter() - self.begun)
-
-    @property
-    def _rounds(self) -> range:
-        return range(self.plan.rounds)
+            ceilings = replace(figures.ceilings, verify_per_s=self.verifying.per_s)
+            figures = replace(figures, ceilings=ceilings)
+        return replace(figures, seconds=time.perf_counter() - self.begun)
 
     async def _ceilings(self, folder: Path) -> Figure:
         return measure_ceilings(folder, self.plan.ceiling_s, wall_ms())
-
-    async def _round(self, name: str, scenario: Callable[[Path], Awaitable[F]], number: int) -> F:
-        async with self._round_folder(name, number) as folder:
-            return await scenario(folder)
 
     async def _pairs(self, found: Figures) -> Figures:
         """Measure startup, latency and catch-up on a fresh pair in each round, then the long catch-up."""
         plan = self.plan
         only_long_catch_up = self.wanted & _PAIR_SCENARIOS == {"growth"} and plan.growth_events > 0
-        rounds = [] if only_long_catch_up else [await self._pair_round(number) for number in self._rounds]
+        rounds = [] if only_long_catch_up else [await self._pair_round(number) for number in range(plan.rounds)]
         for name in ("start", "live_control", "catch_up"):
-            if values := [getattr(each, name) for each in rounds if getattr(each, name) is not None]:
-                found = msgspec.structs.replace(found, **{name: median_result(values)})
+            if values := [each[name] for each in rounds if name in each]:
+                found = replace(found, **{name: median_result(values)})
         if "growth" not in self.wanted:
             return found
         if not plan.growth_events:  # the quick plan takes the curve from the ordinary catch-up
-            return msgspec.structs.replace(found, growth=rounds[-1].growth)
+            return replace(found, growth=rounds[-1]["growth"])
         async with self._round_folder("growth", 0) as folder, pair(folder) as both:
             await both.b.start()
             run, growth = await catch_up(both, plan.growth_events, float("inf"), plan.ceiling_s)
-        return msgspec.structs.replace(found, growth=growth, growth_run=run)
+        return replace(found, growth=growth, growth_run=run)
 
-    async def _pair_round(self, number: int) -> _PairRound:
-        plan, result = self.plan, _PairRound()
+    async def _pair_round(self, number: int) -> dict[str, Any]:
+        """Return the round's results, by their names in `Figures`."""
+        plan, result = self.plan, dict[str, Any]()
         names = ", ".join(name for name in SCENARIOS if name in self.wanted & _PAIR_SCENARIOS)
         async with self._round_folder(names, number) as folder, pair(folder) as both:
             # `pair` starts only `a`. The `start` scenario starts `b` itself, in order to time it.
             if "start" in self.wanted:
-                result.start = median_result([await start(both) for _ in range(plan.starts)])
+                result["start"] = median_result([await start(both) for _ in range(plan.starts)])
             else:
                 await both.b.start()
             if "live" in self.wanted:
-                result.live_control = await live(both, plan.live_writes)
+                result["live_control"] = await live(both, plan.live_writes)
             if self.wanted & {"catch-up", "growth"}:
-                result.catch_up, result.growth = await catch_up(both, plan.catch_up_events, plan.load_s, plan.ceiling_s)
+                found = await catch_up(both, plan.catch_up_events, plan.load_s, plan.ceiling_s)
+                result["catch_up"], result["growth"] = found
         return result
 
     @asynccontextmanager

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final, cast
 
 from meshnode.api.views.common import ChangeView
-from meshnode.bench.baseline import Baseline, Signatures
+from meshnode.bench.ceilings import Baseline, Signatures
 from meshnode.bench.homes import (
     create_founder_home,
     create_member_homes,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Final
 
@@ -54,11 +53,6 @@ def signed_events(author: SiteKey, mesh_id: bytes, first: int, count: int, now_m
         ).data
         for number in range(first, first + count)
     ]
-
-
-def batches(data: Sequence[bytes], size: int) -> Iterator[Sequence[bytes]]:
-    for start in range(0, len(data), size):
-        yield data[start : start + size]
 
 
 async def add_table(node: Operations) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Container, Sequence
 from difflib import get_close_matches
 from itertools import islice
 from typing import Final
@@ -128,31 +128,19 @@ def _tables_of(tx: Tx, found: Sequence[ChangeView]) -> dict[str, queries.Table]:
     return {name: queries.Table(tx, *parse_table(name)) for name in {each.table for each in found}}
 
 
-def row_page(tx: Tx, schema: str, name: str, limit: int, after: Values | None) -> list[RowView]:
-    """Return a page of live rows after a key, in encoded key order."""
+def row_page(
+    tx: Tx, schema: str, name: str, limit: int, beyond: Values | None, *, backward: bool = False
+) -> list[RowView]:
+    """Return the live rows just after a key, or just before it, in encoded key order and up to the page size."""
     table = queries.Table(tx, schema, name)
     # `complete_key` adds the hidden key column, if the table has one.
-    found = table.rows(
-        b"" if after is None else cbor.encode(dict(complete_key(tx, table.destination, after))), hidden=False
-    )
-    return [row_view(row) for row in _page(found, limit)]
-
-
-def row_page_back(tx: Tx, schema: str, name: str, limit: int, before: Values) -> list[RowView]:
-    """Return the page of live rows just before a key, in encoded key order."""
-    table = queries.Table(tx, schema, name)
-    found = table.rows(cbor.encode(dict(complete_key(tx, table.destination, before))), backward=True, hidden=False)
-    return [row_view(row) for row in _page(found, limit)][::-1]
-
-
-def _page(found: Iterator[queries.Row], limit: int) -> Iterator[queries.Row]:
-    """Yield up to `limit` rows, stopping after the one that reaches the page size."""
-    room = PAGE_BYTES
-    for row in islice(found, limit):
-        yield row
-        room -= len(row.key_bytes) + values_size(row.columns)
-        if room <= 0:
-            return
+    start = b"" if beyond is None else cbor.encode(dict(complete_key(tx, table.destination, beyond)))
+    page, room = [], PAGE_BYTES
+    for row in islice(table.rows(start, backward=backward, hidden=False), limit):
+        page.append(row_view(row))
+        if (room := room - len(row.key_bytes) - values_size(row.columns)) <= 0:
+            break
+    return page[::-1] if backward else page
 
 
 def table_digest(tx: Tx, schema: str, name: str) -> TableDigest:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from meshnode.bench.baseline import Baseline
+from meshnode.bench.ceilings import Baseline
 from meshnode.bench.plan import FULL, QUICK
 from meshnode.bench.plot import svg
 from meshnode.bench.report import as_object, head, lines, number
@@ -128,7 +128,7 @@ def test_json_has_the_expected_fields() -> None:
 
 
 def test_the_table_names_every_figure_once() -> None:
-    shown = lines(WHOLE)
+    shown = list(lines(WHOLE))
     assert {
         "ceiling",
         "goodput",
@@ -145,7 +145,7 @@ def test_the_table_names_every_figure_once() -> None:
     assert len({(each.group, each.figure) for each in shown}) == len(shown)
     (ratio,) = [each for each in shown if each.figure == "apply to raw verify of one core"]
     assert (ratio.value, ratio.note) == ("0.789", "aim: ≥ 0.75")
-    assert lines(Figures(machine=MACHINE)) == []
+    assert list(lines(Figures(machine=MACHINE))) == []
     assert head(WHOLE).endswith("load 0.2 at start; 44 s")
 
 

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+import hashlib
+import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
 from typing import BinaryIO, Final
 
+from meshnode.api.column_values import affinity
 from meshnode.api.interface import ROWS_PER_IMPORT, values_size
-from meshnode.api.views.common import ColumnView, RowChange, TableView
+from meshnode.api.views.common import ColumnView, RowChange, TableView, Values
 from meshnode.api.views.table_files import ImportOptions
 from meshnode.errors import UsageError
-from meshnode.features.table_files.cells import Converter
+from meshnode.features.table_files.cells import Converter, holds_numbers
 from meshnode.features.table_files.columns import ColumnMatcher
-from meshnode.features.table_files.decimal_mark import DecimalCheck
-from meshnode.features.table_files.duplicates import SeenKeys
 from meshnode.features.table_files.inference import TypeInference
+from meshnode.features.table_files.numbers import plain_number, whole_part
 from meshnode.features.table_files.records import BadRow, RawRow, UnreadableError
 from meshnode.features.table_files.report import TableImportBuilder
 from meshnode.features.table_files.source import Source
@@ -104,3 +106,62 @@ def _converted(row: RawRow | BadRow, converter: Converter) -> RowChange | BadRow
         return row if isinstance(row, BadRow) else converter.convert(row)
     except UsageError as error:
         return BadRow(row.line, str(error))
+
+
+class DecimalCheck:
+    """Looks for numbers that may have a decimal comma, in columns where none is certain to have a decimal point.
+
+    `1.234` is in doubt only in an INTEGER column or where commas are `likely`, as in a semicolon-separated file.
+    """
+
+    def __init__(self, table: TableView, *, likely: bool) -> None:
+        columns = filter(holds_numbers, (*table.key, *table.columns))
+        self._undecided = {column.name: affinity(column.type) for column in columns}
+        self._doubts: dict[str, tuple[int, str]] = {}
+        self._likely = likely
+
+    def add(self, row: RawRow) -> None:
+        """Read each number with both decimal marks, and note where a column may use the comma."""
+        for name, kind in list(self._undecided.items()):
+            text = row.values.get(name)
+            if not isinstance(text, str) or ("," not in text and "." not in text):
+                continue
+            point, comma = plain_number(text, "."), plain_number(text, ",")
+            if kind == "integer":
+                point, comma = whole_part(point), whole_part(comma)
+            if comma is None and point is not None:  # such as 1.5, which settles the whole column
+                del self._undecided[name]
+                self._doubts.pop(name, None)
+            elif comma is None or (row.typed and kind == "numeric"):  # not a number, or JSON text that stays text
+                continue
+            elif point is None or "," in text or kind == "integer" or self._likely:
+                # Such as 1,5 or 1,234, or 1.234 where it may mean 1234.
+                self._doubts.setdefault(name, (row.line, text))
+
+    def finish(self) -> None:
+        """Raise UnreadableError for the first number that is still in doubt."""
+        for name, (line, text) in self._doubts.items():
+            raise UnreadableError(
+                line,
+                f"{text[:40]!r} in column {name!r} depends on the decimal mark: pass --decimal comma if the file "
+                "writes 1.234,5 or --decimal point if it writes 1,234.5",
+            )
+
+
+class SeenKeys:
+    """Keeps key digests in a temporary database, which SQLite moves to disk when it grows. Not thread-safe."""
+
+    def __init__(self) -> None:
+        self._database = sqlite3.connect("", check_same_thread=False)
+        self._database.execute("PRAGMA cache_size = -32768")
+        self._database.execute("CREATE TABLE seen (digest BLOB PRIMARY KEY, line INTEGER) WITHOUT ROWID")
+
+    def add(self, key: Values, line: int) -> int | None:
+        """Record a key. Return the line on which it first appeared, or None if it is new."""
+        digest = hashlib.blake2b(repr(list(key.values())).encode(), digest_size=12).digest()
+        if self._database.execute("INSERT OR IGNORE INTO seen VALUES (?, ?)", (digest, line)).rowcount:
+            return None
+        return int(self._database.execute("SELECT line FROM seen WHERE digest = ?", (digest,)).fetchone()[0])
+
+    def close(self) -> None:
+        self._database.close()

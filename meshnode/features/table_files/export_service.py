@@ -55,7 +55,7 @@ class ExportService:
         finally:
             await asyncio.to_thread(output.close)
 
-    def export_text(
+    async def export_text(
         self,
         table: str,
         *,
@@ -72,15 +72,10 @@ class ExportService:
             search = search_of(table, where, params, order_by)._replace(hidden=False)
             return _selected_rows(find_pages(self._runtime, search, at_ms), is_past=at_ms is not None)
 
-        async def stream() -> AsyncIterator[ExportChunk]:
-            selected = None
-            if where or params or order_by or at_ms is not None:
-                selected = await asyncio.to_thread(select)
-            async with aclosing(self._chunks(table, format, selected, bom=bom)) as chunks:
-                async for chunk in chunks:
-                    yield chunk
-
-        return stream()
+        selected = await asyncio.to_thread(select) if where or params or order_by or at_ms is not None else None
+        async with aclosing(self._chunks(table, format, selected, bom=bom)) as chunks:
+            async for chunk in chunks:
+                yield chunk
 
     async def _chunks(
         self, table: str, format: str, selected: _Rows | None, *, bom: bool

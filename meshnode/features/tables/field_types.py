@@ -126,10 +126,24 @@ def format_value(value: Any) -> str:
     return text if len(text) <= _SHOWN_CHARACTERS else f"{text[:_SHOWN_CHARACTERS]}…"
 
 
-def _write_bool(value: Any) -> bool:
-    if not isinstance(value, bool):
-        raise _type_error("bool", value)
-    return value
+def _only(python: type) -> Callable[[Any], Any]:
+    """Return a conversion that only checks a value's type."""
+
+    def check(value: Any) -> Any:
+        if not isinstance(value, python):
+            raise _type_error(python.__name__, value)
+        return value
+
+    return check
+
+
+_read_str: Final = _only(str)
+
+
+def _read_int(value: Any) -> int:
+    if not isinstance(value, int):
+        raise _type_error("int", value)
+    return int(value)
 
 
 def _read_bool(value: Any) -> bool:
@@ -146,28 +160,16 @@ def _write_int(value: Any) -> int:
     return int(value)
 
 
-def _read_int(value: Any) -> int:
-    if not isinstance(value, int):
-        raise _type_error("int", value)
-    return int(value)
-
-
 def _write_float(value: Any) -> float:
-    if not isinstance(value, int | float) or isinstance(value, bool):
-        raise _type_error("float", value)
-    if isinstance(value, float) and not math.isfinite(value):
+    try:
+        exact = _read_float(value)
+    except OverflowError:
+        raise ValueError("the number is too large for a 64-bit float; store it as text") from None
+    if not math.isfinite(exact):
         raise ValueError(f"{value!r} is not a finite number; use None for a missing value")
-    exact = _float(value)
     if exact != value:
         raise ValueError(f"{format_value(value)} is not exact as a 64-bit float; store it as text or as an int")
     return exact
-
-
-def _float(value: float) -> float:
-    try:
-        return float(value)
-    except OverflowError:
-        raise ValueError("the number is too large for a 64-bit float; store it as text") from None
 
 
 def _read_float(value: Any) -> float:
@@ -177,31 +179,17 @@ def _read_float(value: Any) -> float:
 
 
 def _write_str(value: Any) -> str:
-    if not isinstance(value, str):
-        raise _type_error("str", value)
     try:
-        value.encode()
+        _read_str(value).encode()
     except UnicodeEncodeError:
         raise ValueError("the text is not valid Unicode: it contains an unpaired surrogate") from None
     return str.__str__(value)  # the text itself, even if a subclass such as an enum overrides __str__
-
-
-def _read_str(value: Any) -> str:
-    if not isinstance(value, str):
-        raise _type_error("str", value)
-    return value
 
 
 def _write_bytes(value: Any) -> bytes:
     if not isinstance(value, bytes | bytearray | memoryview):
         raise _type_error("bytes", value)
     return bytes(value)
-
-
-def _read_bytes(value: Any) -> bytes:
-    if not isinstance(value, bytes):
-        raise _type_error("bytes", value)
-    return value
 
 
 def _write_datetime(value: Any) -> str:
@@ -284,10 +272,6 @@ def _read_attachment(value: Any) -> Attachment:
     return attachment
 
 
-def _identity(value: Any) -> Any:
-    return value
-
-
 def _type_error(name: str, value: Any) -> ValueError:
     return ValueError(f"expected {name}, got {format_value(value)}")
 
@@ -297,15 +281,15 @@ _INTEGER: Final = frozenset({Affinity.INTEGER, Affinity.NUMERIC, Affinity.BLOB})
 _NUMBER: Final = _ANY - {Affinity.TEXT}
 _TEXT: Final = frozenset({Affinity.TEXT, Affinity.BLOB})  # these preserve "007"
 
-ANY_CODEC: Final = FieldCodec("Any", "BLOB", _ANY, to_column_value, _identity)
+ANY_CODEC: Final = FieldCodec("Any", "BLOB", _ANY, to_column_value, _only(object))
 """For untyped fields: writes any supported value and reads it as SQLite returns it."""
 
 FIELD_CODECS: Final[Mapping[type, FieldCodec]] = {  # bool and datetime must precede their base classes
-    bool: FieldCodec("bool", "INTEGER", _INTEGER, _write_bool, _read_bool, keyable=False),
+    bool: FieldCodec("bool", "INTEGER", _INTEGER, _only(bool), _read_bool, keyable=False),
     int: FieldCodec("int", "INTEGER", _INTEGER, _write_int, _read_int),
     float: FieldCodec("float", "REAL", _NUMBER, _write_float, _read_float, keyable=False),
     str: FieldCodec("str", "TEXT", _TEXT, _write_str, _read_str),
-    bytes: FieldCodec("bytes", "BLOB", _ANY, _write_bytes, _read_bytes),
+    bytes: FieldCodec("bytes", "BLOB", _ANY, _write_bytes, _only(bytes)),
     datetime: FieldCodec("datetime", "TEXT", _ANY, _write_datetime, _read_datetime),
     Decimal: FieldCodec("Decimal", "TEXT", _TEXT, _write_decimal, _read_decimal),
     date: _text_codec(date, date.fromisoformat),

@@ -48,23 +48,16 @@ class TableQueries:
         return await self._runtime.storage.read(lambda tx: explain_row(tx, schema, name, validate_values(key)))
 
     async def rows(
-        self,
-        table: str,
-        *,
-        limit: int = ROWS_PER_PAGE,
-        after: Values | None = None,
-        before: Values | None = None,
+        self, table: str, *, limit: int = ROWS_PER_PAGE, after: Values | None = None, before: Values | None = None
     ) -> list[RowView]:
         schema, name = parse_table(table)
-        if before is not None:
-            if after is not None:
-                raise UsageError("pass either `after` or `before`, not both")
-            below = validate_values(before)
-            return await self._runtime.storage.read(
-                lambda tx: row_queries.row_page_back(tx, schema, name, limit, below)
-            )
-        beyond = None if after is None else validate_values(after)
-        return await self._runtime.storage.read(lambda tx: row_queries.row_page(tx, schema, name, limit, beyond))
+        if before is not None and after is not None:
+            raise UsageError("pass either `after` or `before`, not both")
+        key = after if before is None else before
+        beyond = None if key is None else validate_values(key)
+        return await self._runtime.storage.read(
+            lambda tx: row_queries.row_page(tx, schema, name, limit, beyond, backward=before is not None)
+        )
 
     async def digest(self, table: str | None = None) -> list[TableDigest]:
 

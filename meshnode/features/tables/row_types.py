@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
 from functools import lru_cache, partial
-from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeAlias, TypeVar, cast
 
 from msgspec import UNSET
 
@@ -28,6 +28,15 @@ from meshnode.store.tables.queries import Row, presentable, presentable_column
 T = TypeVar("T")
 V = TypeVar("V")
 R = TypeVar("R", bound=Row | RowView)
+
+# The type of the rows that a call returns. Type checkers take them for dicts if the call leaves `row` at `DICT`.
+if TYPE_CHECKING:
+    import typing_extensions
+
+    RowT = typing_extensions.TypeVar("RowT", default=dict[str, Any])
+else:
+    RowT = TypeVar("RowT")
+DICT: Final[Any] = dict
 
 SHARED_COLUMN: Final = "another field has a former or later name of the same column; choose a name that was never used"
 

@@ -186,10 +186,8 @@ class TableService:
 
     async def remove(self, table: str, key: Values) -> Receipt:
         self._transactions.check_outside()
-        schema, name = parse_table(table)
-        return await self._write_changes(
-            table, [LocalChange(schema, name, validate_values(key), None)], marking_inserts
-        )
+        change = LocalChange(*parse_table(table), validate_values(key), None)
+        return await self._write_changes(table, [change], marking_inserts)
 
     async def import_rows(self, table: str, rows: Sequence[RowChange]) -> ImportReport:
         await self._put_rows(table, rows, self._prepare_import)

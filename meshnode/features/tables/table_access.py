@@ -5,12 +5,13 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager
-from typing import Any, Protocol, TypeVar, overload
+from typing import Protocol
 
 from meshnode.api.views.common import ChangeView, Receipt
 from meshnode.features.tables import live_query, table
 from meshnode.features.tables.change_feed import ChangeFeed, ChangePage
 from meshnode.features.tables.live_query import live_rows, query_rows, rows_until
+from meshnode.features.tables.row_types import DICT, RowT
 from meshnode.features.tables.row_writes import RequestedWrite
 from meshnode.features.tables.sql_query import Params
 from meshnode.features.tables.table import MismatchHandler, Table
@@ -18,8 +19,6 @@ from meshnode.features.tables.transaction import Transaction
 from meshnode.features.tables.transaction_scope import TransactionScope
 from meshnode.home.database_file import DatabaseFile
 from meshnode.store.tables import queries
-
-T = TypeVar("T")
 
 
 class AccessHost(table.TableHost, live_query.QueryHost, Protocol):
@@ -44,13 +43,7 @@ class TableAccess(ABC):
         """Return the files in which a query may find its tables, in order of preference."""
         return [self.storage.file]
 
-    @overload
-    def table(self: AccessHost, name: str) -> Table[dict[str, Any]]: ...
-
-    @overload
-    def table(self: AccessHost, name: str, row: type[T]) -> Table[T]: ...
-
-    def table(self: AccessHost, name: str, row: type[Any] = dict) -> Table[Any]:
+    def table(self: AccessHost, name: str, row: type[RowT] = DICT) -> Table[RowT]:
         """Return a handle to the table `name` or `schema.name`.
 
         `row` is a dataclass, `msgspec.Struct` or pydantic model whose fields are the columns. By default rows are
@@ -58,17 +51,14 @@ class TableAccess(ABC):
         """
         return Table(self, name, row)
 
-    @overload
-    def live(self: AccessHost, sql: str, params: Params = ...) -> AsyncIterator[list[dict[str, Any]]]: ...
-
-    @overload
     def live(
-        self: AccessHost, sql: str, params: Params = ..., *, row: type[T], misfit: MismatchHandler | None = ...
-    ) -> AsyncIterator[list[T]]: ...
-
-    def live(
-        self: AccessHost, sql: str, params: Params = (), *, row: type[Any] = dict, misfit: MismatchHandler | None = None
-    ) -> AsyncIterator[list[Any]]:
+        self: AccessHost,
+        sql: str,
+        params: Params = (),
+        *,
+        row: type[RowT] = DICT,
+        misfit: MismatchHandler | None = None,
+    ) -> AsyncIterator[list[RowT]]:
         """Yield the result of a SELECT now and whenever it changes, until the node closes.
 
         The query runs on its own thread and read-only connection, and can read both replicated and local tables. Each
@@ -80,50 +70,26 @@ class TableAccess(ABC):
         """
         return live_rows(self, sql, params, row, misfit)
 
-    @overload
-    async def query(self: AccessHost, sql: str, params: Params = ...) -> list[dict[str, Any]]: ...
-
-    @overload
     async def query(
-        self: AccessHost, sql: str, params: Params = ..., *, row: type[T], misfit: MismatchHandler | None = ...
-    ) -> list[T]: ...
-
-    async def query(
-        self: AccessHost, sql: str, params: Params = (), *, row: type[Any] = dict, misfit: MismatchHandler | None = None
-    ) -> list[Any]:
+        self: AccessHost,
+        sql: str,
+        params: Params = (),
+        *,
+        row: type[RowT] = DICT,
+        misfit: MismatchHandler | None = None,
+    ) -> list[RowT]:
         """Run a SELECT once and return its rows, with the same rules as `live`."""
         return await query_rows(self, sql, params, row, misfit)
-
-    @overload
-    async def until(
-        self: AccessHost,
-        sql: str,
-        params: Params = ...,
-        *,
-        when: Callable[[list[dict[str, Any]]], object] = ...,
-        timeout_s: float | None = ...,
-    ) -> list[dict[str, Any]]: ...
-
-    @overload
-    async def until(
-        self: AccessHost,
-        sql: str,
-        params: Params = ...,
-        *,
-        row: type[T],
-        when: Callable[[list[T]], object] = ...,
-        timeout_s: float | None = ...,
-    ) -> list[T]: ...
 
     async def until(
         self: AccessHost,
         sql: str,
         params: Params = (),
         *,
-        row: type[Any] = dict,
-        when: Callable[[list[Any]], object] = bool,
+        row: type[RowT] = DICT,
+        when: Callable[[list[RowT]], object] = bool,
         timeout_s: float | None = None,
-    ) -> list[Any]:
+    ) -> list[RowT]:
         """Wait until a SELECT returns rows, or until `when(rows)` is true, and return the rows.
 
         A query that always returns a row, such as `count(*)`, needs `when` or a HAVING clause. Raises BehindError after

@@ -37,9 +37,6 @@ class Transaction:
     """Collects writes and commits them together when the `node.transaction()` block ends.
 
     Reads inside the block do not see the queued writes. If the block raises or a write fails, nothing is written.
-
-    The commit is atomic on this device only. Other devices apply each delivered batch atomically, but a transaction may
-    be split across batches.
     """
 
     def __init__(self) -> None:
@@ -62,7 +59,7 @@ class Transaction:
         """Queue an insert or update of these rows, like `Table.upsert`."""
         check_one_base(rows, base)
         for row in rows:
-            self._add(table.upserting(row) if base is None else table.upserting(row, base))
+            self._add(table.upserting(row, base))
 
     def patch(self, table: WritableTable[Any], key: Key, /, **columns: Any) -> None:
         """Queue an update like `Table.patch`. The commit raises NotFoundError if the row does not exist."""

@@ -51,7 +51,7 @@ class _Snapshot:
                 self._connection.execute("ROLLBACK")
         except self._sqlite.Error as failure:
             error = failure
-        if error is not None and isinstance(error, self._sqlite.Error):
+        if isinstance(error, Exception) and isinstance(error, self._sqlite.Error):
             raise self._unreadable(error) from error
 
     def _unreadable(self, error: Exception) -> Exception:

@@ -64,11 +64,8 @@ def last_valid_versions(tx: Tx, table_no: int, key: bytes | None = None) -> dict
 
 def last_valid_cell(tx: Tx, table_no: int, key: str, column: str, stored: str) -> str:
     """Return SQL for a cell as the file has it. The SQL arguments are an encoded key, a name and the store's cell."""
-    functions = {
-        "meshnode_is_invalid": lambda base: bool(_last_valid(base)),
-        "meshnode_last_valid": lambda base, name: _last_valid(base).get(name),
-    }
-    tx.define({}, functions)
+    tx.define({}, {"meshnode_is_invalid": lambda base: bool(_last_valid(base))})
+    tx.define({}, {"meshnode_last_valid": lambda base, name: _last_valid(base).get(name)})
     rows = f"{_conflicted_rows(table_no)} AND f.key = {key} AND meshnode_is_invalid(b.row)"
     return f"iif(EXISTS (SELECT 1 {rows}), (SELECT meshnode_last_valid(b.row, {column}) {rows}), {stored})"
 

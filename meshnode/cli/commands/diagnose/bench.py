@@ -60,15 +60,16 @@ def run(options: argparse.Namespace) -> None:
 
 
 def _print(figures: Figures, output: str | None) -> None:
-    from meshnode.bench.report import COLUMNS, as_object, head, lines, rows
+    from meshnode.bench.report import Line, as_object, head, lines
 
+    rows = [each._asdict() for each in lines(figures)]
     if output == "json":
         print(json_line(as_object(figures)))
     elif output == "jsonl":
-        print_many(rows(lines(figures)), output)
+        print_many(rows, output)
     else:
         print(printable(head(figures)))
-        print_table(rows(lines(figures)), COLUMNS)
+        print_table(rows, Line._fields)
 
 
 def _folder(named: str | None) -> Path | None:
