@@ -7,6 +7,7 @@ from dataclasses import dataclass
 import pytest
 
 from meshnode import Where
+from meshnode.features.tables.live_query import LiveQuery
 from meshnode.testing import BlockingLocalMesh
 
 pytestmark = pytest.mark.slow
@@ -56,6 +57,12 @@ def test_reads_leave_out_hidden_rows_and_include_new_sql_writes(tmp_path, schema
             chunks = list(node.export_text(name, **options))
             assert (chunks[-1].rows, "lap" in "".join(each.text for each in chunks)) == (2, False)
         assert sum(len(page.rows) for page in node.find_rows(name, hidden=True)) == 3
+
+        # A file hides a row some time after its change has entered the feed.
+        with closing(LiveQuery([node.storage.file], select, (), Tag)) as live:
+            for is_hidden, count in ((0, 3), (1, 2)):
+                sql(node.storage.file.path, f"UPDATE meshnode_file_conflicts SET active = {is_hidden}")
+                assert len(live.poll() or ()) == count
 
         assert tags.delete_where({"name": "same"}).events == 1  # the hidden row takes its place
         assert tags.get("a") == Tag("a", "same", "lap")
