@@ -8,18 +8,22 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
 from typing import Final
 
-from meshnode.api.views.apps import WrittenView
+from meshnode.api.interface import values_size
+from meshnode.api.views.apps import ProjectionPage, WrittenView
 from meshnode.control.client import ControlClient
 from meshnode.errors import BusyError, MeshError, TransportError
 from meshnode.features.apps.projection import CopyPosition, Projection
+from meshnode.features.tables.change_feed import CHANGE_PAGE
 from meshnode.features.tables.indexes import Indexes
 from meshnode.home.directory import Home
 from meshnode.home.lock import unreachable_node, unreachable_text
+from meshnode.limits import KIB, MIB
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.tasks import ChangeNotifier
 
 LOOK_S: Final = 0.25  # reconnect interval while the node is down
 REST_S: Final = 2.0  # retry delay after an error that is unlikely to be transient
+HELD_BYTES: Final = 64 * MIB  # more pages are applied even if they may end within a transaction
 
 logger = logging.getLogger("meshnode.attached")
 
@@ -86,14 +90,26 @@ class ProjectionFollower:
         self._thread.shutdown()
 
     async def _follow(self, client: ControlClient) -> None:
-        """Apply pages until the node stops or a full copy is needed."""
+        """Apply pages until the node stops or a full copy is needed.
+
+        Only a `current` page is sure to end between two transactions, so earlier pages are held and applied with it.
+        """
         at, loop = self.at, asyncio.get_running_loop()
         pages = client.project(at.schema, epoch=at.epoch, since=at.seq)
+        held: list[ProjectionPage] = []
+        held_bytes = 0
         async with aclosing(pages) as stream:
             async for page in stream:
                 if page.rows in ("first", "all"):  # a full copy begins
                     self.rebuilds += 1
-                applied = await loop.run_in_executor(self._thread, self._projection.apply, page)
+                held.append(page)
+                if not page.current:
+                    self.current = False
+                    held_bytes += _size(page)
+                    if held_bytes < HELD_BYTES:
+                        continue
+                applied = await loop.run_in_executor(self._thread, self._projection.apply, *held)
+                held, held_bytes = [], 0
                 self.current = applied and page.current
                 self._changed.notify()
                 if not applied:  # `run` subscribes again from the copy's position
@@ -104,6 +120,12 @@ class ProjectionFollower:
         self.client, self.error = client, error
         self.current = self.current and client is not None
         self._changed.notify()
+
+
+def _size(page: ProjectionPage) -> int:
+    """Estimate the memory that a page takes. An empty one counts too, so that other schemas cannot hold up the copy."""
+    values = (part.columns for each in page.changes for part in (each.change, each.row) if part is not None)
+    return KIB * max(len(page.changes), CHANGE_PAGE) + sum(map(values_size, values))
 
 
 def is_permanent_error(error: MeshError | None) -> bool:

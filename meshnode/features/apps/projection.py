@@ -1,6 +1,6 @@
 """An attached app's database: a copy of one schema of a node, and its position in the node's change feed.
 
-Each page is committed together with its position, so the app resumes correctly after a crash. Commits are not synced to
+Pages are committed together with their position, so the app resumes correctly after a crash. Commits are not synced to
 disk, because the node resends whatever a power failure loses. Other tables in the file belong to the app.
 
 `page.rows` says which part of a snapshot a page is, and is empty in a page of changes. The copy is *erasing* from when
@@ -66,21 +66,25 @@ class Projection:
         self._stored = self.at
         self._pruner: SnapshotPruner | None = None
 
-    def apply(self, page: ProjectionPage) -> bool:
-        """Apply a page atomically. Return False if the caller must resubscribe from `at`.
+    def apply(self, *pages: ProjectionPage) -> bool:
+        """Apply consecutive pages atomically. Return False if the caller must resubscribe from `at`.
 
         Raises ConfigError for a page from another mesh, unless the same device has moved there.
         """
-        if self.at.mesh not in ("", page.mesh) and self.at.site != page.site:
+        if any(self.at.mesh not in ("", page.mesh) and self.at.site != page.site for page in pages):
             raise ConfigError("this database is a copy of another mesh; attach a different file to this node")
-        if self._is_idle(page):
-            self.at = msgspec.structs.replace(self.at, seq=page.seq)
+        if all(map(self._is_idle, pages)):
+            self.at = msgspec.structs.replace(self.at, seq=pages[-1].seq)
             return True
-        ends_erasure = self.at.erasing and page.rows in ("last", "all")
-        pruner = self._pruner
+        position, ends_erasure = self.at, False
         try:
             with self._database.transaction() as tx:
-                position, pruner = self._apply_page(tx, page)
+                for page in pages:
+                    ends_erasure |= position.erasing and page.rows in ("last", "all")
+                    position, self._pruner = self._apply_page(tx, page, position)
+                    # Without an epoch the position is unknown, which is expected only in the middle of a snapshot.
+                    if not (continues := bool(position.epoch) or self._pruner is not None):
+                        break
                 meta.write(tx, meta.MESH_ID, bytes.fromhex(position.mesh))
                 meta.write(tx, meta.SITE, bytes.fromhex(position.site))
                 meta.write(tx, _NAME, msgspec.json.encode(position))
@@ -89,11 +93,10 @@ class Projection:
             # back, so the snapshot must start again.
             self._pruner = None
             raise
-        self.at, self._stored, self._pruner = position, position, pruner
+        self.at = self._stored = position
         if ends_erasure:
             self._erase()
-        # Without an epoch the position is unknown, which is expected only in the middle of a snapshot.
-        return bool(position.epoch) or pruner is not None
+        return continues
 
     def set_indexes(self, name: tuple[str, str], indexes: Indexes) -> None:
         """Give a table of the copy the indexes that the app declares."""
@@ -115,10 +118,12 @@ class Projection:
             return False
         return page.epoch == self.at.epoch and page.seq - self._stored.seq < IDLE_PAGES
 
-    def _apply_page(self, tx: Tx, page: ProjectionPage) -> tuple[CopyPosition, SnapshotPruner | None]:
+    def _apply_page(
+        self, tx: Tx, page: ProjectionPage, position: CopyPosition
+    ) -> tuple[CopyPosition, SnapshotPruner | None]:
         """Apply a page of changes or of a snapshot. Return the new position, and an unfinished snapshot's pruner."""
         begins_snapshot = page.rows in ("first", "all")
-        position, known = self.at, {each.name: each for each in self.at.shapes}
+        known = {each.name: each for each in position.shapes}
         # A new snapshot is needed if the page is from another node, or continues one whose start was not seen.
         needs_snapshot = position.site not in ("", page.site) or (
             self._pruner is None and page.rows in ("more", "last")

@@ -19,6 +19,7 @@ from support.verbs import call
 from meshnode import Attached, BlockingAttached, Home, Node, Where, attach, join
 from meshnode.api.views.apps import ProjectionPage, RowWrite
 from meshnode.control.address import control_address
+from meshnode.control.attached import follower as attached_follower
 from meshnode.control.attached.follower import ProjectionFollower
 from meshnode.control.client import ControlClient
 from meshnode.errors import (
@@ -494,3 +495,23 @@ async def test_an_unexpected_error_in_the_follower_is_raised_instead_of_waited_f
     with pytest.raises(MeshError, match="the disk is gone"):
         async with asyncio.timeout(PATIENCE_S), attached(tmp_path, node.home.path):
             pass
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("held_bytes", "is_whole"), [(attached_follower.HELD_BYTES, True), (1, False)])
+async def test_a_transaction_reaches_the_copy_whole_up_to_a_limit(node, tmp_path, monkeypatch, held_bytes, is_whole):
+    counts, apply, rows = set(), Projection.apply, change_feed.CHANGE_PAGE + 1
+
+    def counting(projection, *pages):
+        applied = apply(projection, *pages)
+        with closing(sqlite3.connect(tmp_path / "notes.db")) as plain:
+            counts.add(plain.execute("SELECT count(*) FROM items").fetchone()[0])
+        return applied
+
+    monkeypatch.setattr(attached_follower, "HELD_BYTES", held_bytes)
+    async with attached(tmp_path, node.home.path) as app:
+        items = await app.table("items", Item).create(key="id")
+        monkeypatch.setattr(Projection, "apply", counting)
+        await items.upsert(*(Item(str(each)) for each in range(rows)))
+    assert rows in counts
+    assert (counts <= {0, rows}) is is_whole
