@@ -116,7 +116,11 @@ def rows_of(tx: Tx, found: Sequence[ChangeView], *, by_id: bool = False) -> list
     """
     tables = _tables_of(tx, found)
     shared = {name for name, table in tables.items() if by_id and table.destination.has_token}
-    return [_row_of(tx, tables[each.table], each) if each.exists or each.table in shared else None for each in found]
+    adopted = pending_rows.adopted_tables(tx) if found else frozenset()
+    return [
+        _row_of(tx, tables[each.table], each, adopted) if each.exists or each.table in shared else None
+        for each in found
+    ]
 
 
 def may_share_ids(tx: Tx, found: Sequence[ChangeView]) -> bool:
@@ -159,12 +163,12 @@ def notice_views(tx: Tx) -> list[NoticeView]:
     return [notice_view(each) for each in notices.latest(tx, NOTICES_SHOWN)]
 
 
-def _row_of(tx: Tx, table: queries.Table, change: ChangeView) -> RowView | None:
-    """Return the changed row as it is now, or None if it was deleted or its key no longer fits the table."""
+def _row_of(tx: Tx, table: queries.Table, change: ChangeView, adopted: Container[int]) -> RowView | None:
+    """Return the changed row as it is now, or None if it is deleted or hidden, or its key no longer fits the table."""
     key = complete_key(tx, table.destination, change.key)  # adds the hidden key column, if the table has one
     if not table.destination.resolves(key):
         return None
-    row = table.get(key)
+    row = table.get_shown(key) if table.destination.no in adopted else table.get(key)
     return None if row is None else row_view(row)
 
 

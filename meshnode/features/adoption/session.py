@@ -214,7 +214,7 @@ class Session:
                 checkout.confirm(workspace.tx, self.file_no)
                 state.position, state.note = state.planned, None  # a checkout clears the file's notes
             else:
-                checkout.undo(workspace.tx, self.file_no)
+                checkout.undo(workspace)
             state.planned = None
 
         self.update(job)

@@ -77,7 +77,7 @@ class Change(Generic[T]):
 
     @property
     def site(self) -> str | None:
-        """The author's site id, or None if the change is part of a snapshot of all rows."""
+        """The author's site id, or None in a snapshot of all rows, and if an adopted file hid or showed the row."""
         return self.view.site
 
     @property

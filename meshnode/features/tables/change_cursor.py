@@ -19,7 +19,7 @@ from meshnode.runtime.row_queries import row_view
 from meshnode.store.log import changes
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import queries
+from meshnode.store.tables import file_rows, queries
 from meshnode.store.tables.definition import ReplicatedTable
 
 ROWS_AT_ONCE: Final = 16  # row states per read; each key may be up to a megabyte
@@ -113,14 +113,17 @@ def _snapshot_rows(
         if number < place.table_no or not wanted(entry.text):
             continue
         after = place.key_bytes if number == place.table_no else b""
+        has_hidden = file_rows.has_hidden(tx, number)
         for stored in queries.Table(tx, entry.schema, entry.name).every(after, at_once):
-            yield place._replace(table_no=number, key_bytes=stored.key_bytes), _row_as_change(entry.text, stored, seq)
+            is_hidden = has_hidden and file_rows.is_hidden(tx, number, stored.key_bytes)
+            change = _row_as_change(entry.text, stored, seq, is_hidden=is_hidden)
+            yield place._replace(table_no=number, key_bytes=stored.key_bytes), change
 
 
-def _row_as_change(table: str, stored: queries.StoredRow, seq: int) -> ChangeView:
-    """Describe a row's current state as a change. A row that exists but is not in its table is withheld."""
+def _row_as_change(table: str, stored: queries.StoredRow, seq: int, *, is_hidden: bool) -> ChangeView:
+    """Describe a row's current state as a change. A row that exists but is not in its table or file is withheld."""
     row = stored.row and row_view(stored.row)
-    if row is None:
+    if row is None or is_hidden:
         op = changes.WITHHOLD if stored.state.exists else changes.DELETE
         key = without_internal(queries.key_of(stored.key_bytes))
         return ChangeView(seq=seq, table=table, key=key, op=op, exists=False)

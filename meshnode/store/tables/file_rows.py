@@ -43,8 +43,11 @@ def shown_condition(tx: Tx, table_no: int, key: str) -> str:
 
     `key` is the SQL of a row's encoded key.
     """
-    hidden = _hidden_rows(tx, table_no)
-    return f"NOT EXISTS (SELECT 1 {hidden} AND f.key = {key})" if tx.execute(f"SELECT 1 {hidden}").fetchone() else ""
+    return f"NOT EXISTS (SELECT 1 {_hidden_rows(tx, table_no)} AND f.key = {key})" if has_hidden(tx, table_no) else ""
+
+
+def has_hidden(tx: Tx, table_no: int) -> bool:
+    return bool(tx.execute(f"SELECT 1 {_hidden_rows(tx, table_no)}").fetchone())
 
 
 def is_hidden(tx: Tx, table_no: int, key: bytes) -> bool:

@@ -27,6 +27,7 @@ from meshnode.features.adoption.sync import (
     store_rows,
     unique_choices,
     visibility,
+    visibility_feed,
 )
 from meshnode.features.adoption.sync.affected_rows import AffectedRows
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
@@ -116,6 +117,7 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits
         "INSERT INTO meshnode_undo VALUES (?, ?, ?)", [(*row, base and base_rows.pack(base)) for row, base in undo]
     )
     _record_hidden(workspace, affected, repairs.postponed, result)
+    visibility_feed.report(workspace, ((row, affected.before[row], base) for row, base in affected.after.items()))
     # Concurrent changes of parent can make a row its own ancestor, which gets a conflict too.
     cycles.record(workspace, affected.before, affected.after)
     if gap is not None:
@@ -184,13 +186,17 @@ def confirm(tx: Tx, file_no: int) -> None:
     tx.execute(f"DELETE FROM meshnode_undo WHERE {OF_FILE}", (file_no,))  # noqa: S608
 
 
-def undo(tx: Tx, file_no: int) -> None:
+def undo(workspace: Workspace) -> None:
     """Restore the base rows of a checkout that the file has not committed, and queue the rows again."""
+    tx, file_no, restored = workspace.tx, workspace.file_no, []
     for table_no, key, packed in tx.execute(f"SELECT * FROM meshnode_undo WHERE {OF_FILE}", (file_no,)).fetchall():  # noqa: S608
         row = (table_no, key)
         # `packed` is None if the row had no base before.
-        base_rows.replace(tx, row, base_rows.get(tx, row), packed and base_rows.unpack(packed))
+        planned, earlier = base_rows.get(tx, row), packed and base_rows.unpack(packed)
+        base_rows.replace(tx, row, planned, earlier)
+        restored.append((row, planned, earlier))
         pending_rows.add(tx, [row], _UNDONE)
+    visibility_feed.report(workspace, restored)
     confirm(tx, file_no)  # only discards the saved base rows
 
 
