@@ -253,6 +253,12 @@ def _text_codec(python: type, parse: Callable[[str], Any]) -> FieldCodec:
     return FieldCodec(python.__name__, "TEXT", _ANY, write, read)
 
 
+def _read_any_datetime(value: Any) -> datetime:
+    """A time without a zone stays so, because only its writer knows whether it is in UTC."""
+    moment = datetime.fromisoformat(_read_str(value))
+    return moment if moment.utcoffset() is None else _read_datetime(value)
+
+
 def _write_path(value: Any) -> str:
     if not isinstance(value, PurePath):
         raise _type_error("Path", value)
@@ -296,4 +302,11 @@ FIELD_CODECS: Final[Mapping[type, FieldCodec]] = {  # bool and datetime must pre
     UUID: _text_codec(UUID, UUID),
     Attachment: FieldCodec("Attachment", "TEXT", _ANY, _write_attachment, _read_attachment, keyable=False),
 }
+ORM_READERS: Final[Mapping[object, Callable[[Any], Any]]] = {
+    _read_datetime: _read_any_datetime,
+    _read_decimal: lambda value: _read_decimal(repr(value) if isinstance(value, float) else value),
+    FIELD_CODECS[UUID].read: lambda value: UUID(bytes=value) if isinstance(value, bytes) else UUID(_read_str(value)),
+}
+"""Replacements for some codecs' readers, which also accept the forms that ORMs store."""
+
 SUPPORTED_TYPES_TEXT: Final = ", ".join(kind.name for kind in FIELD_CODECS.values()) + ", Path, Enum"

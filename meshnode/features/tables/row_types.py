@@ -14,11 +14,12 @@ from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeAlias, TypeVar, cast
 
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from meshnode.api.views.common import RowView
 from meshnode.errors import RowError, UsageError
 from meshnode.features.tables import pydantic_models
-from meshnode.features.tables.field_types import FIELD_CODECS, to_column_value
+from meshnode.features.tables.field_types import FIELD_CODECS, ORM_READERS, to_column_value
 from meshnode.features.tables.row_fields import Field, fields_of, is_row_class
 from meshnode.model.event import Scalar
 from meshnode.model.tokens import is_internal
@@ -128,6 +129,14 @@ class RowType(Generic[T]):
             alias: field_of_column[name] for alias, name in table.aliases.items() if name in field_of_column
         }
         return bound
+
+    def for_application_file(self) -> RowType[T]:
+        """Return a row type that also reads values in the forms that ORMs store."""
+        fields = tuple(
+            replace(each, kind=replace(each.kind, read=ORM_READERS.get(each.kind.read, each.kind.read)))
+            for each in self.fields
+        )
+        return RowType(self.table, self.python, fields, self._construct)
 
     def _field_name(self, column: str) -> str:
         return self._field_names.get(column, column)

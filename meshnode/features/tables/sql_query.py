@@ -127,7 +127,8 @@ class SqlQuery:
                     raise UsageError(f"{short_sql(self._sql)}: {what}") from error
             else:
                 self.columns, self.reads = statement.columns, statement.reads
-                return Page(self._row_type, statement.fields, plan.key_names, rows)
+                row_type = self._row_type if cache.entries else self._row_type.for_application_file()
+                return Page(row_type, statement.fields, plan.key_names, rows)
 
     def _execute(self, tx: Tx, plan: _Plan, sql: str) -> tuple[_Statement, Any]:
         """Start the SELECT, checking it unless it has run before, and return it with its cursor."""
