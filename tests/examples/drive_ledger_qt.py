@@ -168,7 +168,7 @@ def change_one_transfer_twice(desk, lap):
     change_amount(desk, "May", 1250)
     change_amount(lap, "May", 1300)
     lap.node.set_online(True)
-    until(lambda: desk.sync.text() == "2 conflicts" and balances(desk)["Rent"] == "1,300.00")
+    until(lambda: desk.sync.text() == "1 conflict" and balances(desk)["Rent"] == "1,300.00")
     screenshot(desk, "window")
     card = open_card(desk)
     screenshot(card, "conflict")

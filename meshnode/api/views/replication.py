@@ -85,4 +85,4 @@ class SyncStatus(Struct, frozen=True, kw_only=True):
     text: str  # a short line in English, which names no command
     connected: list[str] = []  # the names of the other devices that are connected
     offline: list[str] = []  # and of those that are not
-    conflicts: int = 0  # unresolved
+    conflicts: int = 0  # unresolved; up to 100, those that share a card count as one

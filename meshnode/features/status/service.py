@@ -13,12 +13,16 @@ import msgspec
 from meshnode.api.views.common import Status
 from meshnode.api.views.metrics import MetricView
 from meshnode.api.views.replication import SyncStatus
+from meshnode.features.conflicts import grouping
+from meshnode.features.conflicts.causes import Causes, Entry
+from meshnode.features.conflicts.conflict_queries import stored_conflicts
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.status.metrics import RuntimeMetrics, collect_metrics, link_metrics, read_stored_metrics
 from meshnode.features.status.overview import read_status
 from meshnode.features.status.summary import in_brief, with_states
 from meshnode.home.lock import unreachable_node
 from meshnode.runtime.runtime import Runtime
+from meshnode.store.sqlite.database import Tx
 
 if TYPE_CHECKING:
     from meshnode.features.settings.effective_config import EffectiveConfig
@@ -26,6 +30,7 @@ if TYPE_CHECKING:
 _REST_S: Final = 0.1  # the shortest pause between two readings for a subscriber
 _REST_FACTOR: Final = 20  # a longer one keeps a subscriber to a twentieth of the reader's time
 _LONGEST_REST_S: Final = 2.0
+_CONFLICTS_GROUPED: Final = 100
 _IDLE_S: Final = 30.0  # time alone can change the status, as when a join request expires
 
 
@@ -42,12 +47,26 @@ class StatusService:
         runtime, last = self._runtime, None
         while not runtime.closed:
             changed, began = runtime.storage.changed.listen(), time.monotonic()
-            current = in_brief(await self.status())
+            current = in_brief(await self._counting_cards(await self.status()))
             rest_s = max(_REST_S, _REST_FACTOR * (time.monotonic() - began))
             if current != last:
                 yield (last := current)
             await asyncio.sleep(min(rest_s, _LONGEST_REST_S))
             await runtime.storage.changed.wait(changed, runtime.poll_s or _IDLE_S)
+
+    async def _counting_cards(self, status: Status) -> Status:
+        """Count the conflicts that share a card as one, unless there are too many to group at every reading."""
+        total = status.conflicts.certain + status.conflicts.possible
+        if not 1 < total <= _CONFLICTS_GROUPED:
+            return status
+
+        def count(tx: Tx) -> int:
+            found = stored_conflicts(tx, None, None, everything=False, limit=_CONFLICTS_GROUPED)
+            ids = grouping.card_ids(Causes(tx, self._runtime.membership(tx)), [Entry.of(each) for each in found])
+            return max(1, total - len(ids) + len(set(ids)))  # the total also has kinds that share no card
+
+        counts = msgspec.structs.replace(status.conflicts, certain=await self._runtime.storage.read(count), possible=0)
+        return msgspec.structs.replace(status, conflicts=counts)
 
     async def _read_status(self) -> Status:
         """Read the status from the store, and add the live fields if the node runs. `network` is None while offline."""

@@ -52,7 +52,8 @@ def in_brief(status: Status) -> SyncStatus:
     """Reduce the result of `with_states` to what an application's window shows."""
     peers = [peer for peer in status.peers if not peer.retired]
     if problem := next(problems(status), None):
-        text = problem.label[0].upper() + problem.label[1:]
+        label = "update this application" if problem.label == states.VERSIONS_DIFFER else problem.label
+        text = label[0].upper() + label[1:]
     elif work := next(_unfinished_work(status), None):
         text = f"Syncing: {work.text}"
     else:
