@@ -28,6 +28,11 @@ class BlockingDatabase:
         """The file's absolute path."""
         return self._database.path
 
+    @property
+    def connection_class(self) -> type[sqlite3.Connection]:
+        """The class of `connect`'s connections. Pass it as `factory` to an ORM that opens `path` itself."""
+        return self._database.connection_class
+
     def connect(self) -> sqlite3.Connection:
         """Open a connection with foreign keys on and a busy timeout. Any thread may use it."""
         return self._database.connect()

@@ -8,8 +8,14 @@ from __future__ import annotations
 
 import re
 import sqlite3
-from collections.abc import Callable, Iterable
-from typing import Any, Final, Self
+from collections.abc import Iterable
+from contextlib import closing
+from functools import lru_cache
+from typing import Any, ClassVar, Final, Self
+
+from meshnode.model.collations import define_collations
+from meshnode.node.database.own_file import OwnFile
+from meshnode.store.sqlite.connection import flush_fully
 
 _COMMENTS: Final = r"(?:\s|--[^\n]*|/\*.*?\*/)*+"
 _MAY_START_WRITING: Final = re.compile(
@@ -21,16 +27,25 @@ _COPIES_ROWS: Final = re.compile(
 )
 
 
+# Django may record a migration after committing it. Captured in between, its writes would pass for ordinary edits.
+_RECORDS_MIGRATION: Final = 'INSERT INTO "django_migrations"'
+
+
 class Connection(sqlite3.Connection):
-    """Calls `before_transaction` ahead of each statement that may start a write transaction.
+    """Has the node capture `file`, which a subclass sets, ahead of each statement that may start a write transaction.
 
     A script counts as one statement, so that it can create a table and seed it.
     """
 
-    before_transaction: Callable[[], None]
+    file: ClassVar[OwnFile]
 
-    def cursor(self, factory: Any = None) -> Any:
-        return super().cursor(factory or _Cursor)
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self.execute("PRAGMA foreign_keys = ON")
+        define_collations(flush_fully(self), self.file.for_reading().collations)
+
+    def cursor(self, factory: Any = sqlite3.Cursor) -> Any:
+        return super().cursor(_capturing(factory) if isinstance(factory, type) else factory)
 
     # The inherited shortcuts would bypass `cursor`.
 
@@ -61,5 +76,14 @@ class _Cursor(sqlite3.Cursor):
     def _prepare_for(self, sql: str) -> None:
         db = self.connection
         assert isinstance(db, Connection)
-        if not db.in_transaction and _MAY_START_WRITING.match(sql) and not _COPIES_ROWS.match(sql):
-            db.before_transaction()
+        if db.in_transaction or not _MAY_START_WRITING.match(sql):
+            return
+        if not (_COPIES_ROWS.match(sql) or sql.startswith(_RECORDS_MIGRATION)):
+            with closing(sqlite3.Cursor(db)) as plain:  # without the application's row factory
+                db.file.capture(plain)
+
+
+@lru_cache(maxsize=16)
+def _capturing(cursor: type) -> type:
+    """Return a cursor class, such as Django's, with `_Cursor` between it and `sqlite3.Cursor`."""
+    return _Cursor if issubclass(_Cursor, cursor) else type(cursor.__name__, (cursor, _Cursor), {})

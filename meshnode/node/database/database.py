@@ -17,11 +17,9 @@ from meshnode.errors import BusyError, MeshError, NotFoundError, UsageError
 from meshnode.features.adoption.recent_commits import Span
 from meshnode.features.history import transactions
 from meshnode.features.tables.live_query import Params, live_rows, query_rows
-from meshnode.model.collations import define_collations
 from meshnode.node.callbacks import ErrorCallback, Subscription, subscribe_on_loop
 from meshnode.node.database.connection import Connection
 from meshnode.node.database.own_file import OwnFile
-from meshnode.store.sqlite.connection import flush_fully
 from meshnode.store.sqlite.database import BUSY_MS, Tx
 from meshnode.util.sqlite_uri import sqlite_uri
 
@@ -35,11 +33,17 @@ class Database:
     def __init__(self, node: Node, file: OwnFile) -> None:
         self._node = node
         self._file = file
+        self._connection_class = type("Connection", (Connection,), {"file": file})
 
     @property
     def path(self) -> Path:
         """The file's absolute path."""
         return self._file.path
+
+    @property
+    def connection_class(self) -> type[sqlite3.Connection]:
+        """The class of `connect`'s connections. Pass it as `factory` to an ORM that opens `path` itself."""
+        return self._connection_class
 
     def connect(self) -> sqlite3.Connection:
         """Open a connection with foreign keys on and a busy timeout of 10 seconds. It may move between threads.
@@ -48,18 +52,14 @@ class Database:
         for the node to capture the previous one and any new table. Write on a worker thread, as with
         `asyncio.to_thread`: while a statement waits on the node's event loop, the node cannot release its lock.
         """
-        db = sqlite3.connect(
+        return sqlite3.connect(
             sqlite_uri(self._file.path, "rw"),
             uri=True,
             timeout=BUSY_MS / 1000,
             isolation_level="IMMEDIATE",
             check_same_thread=False,
-            factory=Connection,
+            factory=self.connection_class,
         )
-        db.before_transaction = self._file.capture
-        db.execute("PRAGMA foreign_keys = ON")
-        define_collations(flush_fully(db), self._file.for_reading().collations)
-        return db
 
     def changes(self) -> AsyncIterator[frozenset[str]]:
         """Yield the names of the synced tables that change from now on, here or elsewhere, once the file has the rows.

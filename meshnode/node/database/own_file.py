@@ -20,6 +20,7 @@ from meshnode.features.adoption.follower import Follower
 from meshnode.features.adoption.profiles import catalog
 from meshnode.features.adoption.service import AdoptionService
 from meshnode.features.adoption.session import Session
+from meshnode.features.adoption.working_copy import Step
 from meshnode.home.database_file import DatabaseFile, create_private
 from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.storage import Storage
@@ -40,23 +41,34 @@ class OwnFile:
         self.path = path
         self.written = adoption.written[file_no]
         self._loop, self._loop_thread = asyncio.get_running_loop(), threading.get_ident()
+        self._watched_version: int | None = None  # a schema version that has no unwatched table
 
-    def capture(self) -> None:
-        """Have the node capture the file, if it has a commit or a table that is not captured yet. This blocks."""
+    def capture(self, db: sqlite3.Cursor) -> None:
+        """Have the node capture the file, if it has a commit or a table that is not captured yet. This blocks.
+
+        It reads through the application's connection, because a new one would have to parse the schema.
+        """
         follower = self._adoption.follower_of(self._file_no)
         if follower is None or self._ended():
             return
         # The node reports its own problems with the file, which must not fail the application's statement.
-        with suppress(MeshError), app_file.open_file(self.path) as db:
-            session = follower.copy.session
-            if not (_has_uncaptured_commit(db, session) or _unwatched_tables(db, session)):
+        with suppress(MeshError, sqlite3.Error):
+            session, version = follower.copy.session, app_file.schema_version(db)
+            if version != self._watched_version:
+                with app_file.open_file(self.path) as own:
+                    self._watched_version = None if _unwatched_tables(own, session) else version
+            is_watched, note = version == self._watched_version, app_file.last_note(db)
+            if is_watched and note in (None, session.state.note):
                 return
             if threading.get_ident() != self._loop_thread:  # where waiting would block the node itself
                 with suppress(TimeoutError, CancelledError, RuntimeError):  # it is busy, or has just been closed
-                    asyncio.run_coroutine_threadsafe(self.settle(), self._loop).result(FLUSH_S)
+                    work = _capture_note(follower, note) if is_watched else self.settle()
+                    asyncio.run_coroutine_threadsafe(work, self._loop).result(FLUSH_S)
             if _has_uncaptured_commit(db, session):
                 follower.copy.commits.overtaken()
-            _watch_new_tables(db, session)
+            if not is_watched:
+                with app_file.open_file(self.path) as own:
+                    _watch_new_tables(own, session)
 
     def is_captured(self, session: Session) -> bool:
         """Return whether the node has read every commit. This blocks."""
@@ -91,7 +103,15 @@ class OwnFile:
         return DatabaseFile(self.path, collations=follower.copy.session.options.profile.collations if follower else {})
 
 
-def _has_uncaptured_commit(db: sqlite3.Connection, session: Session) -> bool:
+async def _capture_note(follower: Follower, note: tuple[int, float] | None) -> None:
+    """Capture and sign the file up to a note. The round that its commit has started often does, which saves one."""
+    async with follower.lock:
+        if follower.copy.session.state.note == note and follower.last_step == Step():
+            return
+    await follower.settle(time.monotonic() + FLUSH_S, thorough=False)
+
+
+def _has_uncaptured_commit(db: sqlite3.Connection | sqlite3.Cursor, session: Session) -> bool:
     return app_file.last_note(db) not in (None, session.state.note)
 
 

@@ -5,12 +5,18 @@ import queue
 import sqlite3
 import time
 from contextlib import closing
+from dataclasses import make_dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
+from threading import get_ident
+from uuid import UUID
 
 import pytest
 from support.nodes import PATIENCE_S
 from support.own_database import ENTRIES, insert, ledger, memos, sql
 
-from meshnode import BusyError, NotFoundError, UsageError
+from meshnode import BusyError, NotFoundError, RowError, UsageError
+from meshnode.features.adoption.file import app_file
 from meshnode.testing import LocalMesh
 
 pytestmark = pytest.mark.slow
@@ -237,3 +243,88 @@ async def test_an_async_node_keeps_rows_that_are_written_on_its_event_loop(tmp_p
         await mesh.wait_synced()
         await lap.wait_synced()
         assert memos(there) == ["Rebuilt"]
+
+
+def test_rows_may_have_values_as_orms_store_them(desk, tmp_path):
+    db, key = desk.database(tmp_path / "a.db"), UUID(int=2**127 + 1)
+    row = make_dataclass("Row", [("id", UUID), ("at", datetime), ("price", Decimal)])
+    select = "SELECT ? AS id, ? AS at, ? AS price"
+    assert db.query(select, [key.hex, "2026-01-02 03:04:05.000006", 1.1], row=row) == [
+        row(key, datetime(2026, 1, 2, 3, 4, 5, 6), Decimal("1.1"))  # noqa: DTZ001
+    ]
+    assert db.query(select, [key.bytes, "2026-01-02 03:00+01:00", "2.50"], row=row) == [
+        row(key, datetime(2026, 1, 2, 2, tzinfo=UTC), Decimal("2.50"))
+    ]
+    for values in (["x", "2026-01-02", 1], [key, "noon", 1], [key, "2026-01-02", "much"]):
+        with pytest.raises(RowError):
+            db.query(select, values, row=row)
+
+
+def test_a_connection_does_not_open_the_file_again_for_each_transaction(desk, tmp_path, monkeypatch):
+    db, opened_by, open_file = ledger(desk, tmp_path / "a.db"), [], app_file.open_file
+    sql(db, insert("Bus"))
+    with closing(db.connect()) as connection:
+        connection.row_factory = lambda _cursor, values: {"values": values}
+        for memo in "Rent", "Tea", "Oops":
+            with connection:
+                connection.execute(insert(memo))
+            monkeypatch.setattr(app_file, "open_file", lambda *args: opened_by.append(get_ident()) or open_file(*args))
+    assert get_ident() not in opened_by
+    assert db.undo().deleted == 1
+
+
+def test_the_status_counts_the_conflicts_of_a_card_once(mesh, desk, tmp_path):
+    lap = mesh.add("lap")
+    here, there = ledger(desk, tmp_path / "a.db"), ledger(lap, tmp_path / "b.db")
+    sql(here, "INSERT INTO legs (cents) VALUES (-1), (1)")
+    mesh.wait_synced()
+    mesh.partition()
+    sql(here, "UPDATE legs SET cents = cents * 2")
+    sql(there, "UPDATE legs SET cents = cents * 3")
+    mesh.heal()
+    mesh.wait_synced()
+    assert len(desk.conflicts()) == 2
+    status = next(desk.follow_status())
+    assert (status.text, status.conflicts) == ("1 conflict", 1)
+
+
+def test_the_feed_reports_a_row_only_while_the_file_shows_it(mesh, desk, tmp_path):
+    lap = mesh.add("lap")
+    here, there = ledger(desk, tmp_path / "a.db"), ledger(lap, tmp_path / "b.db")
+    sql(here, insert("Rent"))
+    mesh.wait_synced()
+    mesh.partition()
+    feeds = [queue.Queue(), queue.Queue()]
+    for node, feed in zip((desk, lap), feeds, strict=True):
+        node.table("legs").on_changes(feed.put)
+
+    def following(feed):
+        change = feed.get(timeout=PATIENCE_S)
+        return change.op, change.exists, change.new.get("cents"), change.row and change.row["cents"]
+
+    sql(here, "DELETE FROM entries")
+    sql(there, "INSERT INTO legs (entry, cents) SELECT id, 5 FROM entries")
+    assert following(feeds[1]) == ("upsert", True, 5, 5)
+    mesh.heal()
+    mesh.wait_synced()
+    assert [following(each) for each in feeds] == [("withhold", False, None, None)] * 2
+    assert op_in_snapshot(desk) == "withhold"
+    desk.settle_conflicts([each.id for each in desk.conflicts()], choice="keep")
+    mesh.wait_synced()
+    assert [following(each) for each in feeds] == [("show", True, 5, 5)] * 2
+    assert op_in_snapshot(desk) == "upsert"
+
+
+def op_in_snapshot(node):
+    """Return the first change to the legs for a subscriber whose position is unknown."""
+    return next(node.table("legs").changes(since=2**60)).op
+
+
+def test_the_status_asks_to_update_an_older_application(mesh, desk, tmp_path):
+    here, there = ledger(desk, tmp_path / "a.db"), ledger(mesh.add("lap"), tmp_path / "b.db")
+    for db in here, there:
+        sql(db, "PRAGMA user_version = 1")
+    mesh.wait_synced()
+    sql(there, "BEGIN", "ALTER TABLE entries ADD COLUMN day", "PRAGMA user_version = 2")
+    mesh.wait_synced()
+    assert next(desk.follow_status()).text == "Update this application"

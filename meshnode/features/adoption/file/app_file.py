@@ -114,7 +114,7 @@ def load_schema(db: sqlite3.Connection) -> None:
     db.execute("SELECT 1 FROM main.sqlite_master LIMIT 0")
 
 
-def schema_version(db: sqlite3.Connection) -> int:
+def schema_version(db: sqlite3.Connection | sqlite3.Cursor) -> int:
     return int(db.execute("PRAGMA main.schema_version").fetchall()[0][0])
 
 
@@ -196,7 +196,7 @@ def write_stamp(db: sqlite3.Connection, stamp: Stamp) -> None:
     )
 
 
-def last_note(db: sqlite3.Connection, up_to: int = 2**63 - 1) -> tuple[int, float] | None:
+def last_note(db: sqlite3.Connection | sqlite3.Cursor, up_to: int = 2**63 - 1) -> tuple[int, float] | None:
     """Return the number and time of the newest note. The time tells it from a lost note with the same number."""
     rows = db.execute(
         "SELECT seq, at FROM meshnode_notes WHERE seq <= ? ORDER BY seq DESC LIMIT 1", (up_to,)
