@@ -34,8 +34,9 @@ class Transfer(SQLModel, table=True):
 
 class Leg(SQLModel, table=True):
     id: int | None = Field(default=None, primary_key=True)
-    transfer_id: str = Field(foreign_key="transfer.id", ondelete="CASCADE", index=True)
-    account_id: int = Field(foreign_key="account.id", index=True)
+    # The relationships fill these in.
+    transfer_id: str = Field(default=None, foreign_key="transfer.id", ondelete="CASCADE", index=True)
+    account_id: int = Field(default=None, foreign_key="account.id", index=True)
     cents: int
 
     account: Account = Relationship()

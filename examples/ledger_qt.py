@@ -75,7 +75,8 @@ class Table(QTreeWidget):
     """Rows of plain text. One column has amounts, and one takes the spare width."""
 
     def __init__(self, *headings: str, amounts: int, wide: int) -> None:
-        super().__init__(rootIsDecorated=False)
+        super().__init__()
+        self.setRootIsDecorated(False)
         self.amounts = amounts
         self.setHeaderLabels(headings)
         self.headerItem().setTextAlignment(amounts, RIGHT)
@@ -96,7 +97,8 @@ class Window(QMainWindow):
     posted = Signal(object)  # runs a function on the GUI thread
 
     def __init__(self, app: str = "ledger", **settings: Unpack[Settings]) -> None:
-        super().__init__(windowTitle="Ledger")
+        super().__init__()
+        self.setWindowTitle("Ledger")
         self.posted.connect(self.run_posted, Qt.ConnectionType.QueuedConnection)
         self.worker = ThreadPoolExecutor(max_workers=1)  # one, so that changes and undos keep their order
         self.node = BlockingNode.open(app=app, control=True, deliver=self.posted.emit, **settings)
@@ -200,7 +202,8 @@ class Window(QMainWindow):
         self.tell(" ".join(["Undone.", *report.warnings]))
 
     def selected(self) -> Line:
-        return self.lines.selectedItems()[0].data(0, Qt.ItemDataRole.UserRole)
+        line: Line = self.lines.selectedItems()[0].data(0, Qt.ItemDataRole.UserRole)
+        return line
 
     def enable_actions(self) -> None:
         for action in self.line_actions:
@@ -228,7 +231,9 @@ class Dialog(QDialog):
     """A form that stays open, with what the user typed, until its work has succeeded."""
 
     def __init__(self, main: Window, title: str) -> None:
-        super().__init__(main, windowTitle=title, minimumWidth=420)
+        super().__init__(main)
+        self.setWindowTitle(title)
+        self.setMinimumWidth(420)
         self.setAttribute(Qt.WidgetAttribute.WA_DeleteOnClose)
         self.main, self.form, self.message = main, QFormLayout(), label()
         page = QVBoxLayout(self)
@@ -266,7 +271,8 @@ class NewAccount(Dialog):
 class NewTransfer(Dialog):
     def __init__(self, main: Window) -> None:
         super().__init__(main, "New transfer")
-        self.day, self.memo, self.amount = QDateEdit(QDate.currentDate(), calendarPopup=True), QLineEdit(), amount_box()
+        self.day, self.memo, self.amount = QDateEdit(QDate.currentDate()), QLineEdit(), amount_box()
+        self.day.setCalendarPopup(True)
         self.day.setDisplayFormat("yyyy-MM-dd")
         self.source, self.target = QComboBox(), QComboBox()
         for choice in self.source, self.target:
