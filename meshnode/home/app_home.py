@@ -11,6 +11,7 @@ from meshnode.errors import UsageError
 
 HOME_VARIABLE = "MESHNODE_HOME"
 DATABASE = "meshnode.db"
+OWN_DATABASE: Final = re.compile(r"meshnode\.db|store(-\d+)?\.db")  # the names that a node chooses
 # Lower case only, because some file systems would give "Diary" and "diary" the same folder.
 _NAME: Final = re.compile(r"[a-z0-9]([a-z0-9._-]{0,62}[a-z0-9])?")
 _WINDOWS_DEVICE: Final = re.compile(r"(con|prn|aux|nul|com\d|lpt\d)(\..*)?")

@@ -57,7 +57,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     ] = 0
     listen: Annotated[str, _at_start('IP address to listen on; "::" means all interfaces, including IPv4')] = "::"
     database: Annotated[
-        str, _at_start("path of the SQLite file, absolute or relative to the home; empty uses meshnode.db")
+        str, _at_start("the node's own database, absolute or relative to the home; empty uses meshnode.db")
     ] = ""
     enabled: Annotated[  # NEOTH
         bool, _at_start("connect to other devices; false keeps the node off the network, with local reads and writes")

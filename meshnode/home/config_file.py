@@ -28,6 +28,9 @@ from meshnode.util.private_files import open_file, write_private
 
 ATTEMPTS = 5  # when another program, such as an editor, changes the file at the same time
 
+Check = Callable[[Config, Config], None]
+"""Gets the settings before and after a change, and raises ConfigError to refuse it."""
+
 
 class FileChange(msgspec.Struct, frozen=True):
     before: Config
@@ -56,7 +59,7 @@ def read_text(path: Path) -> str | None:
         raise ConfigError(f"cannot read {path}: {reason_of(error)}") from error
 
 
-def change_settings(path: Path, values: Mapping[str, Any]) -> FileChange:
+def change_settings(path: Path, values: Mapping[str, Any], check: Check | None = None) -> FileChange:
     """Update these settings in the file. Raises ConfigError if a value is invalid or the write fails."""
     fresh = with_settings(Config(), values)
 
@@ -65,17 +68,17 @@ def change_settings(path: Path, values: Mapping[str, Any]) -> FileChange:
             return Config(), config_text(fresh)
         return parse_config(original, str(path)), update_config_text(original, values)
 
-    return _change(path, edit)
+    return _change(path, edit, check)
 
 
-def replace_settings(path: Path, text: str) -> FileChange:
+def replace_settings(path: Path, text: str, check: Check | None = None) -> FileChange:
     """Replace the file, even an invalid one, with `text`. Raises ConfigError if `text` is invalid."""
     text = text.removeprefix("\ufeff")  # a caller may have read the file as plain UTF-8
     parse_config_text(text)
-    return _change(path, lambda original: (Config() if original is None else parse_valid_settings(original), text))
+    return _change(path, lambda old: (Config() if old is None else parse_valid_settings(old), text), check)
 
 
-def _change(path: Path, edit: Callable[[str | None], tuple[Config, str]]) -> FileChange:
+def _change(path: Path, edit: Callable[[str | None], tuple[Config, str]], check: Check | None) -> FileChange:
     """Rewrite the file, retrying if another program changes it meanwhile.
 
     `edit` gets the current text, or None without a file, and returns the current settings and the new text.
@@ -86,6 +89,8 @@ def _change(path: Path, edit: Callable[[str | None], tuple[Config, str]]) -> Fil
         after = parse_config_text(text)
         if after.config.transports != before.transports:
             require_extra(after.config)  # the node could not start with a transport that is not installed
+        if check is not None:
+            check(before, after.config)
         with suppress(_ConcurrentEditError):
             if text != original:
                 _write(path, original, text)

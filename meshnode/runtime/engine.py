@@ -82,7 +82,9 @@ class Engine:
             if copy is not None:
                 raise StoreError(f"the database {database.path} is an attached app's copy, not a node's database")
             if site is None:  # inside the transaction, so that no empty tables are left behind
-                raise StoreError(f"the database {database.path} holds no node: {REPAIR_ADVICE}")
+                raise StoreError(
+                    f"the database {database.path} holds no node: check the setting `database`, or {REPAIR_ADVICE}"
+                )
         if key is not None and site != site_id_of(key.public_key):
             raise StoreError(f"the database {database.path} belongs to another site, not to this home's key")
         return cls._start(database, env, key, load)

@@ -15,6 +15,7 @@ from meshnode.home.config import Config
 from meshnode.home.database_file import DatabaseFile, read_application_files
 from meshnode.home.directory import Home
 from meshnode.home.output_file import state_files
+from meshnode.home.ownership import Content, content_of
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files, application_files, whole_files
 from meshnode.store.tables.application_files import ApplicationFile
@@ -42,6 +43,8 @@ def place(staged: Home, store: DatabaseFile, home: Home, setting: str, chosen: s
     if chosen and not files:
         setting = chosen
     target = _checked_target(home, setting, "--database FILE" if not files else "")
+    if force and target != home.path.resolve() / DATABASE:
+        _require_own(staged, target, is_chosen=bool(chosen) and not files)
     # The default location needs no setting.
     if setting and target != home.path.resolve() / DATABASE:
         staged.change_setting("database", setting)
@@ -60,6 +63,8 @@ def place(staged: Home, store: DatabaseFile, home: Home, setting: str, chosen: s
         # An existing file at a newly chosen path may be unrelated, so it is never kept and merged with the mesh.
         is_restored = copy.exists() and (force or is_redirected or not target.exists())
         if is_restored:
+            if force and (is_redirected or not isinstance(file, WholeFile)):  # a whole file has no mark
+                _require_own(staged, target, Content.ADOPTED, is_chosen=is_redirected)
             placement.moves[copy] = target
         elif target.exists():
             placement.unchanged.append(str(target))
@@ -68,6 +73,19 @@ def place(staged: Home, store: DatabaseFile, home: Home, setting: str, chosen: s
             if not is_restored:
                 _distrust(tx, file, target)
     return placement
+
+
+def _require_own(staged: Home, target: Path, *also: Content, is_chosen: bool) -> None:
+    """Raise UsageError unless the file at `target` is the device's, so that `force` may move it aside.
+
+    A damaged file, or one with the contents `also`, counts only at the backup's own path, not at a chosen one.
+    """
+    content = content_of(target, staged)
+    if content not in (Content.NOTHING, Content.OWN, *(() if is_chosen else (Content.UNREADABLE, *also))):
+        raise UsageError(
+            f"{target} is {content.value}, which a restore does not replace: move it away, or name another file with "
+            "--database"
+        )
 
 
 def _is_primary(file: ApplicationFile) -> bool:

@@ -39,18 +39,17 @@ def rebuild_file(home: Home, key: SiteKey, file: AdoptedFile) -> SalvageReport:
     """Rebuild a file that no program has open. Raises BusyError or StoreError, and then changes nothing."""
     path = (home.path / file.path).resolve()
     with closing(database_of(home, key).reader()) as reader, reader.snapshot() as store:
-        # The `marker` table tells this file from a new one that the application has created at its path.
-        return database_rebuild.replace_damaged(
-            home, key, path, partial(_build_file, store, file, path), marker=app_file.POSITION
-        )
+        return database_rebuild.replace_damaged(home, key, path, partial(_build_file, store, file, path))
 
 
 def _build_file(store: Tx, file: AdoptedFile, path: Path, pages: Pages, draft: Path) -> SalvageReport:
     """Build the new file at `draft` from the pages of the damaged one at `path`, and report what was lost."""
     source = Salvage(pages, ())
-    if SCHEMA in source.damaged or pages.key:  # an adopted file is never encrypted, so such pages are garbage
+    is_unreadable = SCHEMA in source.damaged or pages.key  # an adopted file is never encrypted
+    if is_unreadable or ("table", app_file.POSITION) not in source.schema:
+        why = "unreadable" if is_unreadable else "not those of an adopted file"
         raise StoreError(
-            f"the table definitions of {path} are unreadable, so it was left unchanged: replace it with a backup or "
+            f"the table definitions of {path} are {why}, so it was left unchanged: replace it with a backup or "
             "with another device's copy, and the node brings it up to date"
         )
     pragmas = pages.pragmas()

@@ -23,11 +23,13 @@ from meshnode.errors import BusyError, DamagedError, StoreError, reason_of
 from meshnode.features.integrity.page_reader import Pages
 from meshnode.features.integrity.salvage import Rebuilder, SalvageReport
 from meshnode.features.integrity.salvage_reader import SCHEMA, Salvage
-from meshnode.home.app_home import DATABASE
+from meshnode.home.app_home import DATABASE, OWN_DATABASE
 from meshnode.home.database_file import DatabaseFile, create_private, encrypted_file
 from meshnode.home.directory import INCARNATION_BYTES, Home
+from meshnode.home.ownership import Content, content_of
 from meshnode.model.site import SiteKey
 from meshnode.runtime.storage import environment
+from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.connection import connect
 from meshnode.store.sqlite.database import Database
 from meshnode.store.tables.manifest import Manifest
@@ -40,7 +42,7 @@ _LOCK_OFFSET, _LOCK_BYTES = 0x40000000, 512  # the range that SQLite locks
 _BLOCK_BYTES: Final = 4096
 
 Fill = Callable[[Pages, Path], SalvageReport]
-"""Builds a complete database at a path from the pages of a damaged one."""
+"""Builds a complete database at a path from the pages of a damaged one. Raises StoreError for a foreign file."""
 
 
 def rebuild(home: Home, key: SiteKey, manifest: Manifest, progress: Callable[[int], None]) -> SalvageReport:
@@ -51,8 +53,9 @@ def rebuild(home: Home, key: SiteKey, manifest: Manifest, progress: Callable[[in
     path = home.database_path.resolve()
     if not path.parent.is_dir():
         raise StoreError(f"the folder of the database {path} is missing: mount or create it, then repair again")
-    if not path.exists() and (home.path / DATABASE).exists():
-        raise StoreError(f"{path} is missing, but the home has a database: remove `database` from config.toml")
+    default = (home.path / DATABASE).resolve()
+    if path != default and content_of(path, home) is Content.NOTHING and content_of(default, home) is Content.OWN:
+        raise StoreError(f"{path} is missing or empty, but the home has a database: remove `database` from config.toml")
     try:
         # An earlier repair saved a database that was deleted while open, and was killed before moving the copy back.
         if not path.exists() and _sibling(home.database_path, ".rescued").exists():
@@ -61,6 +64,11 @@ def rebuild(home: Home, key: SiteKey, manifest: Manifest, progress: Callable[[in
         raise StoreError(f"cannot rebuild the database {path}: {reason_of(error)}") from error
 
     def fill(pages: Pages, draft: Path) -> SalvageReport:
+        if doubt := _doubt_of_ownership(home, key, manifest, pages):
+            raise StoreError(
+                f"{path} was left unchanged, because {doubt}. If the setting `database` is wrong, correct it; "
+                "otherwise move the file away, and repair again"
+            )
         pragmas = pages.pragmas() or manifest.pragmas
         pages.encoding = str(pragmas.get("encoding", pages.encoding))
         file = encrypted_file(draft, key) if pages.key or manifest.encrypted else DatabaseFile(draft)
@@ -71,14 +79,30 @@ def rebuild(home: Home, key: SiteKey, manifest: Manifest, progress: Callable[[in
             database.empty_wal()  # only the main file is moved into place
         return report
 
-    return replace_damaged(home, key, home.database_path.resolve(), fill, marker="meshnode_meta")
+    return replace_damaged(home, key, path, fill)
 
 
-def replace_damaged(home: Home, key: SiteKey, path: Path, fill: Fill, *, marker: str) -> SalvageReport:
-    """Replace a database with the one that `fill` builds from its pages. Raises BusyError and StoreError.
+def _doubt_of_ownership(home: Home, key: SiteKey, manifest: Manifest, pages: Pages) -> str:
+    """Return why a damaged file may not be this node's database, or "" if it is or has nothing to lose."""
+    path = home.database_path.resolve()
+    if _is_blank(path, pages):
+        return ""
+    records = Salvage(pages, manifest.schema).records("meshnode_meta")
+    stored = {each[0]: each[1] for each in records if len(each) == 2}
+    if stored.get(meta.SITE) == key.site or stored.get(meta.INCARNATION, b"") == home.incarnation():
+        return ""
+    if meta.SITE in stored and meta.INCARNATION in stored:  # a single differing value may be garbled
+        return "it is another node's database"
+    tables = {name for kind, name in Salvage(pages, ()).schema if kind == "table"}
+    if tables:
+        return "" if tables & migrations.OWN else "it is an application's database"
+    # Only its place can identify a file without readable definitions.
+    is_in_place = path.parent == home.path.resolve() and OWN_DATABASE.fullmatch(path.name)
+    return "" if is_in_place else "nothing in it shows that it is this node's database"
 
-    `marker` is a table that tells the database from a new one that an application has created at its path.
-    """
+
+def replace_damaged(home: Home, key: SiteKey, path: Path, fill: Fill) -> SalvageReport:
+    """Replace a database with the one that `fill` builds from its pages. Raises BusyError and StoreError."""
     if sys.platform == "win32" and is_locked(path):  # elsewhere, `_lock` detects other programs
         raise _busy(path)
     try:
@@ -89,7 +113,7 @@ def replace_damaged(home: Home, key: SiteKey, path: Path, fill: Fill, *, marker:
             saved_folder = Path(tempfile.mkdtemp(prefix=time.strftime("damaged-%Y%m%d-"), dir=home.path))
             try:
                 _save_damaged_files(old, path, saved_folder)
-                report = _build(path, saved_folder / path.name, key, fill, marker)
+                report = _build(path, saved_folder / path.name, key, fill)
             except BaseException:
                 shutil.rmtree(saved_folder)  # the original is untouched
                 raise
@@ -202,12 +226,13 @@ def _open_or_empty(path: Path) -> BinaryIO:
     return path.open("rb") if path.exists() else io.BytesIO()
 
 
-def _build(path: Path, copy: Path, key: SiteKey, fill: Fill, marker: str) -> SalvageReport:
+def _build(path: Path, copy: Path, key: SiteKey, fill: Fill) -> SalvageReport:
     """Write the new database beside `path` from the damaged `copy`, unless an interrupted run already has."""
     draft, ready = _sibling(path, ".rebuilding"), _sibling(path, ".rebuilt")
     with _open_or_empty(copy) as old, _open_or_empty(_sibling(copy, "-wal")) as wal:
         pages = Pages.detect(old, wal, key.database_key())
-        if ready.exists() and _was_removed(path, pages, marker):
+        # A database that is still there may have newer writes than the result of the interrupted run.
+        if ready.exists() and _is_blank(path, pages):
             return SalvageReport("finished an interrupted rebuild; `meshnode notices` shows its report")
         try:
             report = fill(pages, draft)
@@ -217,15 +242,12 @@ def _build(path: Path, copy: Path, key: SiteKey, fill: Fill, marker: str) -> Sal
     return report
 
 
-def _was_removed(path: Path, pages: Pages, marker: str) -> bool:
-    """Return whether an interrupted rebuild had already deleted the database, so that its result can be installed.
-
-    A database that is still there may have newer writes. It is recognized by having the table `marker`.
-    """
-    if not (path.exists() and path.stat().st_size and pages.is_readable()):
+def _is_blank(path: Path, pages: Pages) -> bool:
+    """Return whether a file is missing, empty, or an intact database without tables, as opening a missing one gives."""
+    if not (path.exists() and path.stat().st_size):
         return True
-    found = Salvage(pages, ())  # an application may have created a new file at this path
-    return SCHEMA not in found.damaged and ("table", marker) not in found.schema
+    found = Salvage(pages, ())
+    return not (found.schema or SCHEMA in found.damaged)
 
 
 def create_empty(file: DatabaseFile, pragmas: dict[str, int | str]) -> None:

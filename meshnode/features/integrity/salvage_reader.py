@@ -70,6 +70,11 @@ class Salvage:
                 if len(cell.values) == len(names) or (owns_orphans and len(cell.values) < len(names)):
                     yield _row_by_name(cell, names, rowid)
 
+    def records(self, table: str) -> Iterator[list[Any]]:
+        """Yield the stored values of each readable row of a table, which may be missing."""
+        tree = self._trees.get(table, _Tree(has_rowids=True))
+        return (cell.values for cell in self._cells(table, tree.pages))
+
     def _read_schema(self, known: Sequence[SchemaObject]) -> dict[tuple[str, str], SchemaObject]:
         """Read the schema table. If it is damaged, fill its gaps from `known`, and then from orphaned pages."""
         cells = list(self._cells(SCHEMA, self._trees[SCHEMA].pages))

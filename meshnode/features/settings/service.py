@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Protocol
 
 from meshnode.api.views.common import PolicyView
 from meshnode.api.views.settings import BeforeAfter, ConfigReceipt, ConfigView, PolicyName, PolicyValue, ReloadView
 from meshnode.errors import ConfigError, NotFoundError
 from meshnode.features.settings.effective_config import EffectiveConfig, config_digest
+from meshnode.features.settings.paths import check_paths
 from meshnode.home.config import POLICY, SETTINGS, Config, policy_of
 from meshnode.home.config_file import FileChange, change_settings, load_parsed_config, replace_settings
 from meshnode.home.directory import Home
@@ -46,12 +48,14 @@ class SettingsService:
         return config_view(str(self._runtime.home.config_path), await self._source.effective(), self._source.site)
 
     async def set_config(self, values: Mapping[str, Any]) -> ConfigReceipt:
-        return await self._source.change(
-            lambda: change_settings(self._runtime.home.config_path, values), frozenset(values)
-        )
+        home = self._runtime.home
+        edit = partial(change_settings, home.config_path, values, partial(check_paths, home))
+        return await self._source.change(edit, frozenset(values))
 
     async def apply_config(self, text: str) -> ConfigReceipt:
-        return await self._source.change(lambda: replace_settings(self._runtime.home.config_path, text), None)
+        home = self._runtime.home
+        edit = partial(replace_settings, home.config_path, text, partial(check_paths, home))
+        return await self._source.change(edit, None)
 
     async def reload(self) -> ReloadView:
         return await self._source.reload()
