@@ -85,7 +85,7 @@ class Process:
 
     def open(self) -> None:
         """Open the engine on the existing database."""
-        environment = Environment(self.wall_ms, self.node.random_bytes, sqlite3, self._fault)
+        environment = Environment(self.wall_ms, self.node.random_bytes, sqlite3)
         self.engine = Engine.open(self.database, environment, self.node.key)
         self.context = self.engine.context
         if self.node.shown and not self.node.query("SELECT 1 FROM meshnode_records"):

@@ -94,7 +94,7 @@ class Node:
                 meta.write(tx, meta.FOUNDER, FOUNDER.public_key)
                 meta.write(tx, meta.SITE, self.key.site)
                 meta.write(tx, meta.INCARNATION, bytes([self.number]) * 16)
-        env = Environment(self.time.wall_ms, self.time.random_bytes, sqlite3, self._fault)
+        env = Environment(self.time.wall_ms, self.time.random_bytes, sqlite3)
         self.context = Context(database, env, self.key, load_membership)
 
     def crash(self) -> None:

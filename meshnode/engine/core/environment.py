@@ -21,7 +21,6 @@ class Environment(msgspec.Struct, frozen=True):
     """Returns the given number of unpredictable bytes."""
     sqlite: ModuleType
     """The DB-API module: sqlite3, or one that encrypts."""
-    """Called before each statement or named point, so that a test can inject a failure."""
     manifests: ManifestStore | None = None
     """Where the state needed to rebuild a lost database is kept."""
     writes_paused: Callable[[], bool] = lambda: False

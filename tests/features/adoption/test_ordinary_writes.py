@@ -3,9 +3,10 @@
 import pytest
 from support.working_copies import adopted, agreed, devices, listed, open_conflicts, sync, with_profile
 
+from meshnode.engine.apply.changesets import GIVE_UP_MS
 from meshnode.engine.core import ancestry_periods
 from meshnode.errors import UsageError
-from meshnode.features.adoption.sync import batches, id_clashes
+from meshnode.features.adoption.sync import id_clashes
 from meshnode.features.retention import eviction
 
 pytestmark = pytest.mark.slow
@@ -329,7 +330,7 @@ def test_undoing_a_move_waits_for_its_compacted_history(title, tmp_path):
     with pytest.raises(UsageError, match="meshnode rehydrate f"):
         a.resolve(*a.conflicts(), first=True)
     a.bench.deliver(history, peer=b.number)
-    a.time.now_ms += batches.GIVE_UP_MS + 1  # no peer says here that the fetched changesets are complete
+    a.time.now_ms += GIVE_UP_MS + 1  # no peer says here that the fetched changesets are complete
     a.resolve(*a.conflicts(), first=True)
     assert (agreed(members, PLACES), kinds(*members)) == ([("x", "last"), ("y", "x")], [])
 
