@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import difflib
 import ipaddress
+import os
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Annotated, Any, get_args, get_type_hints
@@ -128,7 +129,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         bool, _at_start("when far behind, fetch the history after the current rows; false fetches only the rows")
     ] = True
     sync_folder: Annotated[
-        str, _at_start("shared folder for encrypted sync files, absolute or relative to the home; empty uses none")
+        str, _reloadable("shared folder for encrypted sync files, absolute or relative to the home; empty uses none")
     ] = ""
 
 
@@ -198,6 +199,10 @@ def with_settings(config: Config, values: Mapping[str, Any]) -> Config:
 def require_enabled(config: Config) -> None:
     if not config.enabled:
         raise UsageError(f"{DISABLED}: {ENABLE_HINT}")
+
+
+def sync_folder_of(home: Path, config: Config) -> Path | None:
+    return home / os.path.expanduser(config.sync_folder) if config.sync_folder else None
 
 
 def policy_of(config: Config) -> Policy:

@@ -354,11 +354,22 @@ class Node(LocalNode):
             "meshnode-settings": self.watch_settings(),
         }
         self._tasks = [asyncio.create_task(each, name=name) for name, each in work.items()]
+        self._start_folder()
+
+    def _start_folder(self) -> None:
+        """Start the exchange through the sync folder, now or as soon as one is set."""
+
+        async def start_later() -> None:
+            await self.storage.changed.until(lambda: bool(self._mesh.config.sync_folder))
+            self._start_folder()
+
         if self._mesh.config.sync_folder:
             from meshnode.features.folder.service import FolderSync  # most nodes do not need it
 
-            self._folder = FolderSync(runtime, self._mesh, self._services.bundles)
+            self._folder = FolderSync(self._runtime, self._mesh, self._services.bundles)
             self._tasks.append(self._folder.task)
+        else:
+            self._tasks.append(asyncio.create_task(start_later(), name="meshnode-folder"))
 
     async def _shutdown(self) -> None:
         """Stop everything and release the home's lock, after any repair in progress. Idempotent."""

@@ -9,7 +9,7 @@ from pathlib import Path
 from time import sleep
 from typing import Final
 
-_UNSUPPORTED: Final = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL)
+UNSUPPORTED: Final = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL)
 _IN_USE: Final = (5, 32, 33)  # ERROR_ACCESS_DENIED, ERROR_SHARING_VIOLATION, ERROR_LOCK_VIOLATION
 _DELAYS_S: Final = (0.01, 0.02, 0.05, 0.1, 0.2, *[0.5] * 9)  # about five seconds in total
 
@@ -22,7 +22,7 @@ def sync_to_disk(descriptor: int) -> None:
         try:
             fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
         except OSError as error:
-            if error.errno not in _UNSUPPORTED:  # after an I/O error, fsync could report a false success
+            if error.errno not in UNSUPPORTED:  # after an I/O error, fsync could report a false success
                 raise
         else:
             return

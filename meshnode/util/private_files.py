@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from meshnode.errors import ConfigError, IdentityError, NotFoundError, reason_of
-from meshnode.util.disk_sync import replace_file, sync_to_disk
+from meshnode.util.disk_sync import UNSUPPORTED, replace_file, sync_to_disk
 
 _OTHERS = 0o077  # permission bits for group and others
 
@@ -116,11 +116,14 @@ def _exposed_error(path: Path) -> IdentityError:
 
 
 def sync_folder(folder: Path) -> None:
-    """Flush a folder's entries to disk."""
+    """Flush a folder's entries to disk, if its file system can. Some shared folders and FUSE mounts cannot."""
     if os.name != "posix":
         return  # Windows cannot open a folder, and journals its entries
     descriptor = os.open(folder, os.O_RDONLY)
     try:
         sync_to_disk(descriptor)
+    except OSError as error:
+        if error.errno not in (*UNSUPPORTED, errno.ENOSYS, errno.EBADF):
+            raise
     finally:
         os.close(descriptor)

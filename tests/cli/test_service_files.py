@@ -173,6 +173,7 @@ def test_launchd_agent_preserves_its_values(number: int) -> None:
         "ThrottleInterval": 30,
         "ExitTimeOut": 30,
         "ProcessType": "Standard",
+        "MaterializeDatalessFiles": True,
         "Umask": 0o077,
         "StandardInPath": f"/m/{word}",
         "EnvironmentVariables": {"PYTHONPATH": word},

@@ -47,6 +47,7 @@ class Launchd:
             "ThrottleInterval": RESTART_S,
             "ExitTimeOut": 30,
             "ProcessType": "Standard",  # "Background" would throttle sync
+            "MaterializeDatalessFiles": True,  # or a cloud file that is not downloaded yet cannot be read
             "Umask": 0o077,
         }
         if service.passphrase_file is not None:

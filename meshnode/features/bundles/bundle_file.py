@@ -47,11 +47,11 @@ class Input(Protocol):
 class BundleReader:
     """An open bundle. Not thread-safe. Raises NotFoundError or UsageError if the file cannot be opened."""
 
-    def __init__(self, path: Path, file: Input | None = None) -> None:
+    def __init__(self, path: Path, file: Input | None = None, size: int | None = None) -> None:
         self.path = path
         self._chunk_digests: list[bytes] = []  # recorded by `check`
         self._file: Input = file or open_input(path)
-        self.size = os.fstat(self._file.fileno()).st_size
+        self.size = os.fstat(self._file.fileno()).st_size if size is None else size
 
     def check(self, mesh_id: bytes) -> VerifiedBundle:
         """Read the whole file and verify its seal. Raises BundleError if it is damaged or from another mesh."""

@@ -5,7 +5,6 @@ A file holds the blob's parts, each with a length prefix.
 
 from __future__ import annotations
 
-from contextlib import closing
 from functools import partial
 from typing import Final
 
@@ -28,7 +27,7 @@ _LENGTH_BYTES: Final = 4
 
 async def write_blob(storage: Storage, channel: Channel, blob: Blob) -> bool:
     """Write a blob's file. Return False if part of the blob is gone or damaged here."""
-    with closing(await in_thread(partial(channel.create, channel.blob_name(blob)))) as file:
+    async with channel.create(channel.blob_name(blob)) as file:
         for number in range(blob.chunks + 1):
             data = await storage.read(partial(_stored_part, blob=blob, number=number))
             if data is None:
@@ -42,7 +41,7 @@ async def read_blob(storage: Storage, channel: Channel, blob: Blob, peer: bytes)
     """Store a blob from its file. Return False, with a notice, if it is wrong or does not fit."""
     try:
         missing = set(await storage.transact(partial(parts.missing_parts, blob=blob), peer))
-        with closing(await in_thread(partial(channel.open, channel.blob_name(blob)))) as file:
+        async with channel.open(channel.blob_name(blob)) as file:
             for number in range(blob.chunks + 1):
                 data = await in_thread(partial(_next_part_untrusted, file))
                 if number in missing:

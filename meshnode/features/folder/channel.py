@@ -4,24 +4,33 @@ from __future__ import annotations
 
 import os
 import re
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 from nacl import bindings as sodium
 
 from meshnode.codec.digest import derive_key
+from meshnode.features.folder.drive import Drive
 from meshnode.features.folder.encryption import EncryptedInput, EncryptedOutput, is_authentic
 from meshnode.model.blobs import Blob
 from meshnode.model.site import SiteKey
+from meshnode.util.tasks import run_in_thread_shielded as in_thread
 from meshnode.wire.blob_frames import pack_addresses
+
+_File = TypeVar("_File", EncryptedInput, EncryptedOutput)
 
 RETIREMENT_NAME: Final = "last.records"
 
 _KEY_CONTEXT: Final = "meshnode 2026 folder key v1"
 _NAME_CONTEXT: Final = "meshnode 2026 folder name v1"
 _NAME_BYTES: Final = 16
-_FILE_NAME: Final = re.compile(r"[0-9]{16}\.bundle|[0-9a-f]{32}\.blob|" + re.escape(RETIREMENT_NAME))
+_BUNDLE_NAME: Final = re.compile(r"([0-9]{16})\.bundle")
+_FILE_NAME: Final = re.compile(rf"{_BUNDLE_NAME.pattern}|[0-9a-f]{{32}}\.blob|{re.escape(RETIREMENT_NAME)}")
+# The most bundles that one round checks, and the most files that it removes, so that stray files cannot hold it up.
+FILES_PER_ROUND: Final = 250
 
 
 def bundle_name(number: int) -> str:
@@ -31,43 +40,62 @@ def bundle_name(number: int) -> str:
 class Channel:
     """One direction between two devices. Methods that touch the folder block, and raise OSError or MeshError."""
 
-    def __init__(self, folder: Path, secret: bytes) -> None:
+    def __init__(self, folder: Path, secret: bytes, drive: Drive) -> None:
+        self._drive = drive
         self._secret = secret
         self._key = derive_key(_KEY_CONTEXT, secret)
         self.path = folder / derive_key(_NAME_CONTEXT, secret, _NAME_BYTES).hex()
         self.files: dict[str, tuple[int, int]] = {}  # size and modification time, as of the last scan
+        self.newest = 0  # the highest bundle number, counting the placeholders of files that are not downloaded yet
+        self.has_unchecked = False  # `intact_bundles` left some for the next round
         self._intact: dict[str, bool] = {}
 
     def scan(self) -> bool:
-        """Refresh `files` with each file's size and modification time, and return whether any changed.
-
-        Names that meshnode does not write are ignored.
-        """
-        found = {}
-        with suppress(FileNotFoundError), os.scandir(self.path) as entries:
-            for entry in entries:
-                if _FILE_NAME.fullmatch(entry.name) and entry.is_file(follow_symlinks=False):
-                    with suppress(FileNotFoundError):
-                        found[entry.name] = entry.stat().st_size, entry.stat().st_mtime_ns
-        before, self.files = self.files, found
+        """List the channel, and return whether it changed. Names that meshnode does not write are ignored."""
+        before, newest_before = self.files, self.newest
+        found, self.newest = self._drive.call(self._list)
+        self.files = found
         # A file that changed has to be authenticated again.
         self._intact = {
             name: is_intact for name, is_intact in self._intact.items() if found.get(name) == before.get(name)
         }
-        return found != before
+        return found != before or self.newest != newest_before
+
+    def _list(self) -> tuple[dict[str, tuple[int, int]], int]:
+        found, newest = {}, 0
+        with suppress(FileNotFoundError), os.scandir(self.path) as entries:
+            for entry in entries:
+                # Cloud clients extend the name of a file that is still to come, as in .NAME.icloud or NAME.nextcloud.
+                if bundle := _BUNDLE_NAME.search(entry.name):
+                    newest = max(newest, int(bundle[1]))
+                if _FILE_NAME.fullmatch(entry.name) and entry.is_file(follow_symlinks=False):
+                    with suppress(FileNotFoundError):
+                        found[entry.name] = entry.stat().st_size, entry.stat().st_mtime_ns
+        return found, newest
+
+    def intact_bundles(self, after: int, now_ms: int) -> list[int]:
+        """Return the numbers above `after` of the bundles that are known to be authentic, after checking some more."""
+        numbers = [number for number in self.bundle_numbers() if number > after]
+        unchecked = [number for number in numbers if bundle_name(number) not in self._intact]
+        # A writer numbers its bundles by its clock, so those near the present are the likeliest to be real.
+        for number in sorted(unchecked, key=lambda number: abs(number - now_ms))[:FILES_PER_ROUND]:
+            self.is_intact(bundle_name(number))
+        self.has_unchecked = len(unchecked) > FILES_PER_ROUND
+        return [number for number in numbers if self._intact.get(bundle_name(number))]
 
     def is_intact(self, name: str) -> bool:
         """Return whether a file is present and authentic. It is read again only after it changes."""
         if name in self.files and name not in self._intact:
-            self._intact[name] = is_authentic(self.path / name, self._key)
+            self._intact[name] = is_authentic(self.path / name, self._key, self._drive)
         return self._intact.get(name, False)
 
     def forget_damage(self) -> None:
         """Have damaged files checked again, because a download can finish without changing their size or time."""
-        self._intact = {name: True for name, intact in self._intact.items() if intact}
+        if not self.has_unchecked:  # or the last ones would never get their turn
+            self._intact = {name: True for name, intact in self._intact.items() if intact}
 
     def bundle_numbers(self) -> list[int]:
-        return sorted(int(Path(name).stem) for name in self.files if name.endswith(".bundle"))
+        return sorted(int(name.removesuffix(".bundle")) for name in self.files if name.endswith(".bundle"))
 
     def blob_names(self) -> set[str]:
         return {name for name in self.files if name.endswith(".blob")}
@@ -76,25 +104,40 @@ class Channel:
         """Return a name from which the storage provider cannot recognize known content."""
         return f"{derive_key(_NAME_CONTEXT, self._secret + pack_addresses([blob]), _NAME_BYTES).hex()}.blob"
 
-    def open(self, name: str, prefix_bytes: int = 0) -> EncryptedInput:
-        return EncryptedInput(self.path / name, self._key, prefix_bytes)
+    def open(self, name: str, prefix_bytes: int = 0) -> AbstractAsyncContextManager[EncryptedInput]:
+        """Open a file for a coroutine, which must use it on a thread."""
+        return _opened(partial(EncryptedInput, self.path / name, self._key, self._drive, prefix_bytes))
 
-    def create(self, name: str) -> EncryptedOutput:
-        self.path.mkdir(exist_ok=True)  # never its parent, which may be on a drive that is not mounted
-        self._intact.pop(name, None)
-        return EncryptedOutput(self.path / name, self._key)
+    def create(self, name: str) -> AbstractAsyncContextManager[EncryptedOutput]:
+        """Start a file for a coroutine, which must use it on a thread. It is discarded unless it is committed."""
+
+        def create() -> EncryptedOutput:
+            self._drive.call(partial(self.path.mkdir, exist_ok=True))  # never its parent, whose drive may be unmounted
+            self._intact.pop(name, None)
+            return EncryptedOutput(self.path / name, self._key, self._drive)
+
+        return _opened(create)
 
     def remove(self, *names: str) -> None:
-        for name in names:
-            (self.path / name).unlink(missing_ok=True)
+        for name in names[:FILES_PER_ROUND]:
+            self._drive.call(partial((self.path / name).unlink, missing_ok=True))
 
 
-def channels(folder: Path, mesh_id: bytes, own: SiteKey, peer_key: bytes) -> tuple[Channel, Channel]:
+@asynccontextmanager
+async def _opened(open_file: Callable[[], _File]) -> AsyncIterator[_File]:
+    file = await in_thread(open_file)
+    try:
+        yield file
+    finally:
+        await in_thread(file.close)
+
+
+def channels(folder: Path, drive: Drive, mesh_id: bytes, own: SiteKey, peer_key: bytes) -> tuple[Channel, Channel]:
     # X25519 gives both devices the same secret. The order of the public keys separates the two directions.
     shared = sodium.crypto_box_beforenm(
         sodium.crypto_sign_ed25519_pk_to_curve25519(peer_key), sodium.crypto_sign_ed25519_sk_to_curve25519(own.secret)
     )
     return (
-        Channel(folder, shared + mesh_id + own.public_key + peer_key),
-        Channel(folder, shared + mesh_id + peer_key + own.public_key),
+        Channel(folder, shared + mesh_id + own.public_key + peer_key, drive),
+        Channel(folder, shared + mesh_id + peer_key + own.public_key, drive),
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 from collections.abc import Callable
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -12,6 +13,7 @@ from nacl import bindings as sodium
 from nacl.exceptions import CryptoError
 
 from meshnode.errors import BundleError, NotFoundError
+from meshnode.features.folder.drive import Drive
 from meshnode.home.database_file import open_input
 from meshnode.home.output_file import OutputFile
 from meshnode.limits import KIB
@@ -26,11 +28,12 @@ _OVERHEAD_BYTES: Final = sodium.crypto_secretstream_xchacha20poly1305_ABYTES
 class EncryptedOutput(OutputFile):
     """An `OutputFile` that encrypts in memory, so that its temporary file holds no plaintext either."""
 
-    def __init__(self, path: Path, key: bytes) -> None:
-        super().__init__(path, force=True)
+    def __init__(self, path: Path, key: bytes, drive: Drive) -> None:
+        self._drive = drive
+        drive.call(partial(super().__init__, path, force=True))
         self._state = sodium.crypto_secretstream_xchacha20poly1305_state()
         self._pending = bytearray()
-        super().write(sodium.crypto_secretstream_xchacha20poly1305_init_push(self._state, key))
+        drive.call(super().write, sodium.crypto_secretstream_xchacha20poly1305_init_push(self._state, key))
 
     def write(self, data: bytes) -> None:
         self._pending += data
@@ -39,21 +42,27 @@ class EncryptedOutput(OutputFile):
 
     def commit(self, verify: Callable[[Path], None] = lambda _temporary: None) -> None:
         self._push(_FINAL)
-        super().commit(verify)
+        self._drive.call(super().commit, verify)
+
+    def close(self) -> None:
+        self._drive.clean_up(super().close)
 
     def _push(self, tag: int) -> None:
         """Encrypt and write one chunk. The file's name is authenticated with it, so a renamed file is rejected."""
         chunk, name = bytes(self._pending[:CHUNK_BYTES]), self.path.name.encode()
         del self._pending[:CHUNK_BYTES]
-        super().write(sodium.crypto_secretstream_xchacha20poly1305_push(self._state, chunk, name, tag))
+        self._drive.call(
+            super().write, sodium.crypto_secretstream_xchacha20poly1305_push(self._state, chunk, name, tag)
+        )
 
 
 class EncryptedInput:
     """Reads the plaintext that follows a prefix of fixed size. Raises BundleError where the file is not authentic."""
 
-    def __init__(self, path: Path, key: bytes, prefix_bytes: int = 0) -> None:
+    def __init__(self, path: Path, key: bytes, drive: Drive, prefix_bytes: int = 0) -> None:
         self._name, self._key, self._prefix_bytes = path.name, key, prefix_bytes
-        self._file = open_input(path)
+        self._drive = drive
+        self._file = drive.call(open_input, path)
         try:
             self.seek(0)
         except BaseException:
@@ -65,7 +74,7 @@ class EncryptedInput:
         if offset:
             raise io.UnsupportedOperation("an encrypted file can only be rewound")
         self._file.seek(0)
-        header = self._file.read(_HEADER_BYTES)
+        header = self._drive.call(self._file.read, _HEADER_BYTES)
         if len(header) < _HEADER_BYTES:
             raise self._damaged()
         self._state = sodium.crypto_secretstream_xchacha20poly1305_state()
@@ -79,7 +88,7 @@ class EncryptedInput:
     def read(self, size: int) -> bytes:
         """Return `size` bytes, or fewer at the end."""
         while len(self._pending) < size and not self._ended:
-            sealed = self._file.read(CHUNK_BYTES + _OVERHEAD_BYTES)
+            sealed = self._drive.call(self._file.read, CHUNK_BYTES + _OVERHEAD_BYTES)
             try:
                 chunk, tag = sodium.crypto_secretstream_xchacha20poly1305_pull(self._state, sealed, self._name.encode())
             except CryptoError as error:
@@ -98,16 +107,16 @@ class EncryptedInput:
         return self._file.fileno()
 
     def close(self) -> None:
-        self._file.close()
+        self._drive.clean_up(self._file.close)
 
     def _damaged(self) -> BundleError:
         return BundleError(f"{self._name} is incomplete or damaged")
 
 
-def is_authentic(path: Path, key: bytes) -> bool:
+def is_authentic(path: Path, key: bytes, drive: Drive) -> bool:
     """Return whether a file is complete, and was written with this key under this name."""
     try:
-        with closing(EncryptedInput(path, key)) as file:
+        with closing(EncryptedInput(path, key, drive)) as file:
             while file.read(CHUNK_BYTES):
                 pass
     except (BundleError, NotFoundError):  # its writer may just have replaced it

@@ -9,10 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from contextlib import closing
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -21,10 +19,9 @@ from meshnode.features.blobs.wanted import wanted_blobs
 from meshnode.features.bundles.bundle_file import BundleReader, BundleWriter
 from meshnode.features.bundles.service import BundleService
 from meshnode.features.folder.blob_files import read_blob, write_blob
-from meshnode.features.folder.channel import RETIREMENT_NAME, bundle_name, channels
+from meshnode.features.folder.channel import RETIREMENT_NAME, Channel, bundle_name
 from meshnode.features.folder.outstanding import Outstanding, read_outstanding
 from meshnode.features.folder.retirement_file import read_retirement
-from meshnode.home.network_settings import NetworkSettings
 from meshnode.limits import KIB
 from meshnode.model.blobs import Blob
 from meshnode.model.member import Member
@@ -50,13 +47,13 @@ class PeerExchange:
     """
 
     def __init__(
-        self, runtime: Runtime, bundles: BundleService, settings: NetworkSettings, folder: Path, peer: Member
+        self, runtime: Runtime, bundles: BundleService, own_name: str, peer: Member, outbox: Channel, inbox: Channel
     ) -> None:
-        self.outbox, self.inbox = channels(folder, settings.mesh_id, settings.key, peer.public_key)
+        self.outbox, self.inbox = outbox, inbox
         self.is_deferred = False  # a bundle is due, but the last one was too recent
         self._runtime = runtime
         self._bundles = bundles
-        self._own_name = settings.name
+        self._own_name = own_name
         self._peer = peer
         self._next_write = 0.0
         self._failed: set[str] = set()  # files that are left alone until `retry`
@@ -71,15 +68,11 @@ class PeerExchange:
         self._failed.clear()
         self.inbox.forget_damage()
 
-    def unread_bundles(self, state: FolderState) -> list[int]:
-        """Return the numbers of the peer's bundles that have not been imported."""
-        return [number for number in self.inbox.bundle_numbers() if number > state.read]
-
     async def receive(self) -> None:
         """Import the peer's new bundles, the blobs that this device wants, and its retirement if it has left."""
         storage = self._runtime.storage
-        for number in self.unread_bundles(await self.read_state()):
-            if await self._is_ready(bundle_name(number)):
+        for number in await in_thread(partial(self.inbox.intact_bundles, (await self.read_state()).read, wall_ms())):
+            if bundle_name(number) not in self._failed:
                 await self._read_bundle(number)
         for wanted in await storage.read(wanted_blobs) if self.inbox.blob_names() else ():
             name = self.inbox.blob_name(wanted.blob)
@@ -122,9 +115,10 @@ class PeerExchange:
     async def _read_bundle(self, number: int) -> None:
         """Import one of the peer's bundles, and record it as read unless some of its content was rejected."""
         name = bundle_name(number)
-        with closing(await in_thread(partial(self.inbox.open, name, _PREFIX.size))) as file:
+        async with self.inbox.open(name, _PREFIX.size) as file:
             wants_reply, read_by_peer = _PREFIX.unpack(file.prefix)
-            *_, result = [each async for each in self._bundles.read(BundleReader(self.inbox.path / name, file))]
+            reader = BundleReader(self.inbox.path / name, file, self.inbox.files[name][0])
+            *_, result = [each async for each in self._bundles.read(reader)]
         if not result.settled:  # a reply would only bring the rejected events again
             self._failed.add(name)
             return
@@ -144,7 +138,7 @@ class PeerExchange:
         number = max(state.written + 1, state.read_by_peer + 1, wall_ms())
         # Blobs can stay unconfirmed on both sides. If each reply asked about them again, the replies would never end.
         is_mere_reply = state.owes_reply and state.summary == due.summary
-        with closing(await in_thread(partial(self.outbox.create, bundle_name(number)))) as file:
+        async with self.outbox.create(bundle_name(number)) as file:
             # The prefix says whether we want a reply, and which of the peer's bundles we have read.
             file.write(_PREFIX.pack(due.needs_reply or (bool(due.blobs) and not is_mere_reply), state.read))
             plan = await self._bundles.plan(self._peer)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import closing
 from functools import partial
 
 from meshnode.engine.members.membership import accept_retirement_untrusted, load_retirement_proof
@@ -20,14 +19,14 @@ async def write_retirement(runtime: Runtime, channel: Channel) -> None:
     if await in_thread(partial(channel.is_intact, RETIREMENT_NAME)):
         return
     proof = await runtime.storage.transact(lambda context, tx: load_retirement_proof(context, tx, context.site))
-    with closing(await in_thread(partial(channel.create, RETIREMENT_NAME))) as file:
+    async with channel.create(RETIREMENT_NAME) as file:
         await in_thread(partial(file.write, encode_frame(Introduce(tuple(proof)))))
         await in_thread(file.commit)
 
 
 async def read_retirement(runtime: Runtime, channel: Channel, peer: bytes) -> bool:
     """Store the channel's records if they retire its writer. Return whether they do."""
-    with closing(await in_thread(partial(channel.open, RETIREMENT_NAME))) as file:
+    async with channel.open(RETIREMENT_NAME) as file:
         frame = decode_part_untrusted(await in_thread(partial(file.read, INTRODUCE_BYTES)))
     if not isinstance(frame, Introduce):
         raise MalformedError("a retirement file has no records")

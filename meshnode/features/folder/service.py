@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from nacl.exceptions import CryptoError
@@ -15,9 +15,12 @@ from nacl.exceptions import CryptoError
 from meshnode.engine.core.publish_guard import may_publish
 from meshnode.errors import MeshError, reason_of
 from meshnode.features.bundles.service import BundleService
+from meshnode.features.folder.channel import channels
+from meshnode.features.folder.drive import NO_ANSWER, Drive
 from meshnode.features.folder.exchange import PeerExchange
 from meshnode.features.folder.retirement_file import write_retirement
 from meshnode.features.replication.mesh import FolderInbox, Mesh
+from meshnode.home.config import sync_folder_of
 from meshnode.model.site import site_text
 from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.runtime import Runtime
@@ -26,7 +29,7 @@ from meshnode.util.tasks import cancel_and_wait
 from meshnode.util.tasks import run_in_thread_shielded as in_thread
 
 POLL_S: Final = 1.0
-RETRY_POLLS: Final = 60  # between attempts at a file that failed; also the longest pause after an error
+RETRY_S: Final = 60.0  # between attempts at a file that failed; also the longest pause after an error
 
 logger = logging.getLogger("meshnode.folder")
 
@@ -38,75 +41,122 @@ class FolderSync:
         self._runtime = runtime
         self._mesh = mesh
         self._bundles = bundles
-        self._folder = runtime.home.path / os.path.expanduser(mesh.config.sync_folder)
+        self._folder: Path | None = None  # follows the setting
+        self._drive = Drive()
+        self._device: int | None = None  # of the file system on which the folder was last seen
         self._exchanges: dict[bytes, PeerExchange] = {}
         self._errors: list[str] = []
         self._lock = asyncio.Lock()
         self._linked: frozenset[bytes] = frozenset()
         self._stored: asyncio.Event | None = None  # set once the database has changed since the last round
+        self._is_ending = False
         self.task = asyncio.create_task(self._follow(), name="meshnode-folder")
 
     async def stop(self) -> None:
         """Finish the round in progress, so that a short run receives too, and leave the last changes in the folder."""
+        self._is_ending = True
         async with self._lock:
             await cancel_and_wait(self.task)
         await self.sync(stopping=True)
 
-    async def sync(self, *, stopping: bool = False) -> None:
-        """Read and write the files that are due. A problem is logged when it begins, and shown until it ends.
+    async def sync(self, *, stopping: bool = False, backing_off: bool = False) -> None:
+        """Read and write the files that are due.
 
-        `stopping` marks the last run before the node stops, which postpones nothing.
+        `stopping` marks the last run before the node stops, which postpones nothing. While `backing_off` after an
+        error, only a change in the folder leads to another attempt.
         """
-        if self._mesh.network is None:  # the node is offline
-            return
         async with self._lock:
-            self._errors = []
-            with self._collect_errors():
-                if await self._scan() or stopping:
-                    await self._receive()
-                    if stopping:  # adopted files get no later turn to show what was received
-                        with suppress(MeshError):  # what was captured earlier must still be sent
-                            await self._runtime.files.flush()
-                            await self._runtime.sync_whole_files(FLUSH_S)
-                    await self._send(stopping=stopping)
-            problem = f"{self._folder}: {self._errors[0]}" if self._errors else ""
-            if problem and not self._mesh.folder_problem:
-                log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work="sync folder", reason=problem)
-            self._mesh.folder_problem = problem
+            if self._folder != self._configured:
+                self._folder, self._drive, self._device = self._configured, Drive(), None
+                self._mesh.folder_inbox = None
+                self._report("")
+            if self._folder is None or self._mesh.network is None:  # the node is offline
+                return
+            running = asyncio.create_task(self._round(self._folder, stopping=stopping, backing_off=backing_off))
+            try:
+                await self._supervise(running)
+            finally:
+                if running.cancel():  # it is still running, so this task was cancelled
+                    self._is_ending = True
+                    await self._supervise(running)
+
+    @property
+    def _configured(self) -> Path | None:
+        return sync_folder_of(self._runtime.home.path, self._mesh.config)
 
     async def _follow(self) -> None:
-        """Poll the folder until cancelled, backing off after errors."""
-        pause_polls = polls_since_retry = 1
+        """Poll the folder until cancelled. After an error, attempts get rarer, but the folder is watched as usual."""
+        clock = asyncio.get_running_loop().time
+        pause_s, attempt_at, retry_at = POLL_S, 0.0, clock() + RETRY_S
         while True:
-            await self.sync()
-            pause_polls = min(2 * pause_polls, RETRY_POLLS) if self._errors else 1
-            await asyncio.sleep(pause_polls * POLL_S)
-            polls_since_retry += pause_polls
+            backing_off = clock() < attempt_at
+            await self.sync(backing_off=backing_off)
+            if not self._mesh.folder_problem:
+                pause_s, attempt_at = POLL_S, 0.0
+            elif not backing_off:
+                pause_s = min(2 * pause_s, RETRY_S)
+                attempt_at = clock() + pause_s
+            await asyncio.sleep(POLL_S)
             # Now and then, retry the files that failed. Clearing `_stored` forces a full run although nothing changed.
-            if polls_since_retry >= RETRY_POLLS:
-                polls_since_retry, self._stored = 0, None
+            if clock() >= retry_at:
+                retry_at, self._stored = clock() + RETRY_S, None
                 for exchange in self._exchanges.values():
                     exchange.retry()
 
-    async def _scan(self) -> bool:
-        """List the folder, and return whether there may be work."""
-        runtime, settings = self._runtime, self._mesh.settings
+    async def _supervise(self, running: asyncio.Task[None]) -> None:
+        """Wait for a round, and report a drive that hangs. Give that up if the node is stopping or has a new folder."""
+        while not running.done():
+            await asyncio.wait({running}, timeout=POLL_S)
+            if self._drive.is_hung:
+                self._report(NO_ANSWER)
+                if self._is_ending or self._folder != self._configured:
+                    self._drive.abandon()
+
+    async def _round(self, folder: Path, *, stopping: bool, backing_off: bool) -> None:
+        self._errors = []
+        with self._collect_errors():
+            has_changed = await self._scan(folder)
+            if backing_off and not has_changed:
+                return
+            if self._has_news() or has_changed or stopping:
+                await self._receive()
+                if stopping:  # adopted files get no later turn to show what was received
+                    with suppress(MeshError):  # what was captured earlier must still be sent
+                        await self._runtime.files.flush()
+                        await self._runtime.sync_whole_files(FLUSH_S)
+                await self._send(stopping=stopping)
+        self._report(self._errors[0] if self._errors else "")
+
+    def _report(self, reason: str) -> None:
+        """Log a problem when it begins, and show it until it ends, which an empty `reason` says."""
+        problem = reason and f"{self._folder}: {reason}"
+        if problem and not self._mesh.folder_problem:
+            log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work="sync folder", reason=problem)
+        if problem != self._mesh.folder_problem:
+            self._mesh.folder_problem = problem
+            self._runtime.storage.changed.notify()  # wakes the subscribers to the status
+
+    async def _scan(self, folder: Path) -> bool:
+        """List the folder, and return whether it has changed. Raises OSError if it is missing."""
+        runtime, settings, known_device = self._runtime, self._mesh.settings, self._device
+        self._device = None
+        self._device = (await in_thread(partial(self._drive.call, folder.stat))).st_dev
+        if is_new := self._device != known_device:  # it may be another stick, so nothing is known or postponed
+            self._exchanges = {}
         for member in runtime.storage.engine.context.membership.members():
             if member.site != settings.key.site and member.site not in self._exchanges:
                 with suppress(CryptoError):  # no device can have an invalid key
-                    self._exchanges[member.site] = PeerExchange(runtime, self._bundles, settings, self._folder, member)
-        # `_stored` is set if the store has changed since the last scan. A peer that has disconnected may need files.
+                    both = channels(folder, self._drive, settings.mesh_id, settings.key, member.public_key)
+                    self._exchanges[member.site] = PeerExchange(runtime, self._bundles, settings.name, member, *both)
+        return any(await in_thread(lambda: [each.scan() for each in self._exchanges.values()])) or is_new
+
+    def _has_news(self) -> bool:
+        """Return whether work was left, or may have arisen since the last call. A peer that has left may need files."""
+        runtime = self._runtime
         has_news = self._stored is None or self._stored.is_set() or self._linked != runtime.peers.linked
         self._stored, self._linked = runtime.storage.changed.listen(), runtime.peers.linked
-        # An exchange `is_deferred` if a bundle is due, but the last one was too recent.
-        is_unfinished = bool(self._mesh.folder_problem) or any(each.is_deferred for each in self._exchanges.values())
-        return await in_thread(self._list_files) or has_news or is_unfinished
-
-    def _list_files(self) -> bool:
-        """Refresh every peer's file listing, and return whether any changed. Blocks."""
-        self._folder.stat()  # raises if it is not mounted
-        changed = [each.scan() for each in self._exchanges.values()]
-        return any(changed)
+        is_unfinished = any(each.is_deferred or each.inbox.has_unchecked for each in self._exchanges.values())
+        return has_news or is_unfinished or bool(self._mesh.folder_problem)
 
     async def _receive(self) -> None:
         """Import the active peers' files. The status shows their bundles as unread in the meantime."""
@@ -122,7 +172,7 @@ class FolderSync:
         active = {site: each for site, each in self._exchanges.items() if self._is_active(site)}
         states = {site: await each.read_state() for site, each in active.items()}
         inbox = FolderInbox(
-            unread=frozenset(site_text(site) for site, each in active.items() if each.unread_bundles(states[site])),
+            unread=frozenset(site_text(site) for site, each in active.items() if each.inbox.newest > states[site].read),
             has_gap=any(state.has_gap for state in states.values()),
         )
         if self._mesh.folder_inbox != inbox:

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from meshnode.api.views.settings import ConfigReceipt
-from meshnode.home.config import Config
+from meshnode.home.config import Config, sync_folder_of
 
 
 def receipt_lines(receipt: ConfigReceipt, format_value: Callable[[Any], str]) -> Iterator[str]:
@@ -32,7 +32,19 @@ def receipt_lines(receipt: ConfigReceipt, format_value: Callable[[Any], str]) ->
 
 
 def database_warning(receipt: ConfigReceipt, home: Path) -> str:
-    """Return a warning if `database` now names a missing file, which the next start would treat as lost."""
+    """Return a warning if `database` or `sync_folder` now names something that is missing."""
+    return "; ".join(filter(None, (_missing_database(receipt, home), _missing_folder(receipt, home))))
+
+
+def _missing_folder(receipt: ConfigReceipt, home: Path) -> str:
+    change = receipt.changed.get("sync_folder")
+    folder = sync_folder_of(home, Config(sync_folder=change.after)) if change else None
+    if folder is None or folder.exists():
+        return ""
+    return f"{folder} does not exist: nothing syncs through it until you create it or plug in its drive"
+
+
+def _missing_database(receipt: ConfigReceipt, home: Path) -> str:
     if "database" not in receipt.changed:
         return ""
     from meshnode.home.directory import Home  # most changes do not need it

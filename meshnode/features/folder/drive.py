@@ -1,0 +1,65 @@
+"""Calls to a drive that may hang, as a network share does when its server is gone.
+
+Such a call cannot be interrupted. So it runs on a daemon thread, which the caller and the process can leave behind.
+"""
+
+from __future__ import annotations
+
+import errno
+import time
+from collections.abc import Callable
+from concurrent.futures import FIRST_COMPLETED, Future, wait
+from contextlib import suppress
+from threading import Thread
+from typing import Any, Final, TypeVar
+
+T = TypeVar("T")
+
+PATIENCE_S: Final = 10.0
+NO_ANSWER: Final = "its drive does not answer"
+
+
+class Drive:
+    """Runs one call at a time. A slow one, such as flushing a large file, may take as long as it needs."""
+
+    def __init__(self) -> None:
+        self._abandoned: Future[Any] = Future()
+        self._called_at: float | None = None
+
+    @property
+    def is_hung(self) -> bool:
+        """Whether a call has taken longer than `PATIENCE_S` so far."""
+        called_at = self._called_at
+        return called_at is not None and time.monotonic() - called_at > PATIENCE_S
+
+    def call(self, work: Callable[..., T], *arguments: object, timeout_s: float | None = None) -> T:
+        """Block until `work` returns. Raises TimeoutError after `timeout_s`, or once the drive is abandoned."""
+        result: Future[T] = Future()
+
+        def run() -> None:
+            try:
+                result.set_result(work(*arguments))
+            except BaseException as error:
+                result.set_exception(error)
+
+        if not self._abandoned.done():
+            self._called_at = time.monotonic()
+            Thread(target=run, name="meshnode-drive", daemon=True).start()
+            wait([result, self._abandoned], timeout_s, FIRST_COMPLETED)
+            self._called_at = None
+        if not result.done():
+            raise TimeoutError(errno.ETIMEDOUT, NO_ANSWER)
+        return result.result()
+
+    def clean_up(self, work: Callable[[], None]) -> None:
+        """Call `work` like `call`, but if the drive is abandoned, leave it to run whenever the drive allows."""
+        if self._abandoned.done():
+            Thread(target=work, name="meshnode-drive", daemon=True).start()
+        else:
+            with suppress(TimeoutError):
+                self.call(work)
+
+    def abandon(self) -> None:
+        """Make the present call and all later ones fail."""
+        if not self._abandoned.done():
+            self._abandoned.set_result(None)
