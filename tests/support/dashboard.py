@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import shutil
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import AsyncExitStack, contextmanager
+from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
@@ -34,6 +36,7 @@ from support.memory_node import SITE, MemoryNode
 
 TIMEOUT_MS = 30_000  # timeout for page operations
 AXE_TAGS = ("wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa", "best-practice")
+SCREENS = {"phone": {"width": 390, "height": 844}, "desktop": {"width": 1280, "height": 800}}
 NAMES = ("lap", "nas", "phone", "studio", "tablet", "attic", "van", "office-printer", "cellar", "garden-shed")
 
 
@@ -277,6 +280,16 @@ def violations(page: Page) -> list[str]:
 def overflows(page: Page) -> bool:
     """Return whether the page is wider than the viewport."""
     return bool(page.evaluate("document.documentElement.scrollWidth > document.documentElement.clientWidth"))
+
+
+def look(page: Page, name: str) -> None:
+    """Check that the page fits both screens, and shows nothing internal. Save it in MESHNODE_SCREENSHOTS, if set."""
+    assert not re.search(":meshnode-|meshnode_origin", page.locator("main").inner_text())
+    for screen, size in SCREENS.items():
+        page.set_viewport_size(size)
+        assert not overflows(page), (name, screen)
+        if folder := os.environ.get("MESHNODE_SCREENSHOTS"):
+            page.screenshot(path=Path(folder, f"{name}-{screen}.png"), caret="initial")
 
 
 async def nothing() -> AsyncIterator[Any]:

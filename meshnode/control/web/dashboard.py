@@ -38,7 +38,7 @@ from meshnode.control.web.page_context import (
     action_response,
     read_form,
 )
-from meshnode.control.web.pages import EVERY, PAGES
+from meshnode.control.web.pages import PAGES
 from meshnode.control.web.rendering import Renderer, named_home
 from meshnode.control.web.sessions import TICKET_S, SessionStore
 from meshnode.errors import ConfigError, MeshError
@@ -99,7 +99,7 @@ def dashboard_app(
 
     async def live(request: Request) -> Response:
         """Stream updates of a page's fragments. `ALIVE` holds the guard's check that the login is still valid."""
-        page = next((page for page in EVERY if page.name == request.path_params["page"]), None)
+        page = next((page for page in PAGES if page.name == request.path_params["page"]), None)
         if page is None:
             raise HTTPException(404)
         return LiveResponse(web.hub, fragments_of(web, page, _query(request)), request.scope[ALIVE])
@@ -108,8 +108,7 @@ def dashboard_app(
         Route(ENTER, enter),
         Route("/static/{digest}/{name:path}", assets.serve),
         Route("/live/{page}", live, methods=["GET"]),
-        # EVERY also has the detail pages. PAGES has only those in the navigation.
-        *(Route(page.url, _page(web, page)) for page in EVERY),
+        *(Route(page.url, _page(web, page)) for page in PAGES),
         *(_action_route(web, page, name, action) for page in PAGES for name, action in page.actions.items()),
         *(Route(path, partial(handle, web)) for page in PAGES for path, handle in page.resources.items()),
     ]
@@ -139,8 +138,7 @@ def fragments_of(web: Web, page: Page, query: Query) -> list[LiveFragment]:
     """Return the page's live fragments, including the shell's status badge and navigation."""
 
     async def shell_variables(_web: Web, _query: Query) -> Context:
-        # A detail page highlights the navigation entry that it is `under`.
-        return shell_context(PAGES, page.under or page.name, await web.reads.status(), web.now_ms())
+        return shell_context(PAGES, page, await web.reads.status(), web.now_ms())
 
     triggers = frozenset({RefreshTrigger.TICK, RefreshTrigger.NOTICES, RefreshTrigger.CONFLICTS})
     shell = [Fragment("state", triggers, shell_variables), Fragment("nav", triggers, shell_variables)]
@@ -163,7 +161,7 @@ def _page(web: Web, page: Page) -> Callable[[Request], Awaitable[Response]]:
         query = _query(request)
         status = await web.reads.status()
         context: dict[str, object] = {
-            **shell_context(PAGES, page.under or page.name, status, web.now_ms()),
+            **shell_context(PAGES, page, status, web.now_ms()),
             "title": page.title,
             "query": query,
             "stream": f"/live/{page.name}?{urlencode(query)}",  # keep the whole query, including `page=2`

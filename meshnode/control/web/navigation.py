@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from meshnode.api.views.common import Status
 from meshnode.control.web.display.badges import State, badge_of
-from meshnode.control.web.page_context import Context, Page
+from meshnode.control.web.page_context import ADVANCED, Context, Page
 from meshnode.features.status.summary import problems
 
 
@@ -15,7 +15,6 @@ from meshnode.features.status.summary import problems
 class NavigationItem:
     title: str
     url: str
-    key: str
     current: bool
     count: int
     urgent: bool
@@ -27,26 +26,30 @@ def state_of(status: Status) -> State:
         return State("bad" if problem.is_severe else "warn", problem.label)
     peers = [peer for peer in status.peers if not peer.retired]
     if not peers:
-        return State("idle", "no other members yet")
+        return State("idle", "no other devices yet")
     linked = sum(peer.linked for peer in peers)
     if not linked:
         return State("idle", f"0 of {len(peers)} connected")
     return State(badge_of(status.state).kind, f"{linked} of {len(peers)} connected, {status.state}")
 
 
-def entries(pages: Sequence[Page], current: str, status: Status) -> list[NavigationItem]:
-    """Return the navigation entries, marking the page `current`."""
-    return [
-        NavigationItem(page.title, page.url, page.key, page.name == current, page.count(status), page.urgent)
-        for page in pages
-    ]
+def shell_context(pages: Sequence[Page], current: Page, status: Status, now_ms: int) -> Context:
+    """Return the shell's variables: the tabs, the pages of the Advanced tab if it is open, and the shortcuts."""
 
+    def item(title: str, page: Page, covered: Sequence[Page]) -> NavigationItem:
+        counts = [(each.count(status), each.urgent) for each in covered]
+        is_urgent = any(number and urgent for number, urgent in counts)
+        return NavigationItem(title, page.url, current in covered, sum(number for number, _ in counts), is_urgent)
 
-def shell_context(pages: Sequence[Page], current: str, status: Status, now_ms: int) -> Context:
+    def pages_of(tab: str) -> list[Page]:
+        return [page for page in pages if tab in (page.name, page.under)]
+
+    advanced = pages_of(ADVANCED)
     return {
         "status": status,
         "state": state_of(status),
-        "entries": entries(pages, current, status),
-        "current": current,
+        "tabs": [item(page.tab, page, pages_of(page.name)) for page in pages if page.tab],
+        "sections": [item(page.title, page, [page]) for page in advanced if page.key and current in advanced],
+        "shortcuts": [page for page in pages if page.key],
         "now_ms": now_ms,
     }

@@ -25,6 +25,8 @@ FORM_FIELDS: Final = 1000
 FORM_S: Final = 30.0  # read timeout, so that an unfinished form cannot occupy a connection
 FRESH_S: Final = 0.4  # minimum lifetime of a cached read
 SHARE: Final = 10  # a read is cached for this multiple of its duration
+OVERVIEW: Final = "mesh"  # the names of the pages whose tabs have further pages
+ADVANCED: Final = "connections"
 
 T = TypeVar("T")
 Query = Mapping[str, str]
@@ -120,7 +122,7 @@ class Page:
 
     name: str
     title: str
-    key: str  # shortcut letter, pressed after `g`
+    key: str  # shortcut letter, pressed after `g`; empty for a detail page
     path: str = ""
     fragments: Sequence[Fragment] = ()
     context: Callable[[Web, Query], Awaitable[Context]] | None = None  # variables rendered only on page load
@@ -128,7 +130,8 @@ class Page:
     resources: Mapping[str, Resource] = field(default_factory=dict)  # further GET handlers, by path
     count: Callable[[Status], int] = field(default=lambda _status: 0)  # navigation badge; hidden if 0
     urgent: bool = False  # highlight the badge
-    under: str = ""  # the parent navigation entry of a detail page
+    tab: str = ""  # the label of its tab, if it has one
+    under: str = ""  # otherwise, the name of the page whose tab it belongs to
 
     @property
     def url(self) -> str:

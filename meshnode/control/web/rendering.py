@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-import re
-import shlex
 from collections.abc import Mapping
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
-from markupsafe import Markup, escape
 
 from meshnode.control.web.assets import Assets
 from meshnode.control.web.display import texts
+from meshnode.control.web.display.messages import format_message
 from meshnode.model.formatting import transport_text
-
-_LOCAL_COMMAND: Final = re.compile(r"meshnode (?!join\b|pair\b|demo\b|--home\b)")
 
 
 class Renderer:
@@ -52,30 +48,6 @@ class Renderer:
 
     def __call__(self, template: str, context: Mapping[str, Any]) -> str:
         return self._templates.get_template(template).render(context)
-
-
-def format_message(text: object, most: int = texts.SHOWN, *, home: str = "") -> Markup:
-    """Format a message as one truncated line, with backquoted text as code and `--home` added to commands."""
-    parts = texts.shown(text, most).split("`")
-    if len(parts) % 2 == 0:  # a backquote is unmatched, perhaps because of the truncation
-        return escape("`".join(parts))
-    return Markup("").join(
-        Markup("<code>{}</code>").format(command(part, home)) if at % 2 else escape(part)
-        for at, part in enumerate(parts)
-    )
-
-
-def command(text: str, home: str) -> str:
-    """Add `--home` to a command for this node. Commands such as `join` run on another device and are unchanged.
-
-    `home` is empty for the default home, which needs no option.
-    """
-    local_prefix = _LOCAL_COMMAND.match(text)
-    return (
-        f"meshnode --home {texts.shown(shlex.quote(home), 400)} {text[local_prefix.end() :]}"
-        if home and local_prefix
-        else text
-    )
 
 
 def named_home(home: str, usual: str) -> str:

@@ -22,11 +22,6 @@ class Rate:
     sent: float = 0.0
     received: float = 0.0
 
-    @property
-    def any(self) -> bool:
-        """Whether there is enough traffic to show."""
-        return max(self.sent, self.received) >= 1.0
-
 
 IDLE: Final = Rate()
 

@@ -94,11 +94,6 @@ def about_missing_rows(table: str, missing: int, total: int) -> QuestionError:
     return QuestionError(text, Question.MISSING)
 
 
-def without_instructions(text: str) -> str:
-    """Return the reason for one of these questions, without the flags that answer it."""
-    return text.partition(": run `meshnode adopt` again")[0]
-
-
 def flags(flag: str, values: Iterable[str]) -> str:
     """Format a repeated flag so that it can be pasted into a shell."""
     return f"`{' '.join(f'{flag} {shlex.quote(value)}' for value in values)}`"

@@ -70,7 +70,7 @@ def test_a_file_that_is_not_current_is_shown_with_its_problem(browser, tmp_path)
         assert not served.do(served.node.wait(timeout_s=0)).complete
         (file,) = served.do(served.node.adopted_files())
         with visiting(browser, served, viewport={"width": 360, "height": 900}) as (page, _):
-            expect(page.locator(".attention")).to_contain_text("<i>app.db is paused")
+            expect(page.get_by_role("list", name="Needs attention")).to_contain_text("<i>app.db is paused")
             expect(page.get_by_text("database paused")).to_be_attached()
             page.goto(served.origin + "/databases")
             files = page.get_by_role("region", name=str(path))

@@ -92,7 +92,7 @@ def test_doctor_runs_once_for_all_pages_and_shows_progress(browser: Browser) -> 
         assert node.looked_at == [[name] for name in NAMES]
         expect(page.locator(".check h3").first).to_have_text("links")
         expect(page.locator(".check h3").nth(1)).to_have_text("mdns")
-        expect(page.get_by_role("link", name="See Mesh")).to_be_visible()
+        expect(page.get_by_role("link", name="See Overview")).to_be_visible()
         node.told["mdns"] = ("pass", "heard")
         again = page.get_by_role("button", name="Run the check mdns again")
         again.press("Enter")
@@ -111,11 +111,12 @@ def test_expired_session_is_reported_on_an_open_page(browser: Browser, monkeypat
     clock = [0.0]
     with Served(CasesInMemory(), clock=lambda: clock[0]) as served, visiting(browser, served) as (page, watch):
         expect(page.locator(".state")).to_have_text("1 of 1 connected, up to date")
+        page.goto(served.origin + "/connections")
         watch.expects_loss = True
         clock[0] += SESSION_IDLE_S
         expect(page.get_by_role("alert")).to_contain_text(
             "This session has ended: run meshnode --home /home/ada/mesh dashboard again."
         )
-        page.get_by_role("button", name="Request sync from every member").click()
+        page.get_by_role("button", name="Request sync from every device").click()
         expect(page.locator("#said")).to_have_text("This session has ended: run meshnode dashboard again.")
         assert violations(page) == []

@@ -22,7 +22,7 @@ def test_pagination_links_pages_and_clamps_invalid_numbers() -> None:
     assert paginate([], 10, "/x", {}).text == ""
 
 
-_JOINED = ("If you do not know it, retire it: see ", "Members", "/members", ".")
+_JOINED = ("If you do not know it, retire it: see ", "Devices", "/members", ".")
 
 
 def test_notice_links_to_its_device_and_table() -> None:

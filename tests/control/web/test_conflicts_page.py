@@ -64,7 +64,7 @@ def test_conflicts_are_decided_by_keyboard_and_a_draft_survives_a_refresh(browse
     reconnect(lap := apart[1])
     with visiting(browser, lap) as (page, _):
         page.goto(f"{lap.origin}/conflicts?table={TABLE}")
-        cards, number = page.locator(".case"), page.locator("nav.places [aria-current] .number")
+        cards, number = page.locator(".case"), page.locator(".places [aria-current] .number")
         expect(number).to_have_text("3")
         jam = cards.filter(has_text="Jam")
         jam.get_by_text("Write another value").press("Enter")

@@ -1,4 +1,4 @@
-"""Joining another mesh from the Members page, in a real browser."""
+"""Joining another mesh with an invite, in a real browser."""
 
 from __future__ import annotations
 
@@ -19,24 +19,39 @@ def test_a_device_merges_into_another_mesh(browser: Browser, tmp_path: Path, cap
         served.do(write(lap, from_lap="lap"))
         served.do(lap.vouch("7a" * 32, name="<b>phone</b>"))
         text = other.do(invite(desk))
-        page.goto(f"{served.origin}/members")
-        card = page.get_by_role("region", name="Join another mesh")
-        expect(card).to_contain_text("<b>phone</b>")
+        page.goto(f"{served.origin}/join")
+        card = page.get_by_role("region", name="Use an invite")
+        expect(page.locator("main")).to_contain_text("<b>phone</b>")
         assert (violations(page), overflows(page)) == ([], False)
 
         watch.expects_loss = True  # the browser logs the refused request
         card.get_by_label("Invite").fill(text[:-5])
-        card.get_by_label("Leave the other members behind").check()
-        card.get_by_role("button", name="Join and merge").click()
+        card.get_by_label("Leave the other devices behind").check()
+        card.get_by_role("button", name="Join").click()
         expect(page.get_by_text("mistyped")).to_be_visible()
 
         card.get_by_label("Invite").fill(text)
-        card.get_by_label("Leave the other members behind").check()
-        card.get_by_role("button", name="Join and merge").click()
-        expect(page.get_by_text("is now a member of mesh")).to_be_visible(timeout=20_000)
+        card.get_by_label("Leave the other devices behind").check()
+        card.get_by_role("button", name="Join").click()
+        expect(page.get_by_text("has joined the mesh of desk")).to_be_visible(timeout=20_000)
+        assert text not in page.content()
+        page.goto(f"{served.origin}/members")
         expect(page.locator(f"#member-{other.do(desk.status()).site}")).to_be_visible()
         expect(page.locator("tbody tr", has_text="phone")).to_have_count(0)
 
         served.do(synced(lap))
         assert other.do(titles(desk)) == served.do(titles(lap)) == {"from_desk": "desk", "from_lap": "lap"}
         assert text not in page.content() + page.url + caplog.text
+
+
+def test_digits_that_do_not_match_join_nothing(browser: Browser, tmp_path: Path) -> None:
+    desk, lap = separate(tmp_path / "desk"), separate(tmp_path / "lap")
+    with Served(desk) as other, Served(lap) as served, visiting(browser, served) as (page, watch):
+        watch.expects_loss = True  # the browser logs the refused request
+        page.get_by_role("link", name="Join a mesh").click()
+        page.get_by_label("Name or address").fill(other.do(desk.nearby_open()).addresses[0])
+        page.get_by_role("button", name="Pair").click()
+        page.get_by_role("button", name="No, cancel pairing").click()
+        expect(page.locator("#said .note-bad")).to_be_visible()
+        expect(page.get_by_role("button", name="Pair", exact=True)).to_be_enabled()
+        assert served.do(lap.status()).peers == other.do(desk.status()).peers == []

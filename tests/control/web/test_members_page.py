@@ -1,4 +1,4 @@
-"""The Members page in a real browser: invites, nearby pairing, roles and retirement."""
+"""The Devices page in a real browser: invites, nearby pairing, roles and retirement."""
 
 from __future__ import annotations
 
@@ -17,8 +17,6 @@ from support.nodes import loopback
 from meshnode import Node, join
 from meshnode.api.views.pairing import InvitedView, NearbyView, OpenInviteView
 from meshnode.control.web import live
-from meshnode.features.pairing.nearby_guest import pair_nearby
-from meshnode.features.pairing.nearby_protocol import CodeComparison
 from meshnode.runtime.storage import wall_ms
 
 HOSTILE = "</bdi><script>document.title='owned'</script>\u202e{{ 7*7 }}'\"><img src=x onerror=alert(1)>" + "x" * 9000
@@ -106,28 +104,6 @@ def test_device_joins_by_invite_and_the_secret_does_not_leak(
         assert text not in page.content() + other.content() + page.url + caplog.text
 
 
-def test_a_nearby_device_pairs_by_six_digits(browser: Browser, tmp_path: Path) -> None:
-    desk, seen = Node(tmp_path / "desk", config=loopback(name="desk")), []
-
-    async def look(comparison: CodeComparison) -> bool:
-        seen.append(comparison.code)
-        return True
-
-    with Served(desk) as served, visiting(browser, served) as (page, _):
-        page.goto(f"{served.origin}/members")
-        page.get_by_role("button", name="Start pairing").press("Enter")
-        where = page.locator(".command").inner_text().removeprefix("meshnode pair ").strip()
-        pairing = served.begin(pair_nearby(tmp_path / "lap", where, ask=look, name="lap"))
-        expect(page.locator(".digits")).to_be_visible()
-        page.reload()
-        digits = page.locator(".digits").inner_text().replace(" ", "")
-        page.get_by_role("button", name="Yes, they match").press("Enter")
-        joined = pairing.result(20)
-        assert seen == [digits]
-        expect(page.locator(".note-good", has_text=f"{joined.short} joined")).to_be_visible()
-        expect(page.locator("tbody tr", has_text=joined.short)).to_be_visible()
-
-
 def test_cascading_retirement_by_keyboard_needs_a_second_confirmation(browser: Browser) -> None:
     node = crowd(3)
     node.company = ("phone (3c6f239b)",)
@@ -187,7 +163,7 @@ def test_role_vouch_and_deny_actions_reach_the_node(browser: Browser) -> None:
         expect(page.locator("#said")).to_have_text("nas (9e37a9ea) is now a reader.")
         page.get_by_role("button", name="Vouch again").click()
         expect(page.locator("#said")).to_have_text("This device vouched for nas (9e37a9ea).")
-        page.get_by_text("Restore a member").click()
+        page.get_by_text("Restore a device").click()
         page.get_by_role("textbox", name="Device").fill("ab" * 32)
         page.get_by_role("textbox", name="Name").fill("attic")
         asks(node)
@@ -237,10 +213,10 @@ def test_non_authority_sees_an_explanation_instead_of_forms(browser: Browser) ->
     with Served(node) as served, visiting(browser, served) as (page, _):
         page.goto(f"{served.origin}/members?device={node.members_now[2].site}")
         why = (
-            "This device is a reader. Only authorities can add or retire devices and set roles. Manage members on lap."
+            "This device is a reader. Only authorities can add or retire devices and set roles. Manage devices on lap."
         )
         expect(page.get_by_text(why)).to_have_count(2)
-        assert [each.get_attribute("action") for each in page.locator("main form").all()] == ["/members/join"]
+        expect(page.locator("main form")).to_have_count(0)
 
 
 def test_hostile_names_are_escaped(browser: Browser) -> None:
@@ -252,8 +228,8 @@ def test_hostile_names_are_escaped(browser: Browser) -> None:
         expect(page.get_by_role("heading", name="Allow </bdi><script>")).to_be_visible()
         page.get_by_role("button", name="Approve </bdi>").click()
         expect(page.locator("#said")).to_contain_text("</bdi><script>document.title=")
-        expect(page.locator("#said")).to_contain_text("is now a member.")
-        assert page.title() == "Members · desk · meshnode"
+        expect(page.locator("#said")).to_contain_text("has joined.")
+        assert page.title() == "Devices · desk · meshnode"
         assert page.locator("main script, main img, main [onerror]").count() == 0
         assert not overflows(page)
 
@@ -304,7 +280,7 @@ def test_page_works_without_scripts_and_shows_an_invite_once(browser: Browser) -
     with Served(node) as served, visiting(browser, served, **options) as (page, _):
         page.goto(f"{served.origin}/members")
         expect(page.locator(".countdown")).to_have_text(re.compile(r"1:0\d"))
-        expect(page.locator(".command")).to_have_text("meshnode pair 192.0.2.1:9")
+        expect(page.locator(".command")).to_have_text("192.0.2.1:9")
         page.get_by_label("Valid for").select_option("1 hour")
         with page.expect_response("**/members/invite") as answer:
             page.get_by_role("button", name="Create invite").click()

@@ -13,7 +13,6 @@ from meshnode.control.web.display.mesh_diagram import NARROW, WIDE, picture_of, 
 from meshnode.control.web.display.notice_help import KINDS
 from meshnode.control.web.navigation import state_of
 from meshnode.control.web.pages.mesh import attention_of
-from meshnode.control.web.rendering import format_message, named_home
 from meshnode.control.web.throughput import Rate
 from meshnode.errors import CloseCode
 from meshnode.model.notice_kinds import NOTICE_KINDS
@@ -25,23 +24,6 @@ def test_control_characters_are_escaped_and_long_text_is_truncated() -> None:
     assert texts.shown("\ud800") == "\\ud800"
     assert texts.whole("a\n\tb\x00") == "a\n\tb\\x00"
     assert texts.label("garden-shed-29", 8) == "garde…29"
-
-
-def test_backquotes_make_code_and_never_markup() -> None:
-    assert (
-        format_message("run `meshnode up <x>` & `y`") == "run <code>meshnode up &lt;x&gt;</code> &amp; <code>y</code>"
-    )
-    assert format_message("one ` <b>") == "one ` &lt;b&gt;"
-
-
-def test_commands_include_a_non_default_home() -> None:
-    assert format_message("`meshnode up` & `id`", home="/srv/a b") == (
-        "<code>meshnode --home &#39;/srv/a b&#39; up</code> &amp; <code>id</code>"
-    )
-    assert format_message("`meshnode invite` here, `meshnode join` there", home="/x") == (
-        "<code>meshnode --home /x invite</code> here, <code>meshnode join</code> there"
-    )
-    assert (named_home("/x", "/x"), named_home("/x", "/y")) == ("", "/x")
 
 
 @pytest.mark.parametrize(
@@ -112,7 +94,7 @@ async def test_badge_shows_the_most_important_condition() -> None:
         state = state_of(await node.status())
         return state.kind, state.text
 
-    assert await said(MeshInMemory()) == ("idle", "no other members yet")
+    assert await said(MeshInMemory()) == ("idle", "no other devices yet")
     assert await said(MeshInMemory([peer(0)])) == ("good", "1 of 1 connected, up to date")
     assert await said(MeshInMemory([peer(0, behind=1)])) == ("busy", "1 of 1 connected, syncing")
     assert await said(MeshInMemory([peer(0, groups_behind=1)])) == ("good", "1 of 1 connected, up to date")
@@ -136,7 +118,7 @@ async def test_problems_are_listed_worst_first() -> None:
     status = await node.status()
     assert [each.kind for each in attention_of(status)] == ["bad", "bad", "warn", "warn", "warn", "info"]
     assert any("3 events held for missing table tasks" in each.text for each in attention_of(status))
-    assert summary_of(status) == "desk is connected to 1 of 1 other member."
+    assert summary_of(status) == "desk is connected to 1 of 1 other device."
 
 
 def test_every_notice_kind_except_close_codes_has_help() -> None:

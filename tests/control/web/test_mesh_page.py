@@ -1,4 +1,4 @@
-"""The Mesh page in a real browser: layout, live updates, keyboard use and hostile names."""
+"""The Overview and Connections pages in a real browser: layout, live updates, keyboard use and hostile names."""
 
 from __future__ import annotations
 
@@ -42,6 +42,9 @@ def test_page_passes_the_audit_at_every_width_and_in_both_themes(
 ) -> None:
     options = {"viewport": {"width": width, "height": 900}, "color_scheme": scheme}
     with Served(large_mesh(members)) as served, visiting(browser, served, **options) as (page, _):
+        expect(page.locator("#devices > li")).to_have_count(members)
+        assert (violations(page), overflows(page)) == ([], False)
+        page.get_by_role("link", name="Advanced").click()
         expect(page.locator("tbody tr")).to_have_count(members)
         expect(page.locator("svg.picture:visible")).to_have_count(1)
         assert violations(page) == []
@@ -53,11 +56,11 @@ def test_real_node_changes_appear_without_a_reload(browser: Browser, tmp_path: P
     node = Node(tmp_path / "n", config=loopback(name="desk"))
     with Served(node) as served, visiting(browser, served) as (page, _):
         expect(page.locator(".node-name")).to_have_text("desk")
-        expect(page.get_by_text("No other members yet", exact=True)).to_be_visible()
+        expect(page.get_by_text("No other devices yet", exact=True)).to_be_visible()
         page.evaluate("window.stayed = true")
         served.do(node.add_table(TABLE, KEY, COLUMNS))
         served.do(node.put(TABLE, {"id": "n1"}, {"title": "Milk"}))
-        expect(page.locator(".facts div", has_text="Rows").locator("dd")).to_have_text("1")
+        expect(page.locator("#data > li")).to_have_text(re.compile(rf"{TABLE}\s+1 row\s+up to date"))
         assert page.evaluate("window.stayed")
 
 
@@ -67,12 +70,12 @@ def test_connection_changes_appear_live_and_keep_focus(browser: Browser) -> None
     with Served(node) as served, visiting(browser, served) as (page, _):
         state = page.locator(".state")
         expect(state).to_have_text("2 of 2 connected, up to date")
-        button = page.get_by_role("button", name="Request sync from lap")
-        button.focus()
+        link = page.get_by_role("link", name="lap")
+        link.focus()
         node.changed(1, linked=False, opened_by_us=None)
         expect(state).to_have_text("1 of 2 connected, up to date")
-        expect(page.get_by_role("row", name="nas")).to_contain_text("offline")
-        expect(button).to_be_focused()
+        expect(page.locator(f"#peer-{peer(1).site}")).to_contain_text("offline")
+        expect(link).to_be_focused()
 
 
 @pytest.mark.usefixtures("quick")
@@ -92,51 +95,54 @@ def test_first_screen_shows_the_state_of_each_device(browser: Browser) -> None:
         row = {each.name: page.locator(f"#peer-{each.site}") for each in peers}
         for each in row.values():
             expect(each).to_be_in_viewport(ratio=1)
-        expect(row["lap"]).to_contain_text(re.compile(r"up to date\s*LAN"))
-        expect(row["attic"]).to_contain_text("relayed")
-        expect(row["phone"]).to_contain_text(re.compile(r"offline\s*since 2023-11-1\d \d\d:\d\d"))
-        expect(row["studio"]).to_contain_text(re.compile(r"stalled\s*stored delivery state cannot be read"))
-        expect(row["tablet"]).to_contain_text(re.compile(r"tables differ\s*3 events held for table photos"))
+        expect(row["lap"]).to_contain_text("up to date")
+        expect(row["phone"]).to_contain_text(re.compile(r"last seen \d+ days ago\s*offline"))
+        expect(row["studio"]).to_contain_text(re.compile(r"stored delivery state cannot be read\s*stalled"))
+        expect(row["tablet"]).to_contain_text(re.compile(r"3 changes waiting for table photos.*\s*tables differ"))
         node.changed(1, behind=100)
         node.said["events"] = 150
-        expect(row["nas"]).to_contain_text(re.compile(r"syncing\s*300 sent, 100 events to send"))
+        expect(row["nas"]).to_contain_text(re.compile(r"100 changes to send \(75% done\)\s*syncing"))
         expect(row["nas"].get_by_role("progressbar")).to_have_js_property("position", 0.75)
-        expect(row["attic"]).to_contain_text("50 new events so far")
+        expect(row["attic"]).to_contain_text("50 new changes so far")
         for left, shown in (
-            (800, "800 events to receive (0% done)"),
-            (200, "200 events to receive (75% done)"),
+            (800, "800 changes to receive (0% done)"),
+            (200, "200 changes to receive (75% done)"),
         ):
             node.changed(0, incoming=left)
             expect(row[peers[0].name]).to_contain_text(shown)
+        page.get_by_role("link", name="Advanced").click()
+        expect(row["lap"]).to_contain_text("LAN")
+        expect(row["attic"]).to_contain_text("relayed")
 
 
 def test_sync_is_requested_by_keyboard(browser: Browser) -> None:
     node = MeshInMemory([peer(0), peer(1, linked=False)])
     with Served(node) as served, visiting(browser, served) as (page, _):
+        page.goto(served.origin + "/connections")
         page.keyboard.press("Tab")
         expect(page.get_by_role("link", name="Skip to content")).to_be_focused()
         page.keyboard.press("Enter")
         page.keyboard.press("Tab")
-        expect(page.get_by_role("button", name="Request sync from every member")).to_be_focused()
+        expect(page.get_by_role("button", name="Request sync from every device")).to_be_focused()
         page.keyboard.press("Enter")
         expect(page.locator("#said")).to_have_text(
-            "Asked 2 members for everything; 1 of them will get the request after reconnecting."
+            "Asked 2 devices for everything; 1 of them will get the request after reconnecting."
         )
-        expect(page.get_by_role("button", name="Request sync from every member")).to_be_focused()
+        expect(page.get_by_role("button", name="Request sync from every device")).to_be_focused()
         page.get_by_role("button", name="Request sync from lap").press("Enter")
-        expect(page.locator("#said")).to_have_text("Asked 1 member for everything.")
+        expect(page.locator("#said")).to_have_text("Asked 1 device for everything.")
         assert node.asked == [None, peer(0).site]
 
 
 def test_success_message_disappears_after_twenty_seconds(browser: Browser) -> None:
     with Served(MeshInMemory([peer(0)])) as served, visiting(browser, served) as (page, _):
         page.clock.install()
-        page.reload()
-        page.get_by_role("button", name="Request sync from every member").click()
-        expect(page.locator("#said")).to_have_text("Asked 1 member for everything.")
+        page.goto(served.origin + "/connections")
+        page.get_by_role("button", name="Request sync from every device").click()
+        expect(page.locator("#said")).to_have_text("Asked 1 device for everything.")
         page.mouse.move(0, 0)
         page.clock.fast_forward(19_000)
-        expect(page.locator("#said")).to_have_text("Asked 1 member for everything.")
+        expect(page.locator("#said")).to_have_text("Asked 1 device for everything.")
         page.clock.fast_forward(2_000)
         expect(page.locator("#said")).to_have_text("")
 
@@ -145,8 +151,8 @@ def test_retired_device_shows_a_warning_and_no_sync_button(browser: Browser) -> 
     node = MeshInMemory([peer(0, behind=7)], retired=True)
     with Served(node) as served, visiting(browser, served) as (page, _):
         expect(page.locator(".attention-bad")).to_contain_text("This device is retired")
-        expect(page.get_by_role("row", name="lap")).to_contain_text("nothing pending")
-        expect(page.get_by_text("7 events to send")).to_have_count(0)
+        expect(page.locator("#devices > li")).to_have_text(re.compile(r"lap\s+up to date"))
+        page.goto(served.origin + "/connections")
         expect(page.get_by_role("button", name="Request sync")).to_have_count(0)
 
 
@@ -219,13 +225,13 @@ def test_hidden_tab_closes_its_stream_and_reopens_it(browser: Browser) -> None:
 def test_hostile_names_are_escaped(browser: Browser) -> None:
     node = MeshInMemory([peer(at, name=name) for at, name in enumerate(HOSTILE)])
     with Served(node) as served, visiting(browser, served, viewport={"width": 360, "height": 900}) as (page, _):
-        rows = page.locator("tbody tr")
+        rows = page.locator("#devices > li")
         expect(rows.filter(has_text="<script>document.title=")).to_have_count(1)
         expect(rows.filter(has_text="\\u202egnihton\\u202c <img src=x")).to_have_count(1)
         expect(rows.filter(has_text="{{ 7*7 }}")).to_have_count(1)
         node.changed(0, behind=7)
-        expect(rows.filter(has_text="7 events to send")).to_have_count(1)
-        assert page.title() == "Mesh · desk · meshnode"
+        expect(rows.filter(has_text="7 changes to send")).to_have_count(1)
+        assert page.title() == "Overview · desk · meshnode"
         assert page.locator("main script, main img, main [onload], main [onerror]").count() == 0
         assert len(page.content()) < 60_000
         assert not overflows(page)
@@ -234,11 +240,13 @@ def test_hostile_names_are_escaped(browser: Browser) -> None:
 
 def test_every_page_has_a_keyboard_shortcut(browser: Browser) -> None:
     with Served(MeshInMemory([peer(0)])) as served, visiting(browser, served) as (page, _):
-        for each in PAGES:
+        expect(page.locator(".places a")).to_have_text(["Overview", "Conflicts", "Activity", "Settings", "Advanced"])
+        tabs = {each.name: each.tab for each in PAGES}
+        for each in (each for each in PAGES if each.key):
             page.keyboard.press("g")
             page.keyboard.press(each.key)
             expect(page.locator("h1")).to_have_text(each.title)
-            expect(page.locator("nav.places [aria-current=page]")).to_have_text(each.title)
+            expect(page.locator(".places [aria-current=page]")).to_have_text(tabs[each.under or each.name])
         page.keyboard.press("?")
         expect(page.get_by_role("dialog")).to_be_visible()
         assert violations(page) == []

@@ -22,7 +22,7 @@ def test_mismatches_name_the_device_table_and_column(browser, tmp_path):
         loop.do(differing_homes(tmp_path))
     desk = Node(tmp_path / "desk", config=replace(loopback(name="desk"), auto_create_tables=False))
     with Served(desk) as served, visiting(browser, served, viewport={"width": 360, "height": 900}) as (page, _):
-        expect(page.locator(".attention")).to_contain_text(
+        expect(page.get_by_role("list", name="Needs attention")).to_contain_text(
             "table 'notes': this device has column 'title' and lap has 'titel'"
         )
         page.goto(served.origin + "/tables")

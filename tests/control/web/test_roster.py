@@ -1,4 +1,4 @@
-"""Display logic of the Members page: states, permissions, invites and QR codes."""
+"""Display logic of the Devices page: states, permissions, invites and QR codes."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_uneditable_member_has_a_reason() -> None:
     [
         ({"role": "reader"}, "This device is a reader"),
         ({"role": "authority", "retired": True}, "This device was retired"),
-        ({"own": False}, "This device is no longer a member"),
+        ({"own": False}, "This device is no longer in the mesh"),
     ],
     ids=["reader", "retired", "out"],
 )
@@ -58,7 +58,7 @@ def test_non_authority_is_directed_to_the_authorities(own: dict[str, object], wh
     assert roster.cannot_manage_reason([desk, *others]).startswith(why)
     assert "`meshnode role SITE authority --recovery FILE`" in roster.cannot_manage_reason([desk, *others])
     able = [msgspec.structs.replace(each, seniority=at) for at, each in enumerate(others, 1)]
-    assert roster.cannot_manage_reason([desk, *able]).endswith("Manage members on lap, nas, phone and 2 more.")
+    assert roster.cannot_manage_reason([desk, *able]).endswith("Manage devices on lap, nas, phone and 2 more.")
 
 
 def test_sole_authority_is_detected() -> None:

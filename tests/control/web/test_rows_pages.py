@@ -86,6 +86,14 @@ def test_rows_are_paged_by_keyboard_and_found_by_key(browser: Browser, served: S
         expect(first).to_contain_text("n100")
 
 
+def test_the_first_screen_of_a_phone_shows_rows(browser: Browser, served: Served) -> None:
+    with visiting(browser, served, viewport={"width": 360, "height": 640}) as (page, _):
+        page.get_by_role("link", name="notes", exact=True).click()
+        expect(page.get_by_role("link", name="n001", exact=True)).to_be_in_viewport()
+        page.get_by_text("Find rows").click()
+        expect(page.get_by_role("button", name="Filter")).to_be_in_viewport()
+
+
 def test_writes_appear_without_a_reload(browser: Browser, served: Served) -> None:
     node = served.node
     with visiting(browser, served) as (page, _):
@@ -243,7 +251,7 @@ def test_digest_sync_and_class_actions_work(browser: Browser, served: Served) ->
         page.get_by_role("button", name="Digest").press("Enter")
         expect(page.locator("#said code")).to_have_text(_HEX)
         page.get_by_role("button", name="Request sync").press("Enter")
-        expect(page.locator("#said")).to_contain_text("no other members to ask for notes")
+        expect(page.locator("#said")).to_contain_text("no other devices to ask for notes")
         page.get_by_text("Change class").press("Enter")
         page.get_by_label("private").check()
         page.get_by_role("button", name="Apply").press("Enter")

@@ -209,7 +209,7 @@ def test_action_returns_a_full_page_without_javascript(desk: Desk) -> None:
     ours = {"Cookie": desk.enter(), "Origin": f"http://{desk.host}"}
     status, body, _ = desk.ask(ACTION, "POST", **ours)
     assert status == 200
-    assert "Asked 1 member for everything." in body
+    assert "Asked 1 device for everything." in body
     assert body.startswith("<!doctype html>")
     assert "<!doctype html>" not in desk.ask(ACTION, "POST", HX_Request="true", **ours)[1]
 

@@ -8,10 +8,12 @@ from meshnode.home.config import SETTINGS
 from meshnode.home.config_file import load_config
 
 
-def test_saving_shows_the_receipt_and_changes_only_edited_settings(browser, tmp_path):
+def test_saving_reports_what_applies_and_changes_only_edited_settings(browser, tmp_path):
     node, narrow = separate(tmp_path / "desk"), {"width": 360, "height": 800}
     with Served(node) as served, visiting(browser, served, viewport=narrow) as (page, watch):
-        page.get_by_role("link", name="Settings").click()
+        page.get_by_role("link", name="Settings", exact=True).click()
+        expect(page.locator(".setting label").first).to_have_text("Device name")
+        page.get_by_role("link", name="All settings").click()
         expect(page.locator(".setting label")).to_have_text(list(SETTINGS))
         served.do(node.set_config({"max_links": 7}))  # after the page was loaded
         before = node.home.config_path.read_text()
@@ -26,19 +28,18 @@ def test_saving_shows_the_receipt_and_changes_only_edited_settings(browser, tmp_
 
         page.get_by_label("replay_budget_days").fill("30")
         page.get_by_role("button", name="Save").click()
-        receipt, config = page.get_by_role("region", name="Receipt"), node.home.config_path
+        receipt, config = page.locator("#said"), node.home.config_path
         expect(receipt).to_be_in_viewport()
         view = served.do(node.config())
         expect(receipt.get_by_role("listitem")).to_have_text(
             [
-                "enabled: true -> false",
-                'trusted_ssids: [] -> ["Home, <b>Wi-Fi</b>", "Office"]',
-                "replay_budget_days: 0 -> 30",
-                f"the running node ({view.site[:8]}) applied trusted_ssids, replay_budget_days",
-                "restart to apply: enabled",
+                "enabled: restart meshnode to apply it.",
+                "trusted_ssids: in effect now.",
+                "replay_budget_days: in effect now.",
             ]
         )
-        expect(receipt).to_contain_text(view.digest)
+        expect(receipt).not_to_contain_text(view.digest)
+        assert list(load_config(config).trusted_ssids) == ["Home, <b>Wi-Fi</b>", "Office"]
         expect(page.get_by_label("max_links")).to_have_value("7")
         assert (load_config(config).enabled, load_config(config).max_links) == (False, 7)
         assert (violations(page), overflows(page)) == ([], False)
@@ -46,7 +47,7 @@ def test_saving_shows_the_receipt_and_changes_only_edited_settings(browser, tmp_
         page.get_by_label("enabled", exact=True).check()
         page.get_by_label("database").fill("missing.db")
         page.get_by_role("button", name="Save").click()
-        expect(receipt).to_contain_text("enabled: false -> true")
+        expect(receipt).to_contain_text("enabled: in effect now.")
         expect(receipt).to_contain_text("the node cannot start until then")
 
 
@@ -54,6 +55,7 @@ def test_saving_works_without_javascript(browser, tmp_path):
     node = separate(tmp_path / "desk")
     with Served(node) as served, visiting(browser, served, java_script_enabled=False) as (page, _):
         page.goto(f"{served.origin}/settings")
-        page.get_by_label("max_links").fill("9")
-        page.get_by_label("max_links").press("Enter")
-        expect(page.get_by_role("listitem").first).to_have_text("max_links: 64 -> 9")
+        page.get_by_label("Days of history").fill("90")
+        page.get_by_label("Days of history").press("Enter")
+        expect(page.get_by_role("listitem").first).to_have_text("Days of history: in effect now.")
+        assert load_config(node.home.config_path).history_days == 90

@@ -10,16 +10,15 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from meshnode.api.states import OFFLINE, SYNCING
+from meshnode.api.states import SYNCING
 from meshnode.api.views.common import PeerView, Status
 from meshnode.control.web.display.badges import badge_of
-from meshnode.control.web.display.texts import count, hue, label, rate, shown
+from meshnode.control.web.display.texts import count, hue, label, shown
 from meshnode.control.web.throughput import Rate
 
 DRAWN: Final = 60  # most members drawn, connected ones first; the table lists the rest
 
 ROOMY: Final = 20  # most members on a ring with full-size labels
-THIN: Final = 1.5  # line width of an idle connection
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,12 +57,7 @@ class Edge:
     x2: float
     y2: float
     kind: str
-    width: float
     flow: str  # out, in, both, or empty if idle
-    arrow: str  # SVG points of the arrow that shows the dial direction; empty if disconnected
-    rates: tuple[str, ...]
-    rate_x: float
-    rate_y: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,11 +83,11 @@ def summary_of(status: Status) -> str:
     """Summarize the diagram in one sentence."""
     members = members_of(status)
     if not members:
-        return f"{shown(status.name, 40)} is the only member of this mesh."
+        return f"{shown(status.name, 40)} is the only device in this mesh."
     linked = [peer for peer in members if peer.linked]
     behind = sum(peer.state == SYNCING for peer in linked)
     more = f"; {behind} still syncing" if behind else ""
-    return f"{shown(status.name, 40)} is connected to {len(linked)} of {count(len(members), 'other member')}{more}."
+    return f"{shown(status.name, 40)} is connected to {len(linked)} of {count(len(members), 'other device')}{more}."
 
 
 def picture_of(status: Status, rate_of: Callable[[str], Rate], canvas: Canvas) -> Picture:
@@ -107,7 +101,7 @@ def picture_of(status: Status, rate_of: Callable[[str], Rate], canvas: Canvas) -
     x, y = canvas.width / 2, canvas.height / 2
     place = _ring if ring else _ellipse
     spots = [place(canvas, peer, at, len(drawn)) for at, peer in enumerate(drawn)]
-    lines = [_line(x, y, spot, peer, rate_of(peer.short), ring) for spot, peer in zip(spots, drawn, strict=True)]
+    lines = [_line(x, y, spot, rate_of(peer.short)) for spot, peer in zip(spots, drawn, strict=True)]
     return Picture(
         canvas.name,
         canvas.width,
@@ -132,16 +126,15 @@ def _ellipse(canvas: Canvas, peer: PeerView, index: int, total: int) -> Spot:
     # For symmetry, an even number starts on the left and an odd one at the top. A single peer is on the right.
     start_degrees = 180.0 if total % 2 == 0 else -90.0 if total > 1 else 0.0
     angle = math.radians(start_degrees + 360.0 * index / total)
-    # The subtracted pixels are margins for the labels. Only the wide layout has room for a peer's detail.
+    # The subtracted pixels are margins for the labels.
     x = canvas.width / 2 + (canvas.width / 2 - (110 if canvas is WIDE else 52)) * math.cos(angle)
     y = canvas.height / 2 + (canvas.height / 2 - 76) * math.sin(angle)
     state = badge_of(peer.state)
-    detail = peer.detail if canvas is WIDE and peer.state in (SYNCING, OFFLINE) else ""
     return Spot(
         _round(x),
         _round(y),
         label(peer.name or peer.short, canvas.label),
-        detail or state.text,
+        state.text,
         state.kind,
         hue(peer.site),
         above=math.sin(angle) < -0.3,
@@ -168,53 +161,11 @@ def _ring(canvas: Canvas, peer: PeerView, index: int, total: int) -> Spot:
     )
 
 
-def _line(x: float, y: float, spot: Spot, peer: PeerView, traffic: Rate, ring: bool) -> Edge:
-    """Return the line from this device, at `x` and `y`, to a peer. A crowded `ring` omits arrows and rates."""
-    length = math.hypot(spot.x - x, spot.y - y) or 1.0
-    dx, dy = (spot.x - x) / length, (spot.y - y) / length
-    # The line stops short of the shapes at its two ends.
-    start_gap, end_gap = (30.0, 7.0) if ring else (40.0, 27.0)
-    # The arrow shows which side opened the connection, if that is known.
-    has_arrow = peer.linked and peer.opened_by_us is not None and not ring
-    has_traffic = peer.linked and traffic.any
-    directions = (("out", "↑", traffic.sent), ("in", "↓", traffic.received))
+def _line(x: float, y: float, spot: Spot, traffic: Rate) -> Edge:
+    """Return the line from this device, at `x` and `y`, to a peer. The shapes at its ends are drawn over it."""
     # Less than one byte per second counts as idle.
-    ways = [way for way, _, number in directions if number >= 1.0]
-    rates = [f"{arrow} {rate(number)}" for _, arrow, number in directions if number >= 1.0]
-    middle = start_gap + (length - start_gap - end_gap) * 0.55
-    side = 1.0 if dx >= 0 else -1.0  # put the rate above the line, or to the right of a steep one
-    label_offset = 12.0 + 34.0 * abs(dy)
-    return Edge(
-        x1=_round(x + dx * start_gap),
-        y1=_round(y + dy * start_gap),
-        x2=_round(spot.x - dx * end_gap),
-        y2=_round(spot.y - dy * end_gap),
-        kind=spot.kind,
-        width=_thickness(traffic, ring) if has_traffic else THIN,
-        flow=("both" if len(ways) == 2 else ways[0]) if has_traffic else "",
-        arrow=_arrow(x, y, dx, dy, length - 40.0, peer) if has_arrow else "",
-        rates=tuple(rates) if has_traffic and not ring else (),
-        rate_x=_round(x + dx * middle + side * dy * label_offset),
-        rate_y=_round(y + dy * middle - side * dx * label_offset),
-    )
-
-
-def _thickness(traffic: Rate, ring: bool) -> float:
-    """Return a line width that grows logarithmically with traffic, up to 1 MB/s."""
-    return _round(THIN + min(math.log10(1 + traffic.sent + traffic.received), 6.0) * (0.25 if ring else 0.5))
-
-
-def _arrow(x: float, y: float, dx: float, dy: float, at: float, peer: PeerView) -> str:
-    """Return the SVG points of an arrowhead that points to the side that was dialed.
-
-    It lies `at` pixels from (`x`, `y`), along the unit vector (`dx`, `dy`) that leads to the peer.
-    """
-    way = 1.0 if peer.opened_by_us else -1.0
-    px, py = x + dx * at, y + dy * at
-    tip = (px + dx * 6 * way, py + dy * 6 * way)
-    base = (px - dx * 5 * way, py - dy * 5 * way)
-    corners = (tip, (base[0] - dy * 5, base[1] + dx * 5), (base[0] + dy * 5, base[1] - dx * 5))
-    return " ".join(f"{_round(cx)},{_round(cy)}" for cx, cy in corners)
+    ways = [way for way, number in (("out", traffic.sent), ("in", traffic.received)) if number >= 1.0]
+    return Edge(x, y, spot.x, spot.y, spot.kind, "both" if len(ways) == 2 else "".join(ways))
 
 
 def _round(number: float) -> float:

@@ -21,10 +21,17 @@ class NoticeHelp:
         named = _SEE.search(self.todo)
         if named is None:
             return self.todo, "", "", ""
-        return self.todo[: named.start()], named[1], f"/{named[1].lower()}", self.todo[named.end() :]
+        return self.todo[: named.start()], named[1], _URLS[named[1]], self.todo[named.end() :]
 
 
-_SEE: Final = re.compile(r"\b(Members|Tables|Conflicts|Doctor)\b")
+_URLS: Final = {
+    "Devices": "/members",
+    "Tables": "/tables",
+    "Conflicts": "/conflicts",
+    "Doctor": "/doctor",
+    "All settings": "/settings/all",
+}
+_SEE: Final = re.compile(rf"\b({'|'.join(_URLS)})\b")
 _UPDATE: Final = "If this continues, install the same meshnode version on both devices."
 _NO_ACTION: Final = "No action is needed."
 
@@ -47,19 +54,19 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     ),
     "malformed": NoticeHelp("A malformed event was received", _UPDATE),
     "unknown-signer": NoticeHelp(
-        "Events from a non-member", "If the device should be a member, invite it: see Members."
+        "Events from a non-member", "If the device should be a member, invite it: see Devices."
     ),
     "bad-signature": NoticeHelp(
         "Events with an invalid signature", "Check that device: the events differ from what was signed."
     ),
-    "retired-signer": NoticeHelp("A retired device kept writing", "Its new writes were rejected. See Members."),
+    "retired-signer": NoticeHelp("A retired device kept writing", "Its new writes were rejected. See Devices."),
     "late-below-cutoff": NoticeHelp("Events arrived from before a device's retirement", _NO_ACTION),
     "retired-claim": NoticeHelp(
-        "A device claims to be retired", "If that is correct, retire it here too: see Members."
+        "A device claims to be retired", "If that is correct, retire it here too: see Devices."
     ),
     "own-retirement": NoticeHelp("This device is retired", "Its rows are kept. To sync again, join as a new device."),
-    "role": NoticeHelp("A read-only device wrote data", "To allow writes, give it the member role: see Members."),
-    "scope": NoticeHelp("Rows excluded by this device's policy", "Review it with `meshnode policy`."),
+    "role": NoticeHelp("A read-only device wrote data", "To allow writes, give it the member role: see Devices."),
+    "scope": NoticeHelp("Rows excluded by this device's policy", "Review `scope` under All settings."),
     "reserved-name": NoticeHelp("A table has a reserved name", "Rename it on the device that writes to it."),
     "empty-key": NoticeHelp("A row without a key", "Write it with a key."),
     "wrong-origin": NoticeHelp(
@@ -109,12 +116,12 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     ),
     "evicted-unconfirmed": NoticeHelp("A member may lack evicted events"),
     "resurrected": NoticeHelp("A deleted row exists again", "Delete it again if you do not want it."),
-    "joined": NoticeHelp("A device joined", "If you do not know it, retire it: see Members."),
+    "joined": NoticeHelp("A device joined", "If you do not know it, retire it: see Devices."),
     "pairing-refused": NoticeHelp("A join attempt was refused", "If it was you, create a new invite."),
     "twin": NoticeHelp("Another device is using this device's key", "Stop one of them and rejoin it as a new device."),
     "incarnation": NoticeHelp("This home was copied or restored", "See `meshnode identity --help` to resume syncing."),
     "rolled-back": NoticeHelp("A database was rolled back", "No action is needed: the missing data was requested."),
-    "port-taken": NoticeHelp("The UDP port is taken", "Stop the program using it, or set `port` in config.toml."),
+    "port-taken": NoticeHelp("The UDP port is taken", "Stop the program using it, or set `port` under All settings."),
     "config-refused": NoticeHelp("The configuration is invalid", "Run `meshnode config check` to find the line."),
     "discovery": NoticeHelp("Discovery is degraded", "See the mdns check on the Doctor page."),
     "announcement-ignored": NoticeHelp("An announcement was ignored", _UPDATE),
@@ -126,7 +133,7 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
         "slot. To add more devices, create a new mesh.",
     ),
     "conflicts-dropped": NoticeHelp("Too many conflicts; some were dropped", "Resolve the open ones: see Conflicts."),
-    "unsigned": NoticeHelp("Local changes are not syncing yet", "They sync once this device may write: see Members."),
+    "unsigned": NoticeHelp("Local changes are not syncing yet", "They sync once this device may write: see Devices."),
     "unsyncable": NoticeHelp("Some rows cannot sync", "Fix the reported problem in the application's database."),
     "possible-ledger": NoticeHelp("A synced table may list migrations", "If it does, keep it local on every device."),
     "unwatched": NoticeHelp("Change capture on an adopted table was interrupted", _NO_ACTION),
@@ -142,9 +149,9 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     ),
     "taken-back": NoticeHelp("Revoked writes were reverted", _NO_ACTION),
     "retired": NoticeHelp(
-        "A retired device was refused", "Retirement is permanent. It can rejoin as a new device: see Members."
+        "A retired device was refused", "Retirement is permanent. It can rejoin as a new device: see Devices."
     ),
-    "not-a-member": NoticeHelp("A non-member was refused", "If the device should be a member, invite it: see Members."),
+    "not-a-member": NoticeHelp("A non-member was refused", "If the device should be a member, invite it: see Devices."),
     "not-authenticated": NoticeHelp("A device failed to authenticate", _UPDATE),
     "protocol-error": NoticeHelp("A device violated the protocol", _UPDATE),
     "version": NoticeHelp("A device uses a different protocol version", "Install the same version on both."),

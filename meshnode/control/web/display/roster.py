@@ -1,4 +1,4 @@
-"""Member states and available actions for the Members page (profile §9).
+"""Member states and available actions for the Devices page (profile §9).
 
 These only guide the user. The node enforces the rules when it signs a record.
 """
@@ -57,7 +57,7 @@ def cannot_manage_reason(members: Sequence[MemberView]) -> str:
     if own is not None and own.seniority is not None:  # only authorities have a seniority
         return ""
     if own is None:
-        why = "This device is no longer a member, so it cannot manage the mesh."
+        why = "This device is no longer in the mesh, so it cannot manage it."
     elif own.retired:
         why = "This device was retired, so it cannot manage the mesh."
     else:
@@ -66,7 +66,7 @@ def cannot_manage_reason(members: Sequence[MemberView]) -> str:
     if not authorities:
         return f"{why} The mesh has no authority; appoint one with `meshnode role SITE authority --recovery FILE`."
     more = f" and {len(authorities) - NAMED} more" if len(authorities) > NAMED else ""
-    return f"{why} Manage members on {', '.join(authorities[:NAMED])}{more}."
+    return f"{why} Manage devices on {', '.join(authorities[:NAMED])}{more}."
 
 
 def cannot_edit_reason(member: MemberView, members: Sequence[MemberView]) -> str:

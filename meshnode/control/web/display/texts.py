@@ -135,11 +135,11 @@ def count(number: int, one: str, many: str = "") -> str:
 def asked(what: str, members: int, linked: int) -> str:
     """Describe a request for `what` to `members` devices. Only the `linked` (connected) ones receive it at once."""
     if not members:
-        return f"There are no other members to ask for {what}."
+        return f"There are no other devices to ask for {what}."
     later = members - linked
     whom = "it" if later == members == 1 else f"{later} of them"
     delayed = f"; {whom} will get the request after reconnecting" if later else ""
-    return f"Asked {count(members, 'member')} for {what}{delayed}."
+    return f"Asked {count(members, 'device')} for {what}{delayed}."
 
 
 def _escape(found: re.Match[str]) -> str:

@@ -8,9 +8,11 @@ from meshnode.control.web.page_context import Page
 from meshnode.control.web.pages import (
     activity,
     conflicts,
+    connections,
     databases,
     doctor,
     events,
+    join,
     members,
     mesh,
     notices,
@@ -21,15 +23,19 @@ from meshnode.control.web.pages import (
 
 PAGES: Final[tuple[Page, ...]] = (
     mesh.PAGE,
-    members.PAGE,
     databases.PAGE,
-    tables.PAGE,
-    activity.PAGE,
-    events.PAGE,
+    members.PAGE,
+    join.PAGE,
+    *tables.PARTS,
     conflicts.PAGE,
-    notices.PAGE,
-    doctor.PAGE,
+    activity.PAGE,
+    revert.UNDO_PAGE,
     settings.PAGE,
+    connections.PAGE,
+    doctor.PAGE,
+    notices.PAGE,
+    tables.PAGE,
+    events.PAGE,
+    *events.PARTS,
+    settings.ALL_PAGE,
 )
-EVERY: Final[tuple[Page, ...]] = (*PAGES, *tables.PARTS, revert.UNDO_PAGE, *events.PARTS)
-"""All pages, including detail pages that are not in the navigation."""

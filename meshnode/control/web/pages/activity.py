@@ -38,4 +38,4 @@ _LIST: Final = Fragment(
     _transactions,
     is_live=lambda query: not query.get("before"),
 )
-PAGE: Final = Page("activity", "Activity", "a", fragments=(_LIST,))
+PAGE: Final = Page("activity", "Activity", "a", fragments=(_LIST,), tab="Activity")

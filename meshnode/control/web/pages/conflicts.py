@@ -120,4 +120,5 @@ PAGE: Final = Page(
     actions={"resolve": _resolve, "leave": _dismiss},
     count=lambda status: status.conflicts.certain + status.conflicts.possible,
     urgent=True,
+    tab="Conflicts",
 )

@@ -11,16 +11,15 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from meshnode.api import states
-from meshnode.api.states import VERSIONS_DIFFER
 from meshnode.api.views.adoption import AdoptedView
-from meshnode.api.views.common import AdoptedFileView, TableView, table_text
+from meshnode.api.views.common import AdoptedFileView, AvailableDatabaseView, TableView, table_text
 from meshnode.control.web.display.badges import State, badge_of
+from meshnode.control.web.display.messages import without_answers
 from meshnode.control.web.display.texts import count, shown
 from meshnode.control.web.display.values import address, element_id
 from meshnode.control.web.live import RefreshTrigger
-from meshnode.control.web.page_context import Context, Form, Fragment, Page, Query, Web, action_response
+from meshnode.control.web.page_context import OVERVIEW, Context, Form, Fragment, Page, Query, Web, action_response
 from meshnode.errors import MeshError, UsageError
-from meshnode.features.adoption.questions import without_instructions
 
 PATH: Final = "/databases"
 _CHOICES: Final = ("file", "profile", "schema", "local", "whole")  # the fields of the preview form
@@ -35,41 +34,43 @@ class DisplayedFile:
     mark: str
     badge: State
     reason: str  # its problem, without the command-line flags that the page's form replaces
+    advice: str
     question_mark: str  # changes with the question, so that updates replace the form only then
     tables: list[tuple[str, TableView | None, str]]  # each with its name in the file and the URL of its rows
 
 
-async def _databases(web: Web, _query: Query) -> Context:
+async def databases(web: Web, _query: Query) -> Context:
+    """Return the adopted files, and the databases that only other devices sync. The Overview shows them too."""
     tables = {each.table: each for each in await web.reads.tables()}
     status = await web.reads.status()
+    advice = {file.database: file.advice for file in status.files}
     return {
-        "files": [_displayed(file, tables) for file in await web.reads.files()],
-        "advice": {file.database: file.advice for file in status.files},
-        "available": status.available,
+        "files": [_displayed(file, tables, advice.get(file.database, "")) for file in await web.reads.files()],
+        "available": [(each, _add_url(each)) for each in status.available],
     }
 
 
-def _displayed(file: AdoptedFileView, tables: dict[str, TableView]) -> DisplayedFile:
+def _displayed(file: AdoptedFileView, tables: dict[str, TableView], advice: str) -> DisplayedFile:
     """Prepare an adopted file for display. If it has a `question`, the page shows a form for the answer."""
     names = {name: table_text(file.schema, name) for name in file.tables}
-    only_others_must_upgrade = file.state == VERSIONS_DIFFER and not file.versions_here
+    only_others_must_upgrade = file.state == states.VERSIONS_DIFFER and not file.versions_here
     question = (file.database, file.question, [each.column for each in file.suspects])
     return DisplayedFile(
         view=file,
         name=PurePath(file.database).name,
         mark=element_id(file.database),
         badge=State("idle", file.state) if only_others_must_upgrade else badge_of(file.state),
-        reason=_reason(file),
+        reason=without_answers(file.problem),
+        advice=advice,
         question_mark=element_id(repr(question)),  # live updates replace the form only if this HTML id changes
         tables=[(name, tables.get(table), address("/tables/rows", table=table)) for name, table in names.items()],
     )
 
 
-def _reason(file: AdoptedFileView) -> str:
-    """Return a file's problem, without the command that the page's form replaces."""
-    if not file.question:
-        return file.problem
-    return file.problem.partition(": ")[0] if file.whole else without_instructions(file.problem)
+def _add_url(database: AvailableDatabaseView) -> str:
+    """Return the URL of the form for adding a database, with the options that the other devices use."""
+    schema = "" if database.schema == "main" else database.schema
+    return address(PATH, schema=schema, whole="yes" if database.whole else "") + "#add"
 
 
 async def _preview(web: Web, query: Query) -> Context:
@@ -157,9 +158,10 @@ PAGE: Final = Page(
     "databases",
     "Databases",
     "b",
-    fragments=(Fragment("databases", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.TICK}), _databases),),
+    fragments=(Fragment("databases", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.TICK}), databases),),
     context=_preview,
     actions={"adopt": _adopt, "release": _release},
     count=lambda status: sum(file.state == states.PAUSED for file in status.files),
     urgent=True,
+    under=OVERVIEW,
 )

@@ -13,14 +13,14 @@ from meshnode.api.views.doctor import FAIL, PASS, VERDICTS, WARN
 from meshnode.control.web.display.texts import count
 from meshnode.control.web.doctor_runner import NAMES, CheckResult, DoctorRunner
 from meshnode.control.web.live import RefreshTrigger
-from meshnode.control.web.page_context import Context, Form, Fragment, Page, Query, Web, action_response
+from meshnode.control.web.page_context import ADVANCED, Context, Form, Fragment, Page, Query, Web, action_response
 
 _SEE: Final[Mapping[str, tuple[str, str]]] = {  # the related page for each check
-    "node": ("Mesh", "/"),
-    "links": ("Mesh", "/"),
-    "streams": ("Mesh", "/"),
-    "clock": ("Mesh", "/"),
-    "membership": ("Members", "/members"),
+    "node": ("Overview", "/"),
+    "links": ("Overview", "/"),
+    "streams": ("Overview", "/"),
+    "clock": ("Overview", "/"),
+    "membership": ("Devices", "/members"),
     "schema": ("Tables", "/tables"),
     "held": ("Tables", "/tables"),
     "withheld": ("Tables", "/tables"),
@@ -105,4 +105,5 @@ PAGE: Final = Page(
     "r",
     fragments=(Fragment("doctor", frozenset({RefreshTrigger.CHECKS, RefreshTrigger.COARSE}), _checks),),
     actions={"run": _run},
+    under=ADVANCED,
 )

@@ -13,7 +13,7 @@ from meshnode.control.web.display.site_labels import SiteLabels
 from meshnode.control.web.display.texts import shown
 from meshnode.control.web.display.values import DisplayValue, address, display_value, key_token
 from meshnode.control.web.live import RefreshTrigger
-from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web
+from meshnode.control.web.page_context import ADVANCED, Context, Fragment, Page, Query, Web
 from meshnode.control.web.pages.row import download
 from meshnode.errors import MeshError, NotFoundError, UsageError
 from meshnode.model.event import parse_event_untrusted, split_event_untrusted
@@ -184,6 +184,7 @@ PAGE: Final = Page(
         Fragment("events", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.TICK}), _events),
     ),
     context=_choices,
+    under=ADVANCED,
     resources={"/events/bytes": _event_bytes, "/events/named": _event_by_id},
 )
-PARTS: Final = (Page("event", "Event", "", path="/events/one", context=_event_details, under="events"),)
+PARTS: Final = (Page("event", "Event", "", path="/events/one", context=_event_details, under=ADVANCED),)

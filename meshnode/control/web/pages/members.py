@@ -1,41 +1,19 @@
-"""The Members page: devices, invites and join requests."""
+"""The Devices page: members, nearby pairing, invites and join requests."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from starlette.requests import Request
-from starlette.responses import Response
-
-from meshnode.api.views.pairing import leaving_text
 from meshnode.control.web.display import roster
-from meshnode.control.web.display.texts import shown
 from meshnode.control.web.live import RefreshTrigger
-from meshnode.control.web.page_context import Context, Form, Fragment, Page, Query, Web, action_response
-from meshnode.control.web.pages import members_actions
+from meshnode.control.web.page_context import OVERVIEW, Context, Fragment, Page, Query, Web
+from meshnode.control.web.pages import join, members_actions
 from meshnode.model.record import AUTHORITY, MEMBER, READER
 
 ROWS: Final = 256  # the maximum mesh size
 QUESTIONS: Final = 12  # join requests shown at once; more appear as these are answered
 _TICK: Final = frozenset({RefreshTrigger.TICK})
 _ROLES: Final = (AUTHORITY, MEMBER, READER)
-_HOME: Final = "/members"
-
-
-async def _joining(web: Web, _query: Query) -> Context:
-    """Return the progress of joining another mesh, and a warning if that would leave other members behind."""
-    names = [each.name for each in await web.reads.members() if not (each.own or each.retired)]
-    return {"joining": await web.operations.join_status(), "leaving": leaving_text(names) if names else ""}
-
-
-async def _join(web: Web, request: Request, form: Form) -> Response:
-    """Move this device into another mesh (profile §10.5)."""
-    view = await web.operations.join(form.get("invite", "").strip(), leave_members="leave" in form)
-    # The cached status and members are those of the old mesh.
-    web.reads.invalidate()
-    text = f"This device is now a member of mesh {view.mesh_tag}, admitted by {shown(view.inviter_name, 40)}."
-    backup = f" Its previous state is backed up in {shown(view.backup, 500)}." if view.backup else ""
-    return action_response(web, request, text + backup, kind="info", back=_HOME)
 
 
 async def _join_requests(web: Web, _query: Query) -> Context:
@@ -102,16 +80,16 @@ async def _members(web: Web, query: Query) -> Context:
 
 PAGE: Final = Page(
     "members",
-    "Members",
+    "Devices",
     "d",
     fragments=(
         Fragment("asking", _TICK, _join_requests),
         Fragment("pairing", _TICK, _pairing),
-        Fragment("joining", _TICK, _joining),
         Fragment("device", _TICK, _device),
         Fragment("members", _TICK, _members),
     ),
-    actions=members_actions.ACTIONS | {"join": _join},
+    actions=members_actions.ACTIONS | {"join": join.by_invite},
     count=lambda status: len(status.asking),
     urgent=True,
+    under=OVERVIEW,
 )

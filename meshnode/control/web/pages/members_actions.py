@@ -1,4 +1,4 @@
-"""Actions of the Members page: invites, approvals, nearby pairing, roles and retirement (profile §9, §10)."""
+"""Actions of the Devices page: invites, approvals, nearby pairing, roles and retirement (profile §9, §10)."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ async def _invite(web: Web, request: Request, form: Form) -> Response:
     if minutes not in dict(TTLS):
         raise UsageError("invalid invite lifetime; choose one of the times on the page")
     view = await web.operations.invite(int(minutes) * _MINUTE_MS, confirm="confirm" in form)
-    # The Members page follows the state of the invites that were created on it.
+    # The Devices page follows the state of the invites that were created on it.
     web.invites.add(view)
     context = {"invite": view, "qr": qr_of(view.invite), "now_ms": web.now_ms(), "scripted": is_htmx_request(request)}
     if is_htmx_request(request):
@@ -49,7 +49,7 @@ async def _decide(web: Web, request: Request, form: Form) -> Response:
     yes = form.get("answer") == "yes"
     who = await web.operations.decide(form.get("site", ""), approve=yes)
     name = f"{shown(who.name, 40)} ({who.short})"
-    text = f"{name} is now a member." if yes else f"{name} was denied, and its invite is no longer valid."
+    text = f"{name} has joined." if yes else f"{name} was denied, and its invite is no longer valid."
     return action_response(web, request, text, back=_HOME)
 
 
@@ -64,7 +64,7 @@ async def _nearby_answer(web: Web, request: Request, form: Form) -> Response:
     view = await web.operations.nearby_answer(form.get("code", ""), yes=yes)
     if not yes:
         return action_response(web, request, "Pairing cancelled: the digits did not match.", back=_HOME)
-    text = "is now a member." if view.state == "joined" else "will join once it also confirms the digits."
+    text = "has joined." if view.state == "joined" else "will join once it also confirms the digits."
     name = "The other device" if view.who is None else shown(view.who.name, 40)
     return action_response(web, request, f"{name} {text}", back=_HOME)
 

@@ -1,8 +1,7 @@
-"""The Mesh page: each device's sync state, this node's status and a live diagram."""
+"""The Overview page: what syncs and with which devices, each with one status, and what needs attention."""
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
@@ -10,22 +9,21 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from meshnode.api.states import STALLED, TABLES_DIFFER
-from meshnode.api.views.common import LaggingView, Status
-from meshnode.control.web.display.badges import badge_of
-from meshnode.control.web.display.mesh_diagram import build_diagrams, members_of, summary_of
-from meshnode.control.web.display.texts import asked, shown, span
+from meshnode.api.states import STALLED, SYNCING, TABLES_DIFFER, UP_TO_DATE
+from meshnode.api.views.common import LaggingView, Status, TableView, table_text
+from meshnode.control.web.display.badges import State, badge_of
+from meshnode.control.web.display.texts import asked, count, shown, span
 from meshnode.control.web.live import RefreshTrigger
-from meshnode.control.web.page_context import Context, Form, Fragment, Page, Query, Web, action_response
+from meshnode.control.web.page_context import OVERVIEW, Context, Form, Fragment, Page, Query, Web, action_response
+from meshnode.control.web.pages.databases import databases
 from meshnode.features.status.summary import download_text, problems
 
-ROWS: Final = 256  # the maximum mesh size
-LINES: Final = 12  # most warnings shown; `meshnode status` lists all
+LINES: Final = 12  # most warnings, and most tables, that are shown
 _WHY: Final = {
-    "held": "events are held for a missing table",
-    "rejected": "some events were rejected and will be resent",
-    "hole": "earlier events may be missing",
-    "missing": "a peer reported newer events",
+    "held": "changes wait for a missing table",
+    "rejected": "some changes were rejected and will be resent",
+    "hole": "earlier changes may be missing",
+    "missing": "another device reported newer changes",
 }
 
 
@@ -35,25 +33,38 @@ class Attention:
     text: str
 
 
-async def _mesh(web: Web, _query: Query) -> Context:
+async def _overview(web: Web, query: Query) -> Context:
     status = await web.reads.status()
-    throughput = await web.reads.throughput()
-    attention = list(attention_of(status))
+    adopted = {table_text(file.schema, name) for file in status.files for name in file.tables}
+    tables = [each for each in await web.reads.tables() if each.table not in adopted]
     # Devices with a problem come first, so that they are on the first screen of a large mesh.
-    members = sorted(
-        members_of(status), key=lambda peer: (peer.state not in (STALLED, TABLES_DIFFER), peer.name.casefold())
-    )[:ROWS]
+    peers = sorted(
+        (peer for peer in status.peers if not peer.retired),
+        key=lambda peer: (peer.state not in (STALLED, TABLES_DIFFER), peer.name.casefold()),
+    )
     return {
+        **await databases(web, query),
         "status": status,
-        "summary": summary_of(status),
-        "pictures": build_diagrams(status, throughput.of),
-        "members": [(peer, badge_of(peer.state), throughput.of(peer.short)) for peer in members],
-        "states": Counter(badge_of(peer.state) for peer in members).most_common(),
+        "attention": list(attention_of(status))[:LINES],
+        "tables": [(each, table_state(each, status)) for each in tables[:LINES]],
+        "tables_more": max(len(tables) - LINES, 0),
+        "peers": [(peer, badge_of(peer.state)) for peer in peers],
         "progress": web.reads.progress.update(status),
-        "retired": sum(peer.retired for peer in status.peers),
-        "attention": attention[:LINES],
-        "attention_more": max(len(attention) - LINES, 0),
     }
+
+
+def table_state(table: TableView, status: Status) -> State:
+    """Return a table's most important condition. Backlogs are not counted by table, so any counts for all."""
+    if table.unusable:
+        return State("bad", "cannot sync")
+    if table.table_class != "shared":
+        return State("idle", table.table_class)
+    if any(each.table == table.table for each in status.mismatches):
+        return badge_of(TABLES_DIFFER)
+    if table.withheld:
+        return State("warn", f"{count(table.withheld, 'row')} rejected")
+    is_behind = any(each.table == table.table for each in status.lagging)
+    return badge_of(SYNCING if is_behind or any(peer.state == SYNCING for peer in status.peers) else UP_TO_DATE)
 
 
 def attention_of(status: Status) -> Iterator[Attention]:
@@ -87,15 +98,16 @@ def _lagging_text(group: LaggingView) -> str:
 async def _request_sync(web: Web, request: Request, form: Form) -> Response:
     receipt = await web.operations.request_sync(form.get("peer") or None)
     text = asked("everything", len(receipt.asked), sum(each.linked for each in receipt.asked))
-    back = "/doctor" if form.get("back") == "/doctor" else None  # the Doctor page has this button too
+    back = "/doctor" if form.get("back") == "/doctor" else "/connections"  # the Doctor page has this button too
     return action_response(web, request, text, back=back)
 
 
 PAGE: Final = Page(
-    "mesh",
-    "Mesh",
+    OVERVIEW,
+    "Overview",
     "m",
     path="/",
-    fragments=(Fragment("mesh", frozenset({RefreshTrigger.TICK}), _mesh),),
+    fragments=(Fragment("mesh", frozenset({RefreshTrigger.TICK}), _overview),),
     actions={"request-sync": _request_sync},
+    tab="Overview",
 )

@@ -17,7 +17,7 @@ from meshnode.control.web.display.notice_help import NoticeHelp, help_for_notice
 from meshnode.control.web.display.pagination import paginate
 from meshnode.control.web.display.texts import count, shown
 from meshnode.control.web.live import RefreshTrigger
-from meshnode.control.web.page_context import Context, Form, Fragment, Page, Query, Web, action_response
+from meshnode.control.web.page_context import ADVANCED, Context, Form, Fragment, Page, Query, Web, action_response
 from meshnode.errors import UsageError
 
 LINES: Final = 20  # notices on a page
@@ -121,4 +121,5 @@ PAGE: Final = Page(
     fragments=(Fragment("notices", frozenset({RefreshTrigger.NOTICES, RefreshTrigger.COARSE}), _lines),),
     actions={"acknowledge": _acknowledge, "acknowledge-all": _acknowledge_all},
     count=lambda status: sum(not notice.is_expected for notice in status.notices),
+    under=ADVANCED,
 )

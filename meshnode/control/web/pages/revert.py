@@ -14,7 +14,7 @@ from meshnode.api.views.history import RevertReport
 from meshnode.control.web.display.site_labels import SiteLabels
 from meshnode.control.web.display.texts import parse_local_time, shown
 from meshnode.control.web.display.values import address, display_changes, display_value, key_of, key_token
-from meshnode.control.web.page_context import Context, Form, Page, Query, Web, action_response
+from meshnode.control.web.page_context import OVERVIEW, Context, Form, Page, Query, Web, action_response
 from meshnode.control.web.pages.rows import table_named
 from meshnode.errors import BusyError, UsageError
 
@@ -95,5 +95,5 @@ def _number(form: Form, name: str) -> int:
     return int(text)
 
 
-PAGE: Final = Page("revert", "Revert", "", path="/tables/revert", context=_table_preview, under="tables")
+PAGE: Final = Page("revert", "Revert", "", path="/tables/revert", context=_table_preview, under=OVERVIEW)
 UNDO_PAGE: Final = Page("undo", "Undo", "", path="/activity/undo", context=_undo_preview, under="activity")

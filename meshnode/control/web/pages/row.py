@@ -26,7 +26,7 @@ from meshnode.control.web.display.values import (
 )
 from meshnode.control.web.hidden_rows import hidden_rows
 from meshnode.control.web.live import RefreshTrigger
-from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web
+from meshnode.control.web.page_context import OVERVIEW, Context, Fragment, Page, Query, Web
 from meshnode.errors import NotFoundError
 from meshnode.features.conflicts.versions import content_id_of
 from meshnode.model.tokens import is_internal, without_internal
@@ -170,5 +170,5 @@ PAGE: Final = Page(
         Fragment("history", frozenset({RefreshTrigger.CHANGES}), _history),
     ),
     context=_title,
-    under="tables",
+    under=OVERVIEW,
 )

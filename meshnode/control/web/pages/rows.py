@@ -20,7 +20,7 @@ from meshnode.control.web.display.values import (
 )
 from meshnode.control.web.hidden_rows import hidden_rows
 from meshnode.control.web.live import RefreshTrigger
-from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web
+from meshnode.control.web.page_context import OVERVIEW, Context, Fragment, Page, Query, Web
 from meshnode.control.web.row_selection import PARAMETERS, TESTS, RowSelection, selection_of
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.table_files.formats import EXPORT_FORMATS
@@ -65,6 +65,8 @@ class Heading:
 async def table_named(web: Web, query: Query) -> TableView:
     """Return the requested table. Raises NotFoundError if it is missing or unusable."""
     name = query.get("table", "")
+    if all(each.table != name for each in await web.reads.tables()):
+        web.reads.tables.invalidate()  # the table may be newer than the cached list
     found = next((each for each in await web.reads.tables() if each.table == name), None)
     if found is None:
         raise NotFoundError(f"no table {shown(name)!r} is registered; see `meshnode table list`")
@@ -218,5 +220,5 @@ def page(classes: Sequence[tuple[str, str]]) -> Page:
             Fragment("rows", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.CONFLICTS}), _rows, _is_current),
         ),
         context=static_context,
-        under="tables",
+        under=OVERVIEW,
     )

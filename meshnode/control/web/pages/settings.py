@@ -1,4 +1,4 @@
-"""The Settings page. Its form is derived from the settings that the node reports, so it names none of them."""
+"""The Settings page, with the few settings that people change, and All settings, with every one that the node has."""
 
 from __future__ import annotations
 
@@ -14,12 +14,27 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
 from meshnode.api.views.settings import SettingView
-from meshnode.control.web.page_context import Context, Form, Page, Query, Web, is_htmx_request
-from meshnode.features.settings.receipt_text import database_warning, receipt_lines
+from meshnode.control.web.page_context import ADVANCED, Context, Form, Page, Query, Web, is_htmx_request
+from meshnode.features.settings.receipt_text import database_warning
 from meshnode.home.config_toml import parsed_value
 
 CHECKBOX, LINES, TEXT = "checkbox", "lines", "text"
 _SHOWN: Final = "shown."  # prefix of the hidden fields that say what the form showed
+_COMMON: Final = {  # each with its label and explanation
+    "name": ("Device name", "What your other devices call this one. If empty, it is the computer's name."),
+    "sync_folder": (
+        "Sync folder",
+        "For devices that are never online together. Enter the full path of a folder that they share, such as one in "
+        "Dropbox or on a USB stick, on each of them. Its files are encrypted. Leave it empty to use none.",
+    ),
+    "history_days": ("Days of history", "How far back changes can be undone. 0 keeps all history."),
+    "mdns_enabled": ("Find devices on the local network", "Your devices connect without being given an address."),
+    "announce_on_untrusted_wifi": (
+        "Find devices on any Wi-Fi network",
+        "Turn this off to announce this device only on trusted networks.",
+    ),
+    "trusted_ssids": ("Trusted Wi-Fi networks", "Their exact names."),
+}
 
 _json: Final = partial(json.dumps, ensure_ascii=False)
 
@@ -27,13 +42,15 @@ _json: Final = partial(json.dumps, ensure_ascii=False)
 @dataclass(frozen=True, slots=True)
 class SettingField:
     view: SettingView
+    label: str  # empty if it is shown under its name in config.toml
+    about: str
     control: str
     text: str  # the value to edit: the one after a restart, if that differs
     default: str
     in_effect: str  # the current value if a restart would change it, and otherwise empty
 
 
-def field_of(view: SettingView) -> SettingField:
+def field_of(view: SettingView, label: str = "", about: str = "") -> SettingField:
     """Choose a control by the type of the setting's default. It shows the value that applies after a restart."""
     needs_restart = view.pending is not msgspec.UNSET
     value = view.pending if needs_restart else view.value
@@ -42,7 +59,9 @@ def field_of(view: SettingView) -> SettingField:
     else:
         control = CHECKBOX if isinstance(view.default, bool) else TEXT
         text = value if isinstance(value, str) else _json(value)
-    return SettingField(view, control, text, _json(view.default), _json(view.value) if needs_restart else "")
+    about = about or f"{view.about[:1].upper()}{view.about[1:]}."
+    in_effect = _json(view.value) if needs_restart else ""
+    return SettingField(view, label, about, control, text, _json(view.default), in_effect)
 
 
 def edited_values(fields: list[SettingField], form: Form) -> dict[str, Any]:
@@ -64,24 +83,31 @@ def _parsed(field: SettingField, text: str) -> Any:
     return parsed_value(field.view.setting, text)
 
 
-async def _form(web: Web, _query: Query) -> Context:
+async def _all(web: Web, _query: Query) -> Context:
     config = await web.operations.config()
     return {"file": config.file, "fields": [field_of(each) for each in config.settings]}
 
 
+async def _common(web: Web, _query: Query) -> Context:
+    config = await web.operations.config()
+    views = {each.setting: each for each in config.settings}
+    fields = [field_of(views[name], *words) for name, words in _COMMON.items() if name in views]
+    return {"file": config.file, "fields": fields}
+
+
 async def _save(web: Web, request: Request, form: Form) -> Response:
-    """Save the edited settings and show what changed. Warn if `database` now names a missing file."""
-    before = await _form(web, {})
+    """Save the edited settings of either page and show what changed. Warn if `database` now names a missing file."""
+    page, load = (PAGE, _common) if "common" in form else (ALL_PAGE, _all)
+    before = await load(web, {})
     receipt = await web.operations.set_config(edited_values(before["fields"], form))
     # The cached status lists the settings that need a restart.
     web.reads.invalidate()
     context = {
-        **await _form(web, {}),
+        **await load(web, {}),
         "receipt": receipt,
-        "lines": list(receipt_lines(receipt, _json)),
         "warning": await asyncio.to_thread(database_warning, receipt, Path(before["file"]).parent),
         "kind": "good",
-        "back": "/settings",
+        "back": page.url,
     }
     template = "fragments/settings-saved.html" if is_htmx_request(request) else "settings-saved.html"
     return HTMLResponse(web.render(template, context))
@@ -91,7 +117,9 @@ PAGE: Final = Page(
     "settings",
     "Settings",
     "s",
-    context=_form,
+    context=_common,
     actions={"save": _save},
     count=lambda status: len(status.restart_required),
+    tab="Settings",
 )
+ALL_PAGE: Final = Page("all-settings", "All settings", "l", path="/settings/all", context=_all, under=ADVANCED)

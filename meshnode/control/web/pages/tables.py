@@ -10,14 +10,14 @@ from starlette.responses import Response
 from meshnode.control.web.display.texts import asked, count, shown
 from meshnode.control.web.display.values import address, element_id
 from meshnode.control.web.live import RefreshTrigger
-from meshnode.control.web.page_context import Context, Form, Fragment, Page, Query, Web, action_response
+from meshnode.control.web.page_context import ADVANCED, Context, Form, Fragment, Page, Query, Web, action_response
 from meshnode.control.web.pages import export, revert, row, rows
 from meshnode.control.web.pages.export import download_attachment
 from meshnode.model.policy import TableClass
 
 LINES: Final = 500  # most tables shown; `meshnode table list` lists all
 CLASS_DESCRIPTIONS: Final = {
-    "shared": "it syncs to every member",
+    "shared": "it syncs to every device",
     "raw": "it syncs only while replicate_raw_ingress is on",
     "private": "it never leaves this device",
 }
@@ -70,5 +70,6 @@ PAGE: Final = Page(
         "/tables/export": export.download_table,
         "/tables/attachment": download_attachment,
     },
+    under=ADVANCED,
 )
 PARTS: Final = (rows.page([(each.value, CLASS_DESCRIPTIONS[each.value]) for each in TableClass]), row.PAGE, revert.PAGE)

@@ -165,12 +165,8 @@
     if (event.key === "?") { event.preventDefault(); one("[data-keys]").showModal(); return; }
     if (leading) {
       leading = false;
-      const at = Array.from(all("[data-keys] dt")).find((dt) => dt.textContent.trim() === "g " + event.key);
-      if (at) {
-        const title = at.nextElementSibling.textContent;
-        const link = Array.from(all("nav.places a")).find((a) => a.firstChild.textContent.trim() === title);
-        if (link) { event.preventDefault(); link.click(); }
-      }
+      const link = Array.from(all("[data-key]")).find((each) => each.dataset.key === event.key);
+      if (link) { event.preventDefault(); link.click(); }
     } else {
       leading = event.key === "g";
       setTimeout(() => { leading = false; }, 1500);
@@ -191,6 +187,7 @@
   });
   theme(root.dataset.theme || "auto");
   all("[data-does=theme],[data-does=keys]").forEach((each) => { each.hidden = false; });
+  if (matchMedia("(min-width: 721px)").matches) all("[data-open-if-wide]").forEach((each) => { each.open = true; });
   const off = one("[data-does=keys-off]");
   if (off) off.checked = Boolean(localStorage.getItem(OFF));
 })();

@@ -1,23 +1,13 @@
-"""A second device in the dashboard: first start, joining, adopting, a conflict of each kind, and an undo.
-
-With MESHNODE_SCREENSHOTS set to a folder, the test saves each page and each conflict card there.
-"""
-
-import os
-import re
-from itertools import count
-from pathlib import Path
+"""A conflict of each kind, decided in the dashboard of one of two devices."""
 
 from playwright.sync_api import expect
 from support.cookbook import CLASHES, ROWS, SCHEMA, column, execute
-from support.dashboard import Served, overflows, violations, visiting
+from support.dashboard import Served, look, violations, visiting
 from support.nodes import PATIENCE_S
 from support.separate import invite, separate
 
 from meshnode.control.web import live
 
-SCREENSHOTS = os.environ.get("MESHNODE_SCREENSHOTS")
-SCREENS = {"phone": {"width": 390, "height": 844}, "desktop": {"width": 1280, "height": 800}}
 INGREDIENTS = "SELECT name FROM ingredients"
 
 # For the name on each card: the button, a query, and what both applications then see.
@@ -41,30 +31,10 @@ class Visit:
     def __init__(self, page, desk, lap, folder):
         self.page, self.desk, self.lap = page, desk, lap
         self.files = folder / "desk-cookbook.db", folder / "cookbook.db"
-        self._pages, self._cards = count(1), count(1)
-
-    def open(self, title):
-        self.page.locator("nav.places").get_by_role("link", name=title).click()
-        expect(self.page.locator("h1")).to_have_text(title)
-
-    def press(self, button):
-        self.page.get_by_role("button", name=button, exact=True).click()
-
-    def look(self, name):
-        """Check that the page fits both screens, and shows nothing internal."""
-        assert not re.search(":meshnode-|meshnode_origin", self.page.locator("main").inner_text())
-        number = next(self._pages)
-        for screen, size in SCREENS.items():
-            self.page.set_viewport_size(size)
-            assert not overflows(self.page), (name, screen)
-            if SCREENSHOTS:
-                self.page.screenshot(path=Path(SCREENSHOTS, f"{number:02}-{name}-{screen}.png"))
 
     def card(self, name):
         card = self.page.locator(".case").filter(has=self.page.locator("h3", has_text=name))
         expect(card).to_have_count(1)
-        if SCREENSHOTS:
-            card.screenshot(path=Path(SCREENSHOTS, f"card-{next(self._cards):02}.png"), style="#said { display: none }")
         return card
 
     def sync(self):
@@ -75,49 +45,24 @@ class Visit:
         assert [column(each, sql) for each in self.files] == [expected, expected], sql
 
 
-def test_from_first_start_to_undo(browser, tmp_path, monkeypatch):
+def test_each_kind_of_conflict_is_decided(browser, tmp_path, monkeypatch):
     monkeypatch.setattr(live, "MIN_INTERVAL_S", 0.05)
     with (
         Served(separate(tmp_path / "desk")) as desk,
         Served(separate(tmp_path / "lap")) as lap,
-        visiting(browser, lap, viewport=SCREENS["desktop"], bypass_csp=bool(SCREENSHOTS)) as (page, _),
+        visiting(browser, lap) as (page, _),
     ):
         visit = Visit(page, desk, lap, tmp_path)
         execute(visit.files[0], SCHEMA, ROWS)
         desk.do(desk.node.adopt_file(visit.files[0]))
-        join(visit)
-        adopt(visit)
+        lap.do(lap.node.join(desk.do(invite(desk.node))))
+        visit.sync()
+        execute(visit.files[1], SCHEMA)
+        lap.do(lap.node.adopt_file(visit.files[1], existing="replace"))
+        visit.sync()
         work_apart(visit)
         decide(visit)
         choose_between_origins(visit)
-        undo(visit)
-
-
-def join(visit):
-    visit.look("first-start")
-    visit.open("Members")
-    form = visit.page.get_by_role("region", name="Join another mesh")
-    form.get_by_label("Invite").fill(visit.desk.do(invite(visit.desk.node)))
-    form.get_by_role("button", name="Join").click()
-    expect(visit.page.get_by_text("is now a member of mesh")).to_be_visible()
-    visit.look("joined")
-
-
-def adopt(visit):
-    page = visit.page
-    visit.open("Databases")
-    expect(page.get_by_role("region", name="On your other devices")).to_contain_text("recipes")
-    visit.look("databases")
-    execute(visit.files[1], SCHEMA, "INSERT INTO recipes (title) VALUES ('Example')")
-    page.get_by_label("Database file").fill(str(visit.files[1]))
-    visit.press("Preview")
-    page.get_by_label("New: the application has just created it").check()
-    visit.look("preview")
-    visit.press("Adopt")
-    expect(page.get_by_role("region", name=str(visit.files[1]))).to_contain_text("up to date")
-    visit.sync()
-    visit.assert_both_see("SELECT title FROM recipes", ["Bread", "Curry", "Pancakes", "Pizza", "Salad", "Soup"])
-    visit.look("adopted")
 
 
 def work_apart(visit):
@@ -135,17 +80,17 @@ def work_apart(visit):
 
 def decide(visit):
     page = visit.page
-    visit.open("Conflicts")
+    page.goto(visit.lap.origin + "/conflicts")
     expect(page.locator(".case")).to_have_count(len(DECISIONS))
     expect(page.locator(".unavailable")).to_have_count(0)
-    visit.look("conflicts")
+    look(page, "cards")
     assert violations(page) == []
     cards = {name: visit.card(name) for name in DECISIONS}
     expect(cards["Pancakes"].locator("mark")).to_have_text(["30", "butter", "10", "olive oil"])
     expect(cards["Pizza"].locator("mark")).to_have_text(["250", "false", "220", "true"])
     cards["Stew"].get_by_text("Correct the servings").click()
     cards["Stew"].get_by_label("New value").fill("5")
-    visit.look("editing")
+    look(page, "cards-editing")
     for name, (button, _, _) in DECISIONS.items():
         cards[name].get_by_role("button", name=button).click()
         expect(cards[name]).to_have_count(0)
@@ -166,23 +111,3 @@ def choose_between_origins(visit):
     expect(visit.page.get_by_text("No unresolved conflicts", exact=True)).to_be_visible()
     versions = visit.lap.do(visit.lap.node.versions("ratings", {"title": "Pizza"}))
     assert [each.columns["stars"] for each in versions if each.preferred] == [5]
-    visit.look("decided")
-
-
-def undo(visit):
-    page = visit.page
-    execute(visit.files[0], "DELETE FROM recipes WHERE title = 'Bread'")
-    visit.sync()
-    visit.assert_both_see(INGREDIENTS, [])
-    visit.open("Activity")
-    visit.look("activity")
-    page.get_by_role("link", name="Undo…").first.click()
-    expect(page.locator("main")).to_contain_text("Bread")
-    visit.look("undo")
-    with page.expect_response(lambda response: response.request.method == "POST"):
-        page.get_by_role("button", name="4 rows").click()
-    visit.sync()
-    visit.assert_both_see(INGREDIENTS, ["flour", "salt", "yeast"])
-    visit.open("Mesh")
-    expect(page.locator(".state")).to_contain_text("up to date", ignore_case=True)
-    visit.look("up-to-date")
