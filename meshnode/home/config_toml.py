@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import re
-import tomllib
 from collections.abc import Mapping
 from itertools import takewhile
 from typing import Any
@@ -16,6 +15,7 @@ import msgspec
 
 from meshnode.errors import ConfigError, UsageError
 from meshnode.home.config import SETTINGS, Config, find_setting, setting_error
+from meshnode.util.toml_text import load_toml
 
 _HEAD = "# meshnode settings. Commented-out values are defaults. Use `meshnode config` to view or change them."
 BOOLEAN_WORDS = {"true": True, "on": True, "yes": True, "false": False, "off": False, "no": False}
@@ -45,7 +45,7 @@ def parse_config_text(text: str, source: str = "config.toml") -> ParsedConfig:
     faults = find_config_errors(text)
     if faults:
         raise ConfigError(f"{source}: " + "; ".join(f"line {fault.line}: {fault.reason}" for fault in faults))
-    raw = tomllib.loads(text)
+    raw = load_toml(text)
     return ParsedConfig(msgspec.convert(raw, Config), frozenset(raw))
 
 
@@ -56,8 +56,8 @@ def parse_config(text: str, source: str = "config.toml") -> Config:
 def find_config_errors(text: str) -> list[Fault]:
     """Return all errors in the text, in line order."""
     try:
-        raw = tomllib.loads(text)
-    except (tomllib.TOMLDecodeError, RecursionError) as error:
+        raw = load_toml(text)
+    except ValueError as error:
         return [_syntax_error(text, str(error))]
     reasons = {name: fault for name, value in raw.items() if (fault := setting_error(name, value)) is not None}
     if not reasons:
@@ -83,8 +83,8 @@ def _syntax_error(text: str, error: str) -> Fault:
 def parse_valid_settings(text: str) -> Config:
     """Return the valid settings of a text that may have errors, for reporting what an edit changed."""
     try:
-        raw = tomllib.loads(text)
-    except (tomllib.TOMLDecodeError, RecursionError):
+        raw = load_toml(text)
+    except ValueError:
         return Config()
     return msgspec.convert({name: value for name, value in raw.items() if setting_error(name, value) is None}, Config)
 
@@ -132,8 +132,8 @@ def _parsed_list(text: str) -> Any:
     except (ValueError, RecursionError):
         pass
     try:
-        return tomllib.loads(f"value = {text}")["value"]
-    except (tomllib.TOMLDecodeError, RecursionError):
+        return load_toml(f"value = {text}")["value"]
+    except ValueError:
         return text
 
 
@@ -143,8 +143,8 @@ def _line_numbers(text: str) -> dict[str, int]:
     lines, first = text.split("\n"), 0
     for last in range(len(lines)):
         try:
-            statement = tomllib.loads("\n".join(lines[first : last + 1]) + "\n")
-        except (tomllib.TOMLDecodeError, RecursionError):
+            statement = load_toml("\n".join(lines[first : last + 1]) + "\n")
+        except ValueError:
             continue  # the statement continues on the next line
         for name in statement:
             numbers.setdefault(name, first + 1)

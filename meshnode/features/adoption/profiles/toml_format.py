@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tomllib
 from bisect import bisect_left
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -11,6 +10,7 @@ from typing import Any, Final
 from meshnode.errors import UsageError
 from meshnode.features.adoption.profiles.mistakes import KeyPath, ProfileError, checked
 from meshnode.model.profiles import Profile
+from meshnode.util.toml_text import load_toml
 
 _ENDINGS: Final = ("", "]", "]}", "]}]")  # what may still be open at the end of a line
 
@@ -18,8 +18,8 @@ _ENDINGS: Final = ("", "]", "]}", "]}]")  # what may still be open at the end of
 def parse(text: str, source: str = "the profile") -> Profile:
     """Return the profile in a text. Raises UsageError."""
     try:
-        data = tomllib.loads(text + "\n")  # without a line break, an error in the last line has no line number
-    except (ValueError, RecursionError) as error:
+        data = load_toml(text + "\n")  # without a line break, an error in the last line has no line number
+    except ValueError as error:
         raise UsageError(f"{source} is not valid TOML: {error}") from error
     with naming_lines(text, source):
         return checked(data)
@@ -43,8 +43,8 @@ def _line_of(text: str, path: KeyPath) -> int:
 def _has(beginning: str, path: KeyPath) -> bool:
     """Return whether the first lines of a document define a key. `_ENDINGS` closes what they leave open."""
     for ending in _ENDINGS:
-        with suppress(tomllib.TOMLDecodeError, LookupError):
-            value: Any = tomllib.loads(beginning + ending)
+        with suppress(ValueError, LookupError):
+            value: Any = load_toml(beginning + ending)
             for part in path:
                 value = value[part]
             return True
