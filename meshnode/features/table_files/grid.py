@@ -54,6 +54,8 @@ class Grid:
         self._text_at = [at for at, column in enumerate(self._columns) if column and affinity(column.type) == "text"]
         self._quotes_text = bool(header.record.quoted and all(header.record.quoted))  # as `export` does
         self._extra: int | None = None  # empty cells that every record has beyond the header
+        self._after_blank: set[int] = set()  # the lines of held records that directly follow a blank row
+        self._shape = _Shape(len(self._columns)) if options.footer == "skip" else None
 
     def rows(self, records: Iterable[FileRecord | BadRow]) -> Iterator[RawRow | BadRow]:
         """Yield the rows. `records` is the whole file, including the header.
@@ -63,6 +65,7 @@ class Grid:
         if self._header.titles:
             self._warn(self._header.record.line, "this line is the header; the text above it was skipped")
         footer: list[FileRecord] = []
+        blank_line = -1
         after_blank = has_rows = labels_are_data = False
         possible_note_line: int | None = None  # the line from which every imported row could be a note
         for record in records:
@@ -70,13 +73,15 @@ class Grid:
                 continue
             if isinstance(record, FileRecord):
                 if not (filled := record.filled()):
-                    after_blank = True
+                    after_blank, blank_line = True, record.line
                     continue
                 if self._is_header(record):
                     self._warn(record.line, "a repeated header was skipped")
                     continue
                 if has_rows and self._belongs_to_footer(footer, record, filled, after_blank=after_blank):
                     footer.append(record)
+                    if record.line == blank_line + 1:
+                        self._after_blank.add(record.line)
                     continue
                 # Too little evidence for a footer: import the row, but warn if no ordinary row follows.
                 could_be_note = has_rows and (
@@ -87,8 +92,11 @@ class Grid:
                 # If even the first row has a label such as "Source:", labels do not mark notes in this file.
                 labels_are_data = labels_are_data if has_rows else _has_label(record)
                 possible_note_line = (possible_note_line or (footer or [record])[0].line) if could_be_note else None
+            if self._shape is not None and isinstance(record, FileRecord):
+                self._shape.learn([*footer, record])
             yield from map(self._row, footer)
             footer.clear()
+            self._after_blank.clear()
             after_blank, has_rows = False, True
             yield self._row(record) if isinstance(record, FileRecord) else record
         if possible_note_line and self._options.footer != "keep":
@@ -111,6 +119,7 @@ class Grid:
             (bool(footer) and len(filled) == 1 < len(self._columns))
             or self._is_note(record, filled, set_apart=after_blank)
             or self._is_totals(record, filled)
+            or (self._shape is not None and self._shape.is_unlike(record, filled))
         )
         return fits and len(footer) < FOOTER_RECORDS and sum(len(str(cell)) for cell in filled) <= _NOTE_CHARACTERS
 
@@ -140,12 +149,30 @@ class Grid:
         if not footer or self._options.footer == "keep":
             return footer
         if self._options.footer == "skip":
-            return []
+            return self._rows_above_notes(footer)
         raise UnreadableError(
             footer[0].line,
             f"the row {str(footer[0].filled()[0])[:40]!r} looks like a totals row or a note: pass --footer skip to "
             "leave it out, or --footer keep to import it",
         )
+
+    def _rows_above_notes(self, footer: list[FileRecord]) -> list[FileRecord]:
+        """Return the held records that are data after all, since only their shape is unusual and no note adjoins."""
+        start = next((at for at, record in enumerate(footer) if self._reads_as_footer(record)), len(footer))
+        if start < len(footer) and not self._is_totals(footer[start], footer[start].filled()):
+            while start and footer[start].line not in self._after_blank:
+                start -= 1
+            if len(footer[start].filled()) > 1 or not self._reads_as_footer(footer[start]):
+                self._warn(footer[start].line, "the rows from here on were skipped as notes")
+        if start:
+            self._warn(footer[0].line, "the rows from here on were read as data, but may be a note")
+        return footer[:start]
+
+    def _reads_as_footer(self, record: FileRecord) -> bool:
+        """Return whether a held record is a totals row, or has a cell that reads like a note."""
+        filled, set_apart = record.filled(), any(line <= record.line for line in self._after_blank)
+        has_note = any(self._is_note(record, [cell], set_apart=set_apart) for cell in filled)
+        return has_note or self._is_totals(record, filled)
 
     def _row(self, record: FileRecord) -> RawRow | BadRow:
         """Map a record's cells to their columns, or return a BadRow if it has the wrong number of cells."""
@@ -208,6 +235,32 @@ class Grid:
                 return cell[1:]
             self._warn(record.line, "an apostrophe before formula-like text was kept: pass --unescape to remove it")
         return cell
+
+
+class _Shape:
+    """What the rows so far have in common, by which loose notes below them stand out."""
+
+    def __init__(self, width: int) -> None:
+        self._has_words: dict[int, bool] = {}  # by column, once it has had a value
+        self._has_lone_cells = width == 1
+
+    def learn(self, records: list[FileRecord]) -> None:
+        for record in records:
+            self._has_lone_cells = self._has_lone_cells or len(record.filled()) == 1
+            for at, cell in enumerate(record.cells):
+                if not (self._has_words.get(at) or is_blank(cell)):
+                    self._has_words[at] = _has_word(cell)
+
+    def is_unlike(self, record: FileRecord, filled: list[Any]) -> bool:
+        """Return whether a record has only words, and is the first lone cell or has them in a column of numbers."""
+        if not all(map(_has_word, filled)):
+            return False
+        columns = (self._has_words.get(at, True) for at, cell in enumerate(record.cells) if not is_blank(cell))
+        return (len(filled) == 1 and not self._has_lone_cells) or not all(columns)
+
+
+def _has_word(cell: Any) -> bool:
+    return isinstance(cell, str) and any(map(str.isalpha, cell))
 
 
 def _has_label(record: FileRecord) -> bool:

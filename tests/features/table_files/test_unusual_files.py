@@ -215,3 +215,20 @@ def test_only_one_copy_of_a_long_line_is_kept():
         assert tracemalloc.get_traced_memory()[0] < 2 * len(record.cells[0])
     finally:
         tracemalloc.stop()
+
+
+@pytest.mark.parametrize(
+    ("last_rows", "kept"),
+    [
+        ([("Checked",), (None, "by the shop on Monday")], []),
+        ([("Checked by:", "Anna"), (None, "Monday")], []),
+        ([(), ("Checked", "by Anna")], []),
+        ([("salt",), (), ("Source: the shop",)], [""]),
+        ([("salt",), ("Total", 7)], [""]),
+        ([("salt", "none")], ["none"]),
+    ],
+)
+def test_loose_notes_are_skipped_and_sparse_rows_kept(last_rows, kept):
+    rows, result = read(saved([("id", "v"), ("tea", 3), ("jam", 4), *last_rows]), footer="skip")
+    assert rows[2:] == kept
+    assert [each.line for each in result.warnings] == [4 if last_rows[0] else 5]
