@@ -43,8 +43,8 @@ class WifiPolicy(msgspec.Struct, frozen=True):
 
     @property
     def everywhere(self) -> bool:
-        """Whether every network is allowed."""
-        return self.announce_on_untrusted_wifi and self.announce_on_wired_networks
+        """Whether every network is allowed. The other settings apply only if not."""
+        return self.announce_on_untrusted_wifi
 
 
 def blocked_reasons(networks: Mapping[str, Network], policy: WifiPolicy) -> dict[str, str]:
@@ -67,11 +67,11 @@ def _refusal(network: Network, policy: WifiPolicy) -> str | None:
                 return None
             return f"the network type is unknown ({why}), and announce_on_unknown_networks is false"
         case Wifi(None, why):
-            if policy.announce_on_untrusted_wifi or policy.announce_on_unknown_networks:
+            if policy.announce_on_unknown_networks:
                 return None
             return f"the Wi-Fi name is unknown ({why}), and announce_on_unknown_networks is false"
         case Wifi(ssid):
-            if policy.announce_on_untrusted_wifi or ssid in policy.trusted_ssids:
+            if ssid in policy.trusted_ssids:
                 return None
             return f"connected to {quote_ssid(ssid or b'')}, which is not in trusted_ssids"
 

@@ -31,7 +31,7 @@ NO_KIND = "the network type is unknown (netsh exited with code 1), and announce_
     [
         (WifiPolicy(), {}),
         (CAREFUL, {CAFE: NOT_TRUSTED, NAMELESS: NO_NAME, ODD: NO_KIND}),
-        (CABLE_OFF, {CABLE: NO_CABLE, ODD: NO_KIND}),
+        (CABLE_OFF, {}),
         (WifiPolicy(False, True, True, TRUSTED), {CAFE: NOT_TRUSTED}),
         (
             WifiPolicy(False, True, False),
