@@ -202,7 +202,7 @@ TRUSTED_SSIDS = 64  # Wi-Fi names in the settings
 SSID_BYTES = 32  # one Wi-Fi name (IEEE 802.11)
 TOOL_S = 3.0  # timeout of a platform command; only discovery waits for it
 TOOL_BYTES = 256 * KIB  # its output; anyone in radio range can lengthen a list of networks
-WIFI_POLL_S = 10.0  # polling interval for the current Wi-Fi network while no address changes
+WIFI_POLL_S = 2.0  # polling interval for the current Wi-Fi network while no address changes
 
 # Merge rules. Edits past one of these limits are a conflict.
 MERGE_CHARACTERS = 8 * MIB  # per version of a value

@@ -23,7 +23,9 @@ def make_wifi_guard(config: Config) -> WifiGuard:
 
 
 def reachable_addresses(config: Config, port: int) -> list[str]:
-    """Return the listen address or, if that is a wildcard, the addresses of all selected interfaces."""
+    """Return the listen address or, if that is a wildcard, the addresses of the selected interfaces and of VPNs."""
     if not ip_address(config.listen).is_unspecified:
         return [Address(config.listen, port).text()]
-    return [each.text() for each in invite_addresses(select_interfaces(config).used, port)]
+    selected = select_interfaces(config)
+    addresses = (*invite_addresses(selected.used, port), *invite_addresses(selected.tunnels, port, limit=2))
+    return [each.text() for each in addresses]

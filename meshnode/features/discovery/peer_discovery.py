@@ -239,6 +239,9 @@ class PeerDiscovery:
                     async with asyncio.timeout(POLL_S):
                         await notified.wait()
                     await asyncio.sleep(SETTLE_S)
+                    if self._discovery is not None and self._guard.is_restricting:  # it may be another Wi-Fi network
+                        self._guard.forget()
+                        self._discovery.rescan()
                 notified.clear()
                 if time.time() - before.wall_s >= POLL_S + SLEPT_S:
                     self._interfaces.forget()  # netlink messages may have overflowed during sleep

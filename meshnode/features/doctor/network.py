@@ -18,6 +18,14 @@ from meshnode.net.host.interfaces import ALLOW, DENY, Selection
 from meshnode.net.mdns.multicast import multicast_paths, multicast_problems
 
 IPV6_MTU = 1280  # the minimum for IPv6, in bytes (RFC 8200 §5)
+# What brings an interface into use, by the setting that its reason names. Real networks come before virtual ones.
+_ADVICE = {
+    "trusted_ssids": "if you trust this network, add its name to `trusted_ssids`",
+    "announce_on_unknown_networks": "if you trust this network, set `announce_on_unknown_networks` to true",
+    "announce_on_wired_networks": "if you trust this network, set `announce_on_wired_networks` to true",
+    DENY: f"remove {{}} from `{DENY}`, which overrides `{ALLOW}`, or join another network",
+    ALLOW: f"join a network, or add one of the unused interfaces to `{ALLOW}`",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,10 +92,8 @@ def evaluate_interfaces(facts: InterfacesFacts) -> list[FindingView]:
     has_network = any(not each.loopback for each in used)
     if has_network or facts.private:  # a node that listens only on loopback needs none
         return findings
-    todo = "join a network, or add one of the unused interfaces to `allow_interfaces`"
-    denied = [each.name for each in skipped if DENY in each.reason]
-    if denied:
-        todo = f"remove {format_list(denied)} from `{DENY}`, which overrides `{ALLOW}`, or join another network"
+    advice = [todo for setting, todo in _ADVICE.items() if any(setting in each.reason for each in skipped)]
+    todo = (advice or [_ADVICE[ALLOW]])[0].format(format_list([each.name for each in skipped if DENY in each.reason]))
     return [*findings, warned("interfaces", "no network interface is available for discovering other devices", todo)]
 
 

@@ -128,6 +128,8 @@ class InviterSearch:
         """Return an error message with the outcome for each address."""
         tried = "; ".join(self._failures.get(address, f"{address.label}: no answer") for address in self._addresses)
         hint = "is `meshnode up` running there" + ("?" if self._uses_iroh else ", on the same network?")
+        if not self._uses_iroh:
+            hint += " Over a VPN, add its interface to `allow_interfaces` there, and create a new invite."
         if self._invite.iroh is not None and not self._uses_iroh:
             hint += " To join from another network, enable iroh with `meshnode join --iroh`"
         return f"the inviter {short_text(self._invite.site)} cannot be reached (tried {tried or 'nothing'}): {hint}"

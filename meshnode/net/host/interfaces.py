@@ -13,11 +13,12 @@ import msgspec
 ALLOW, DENY = "allow_interfaces", "deny_interfaces"  # the settings
 OFF_LINE = "cable unplugged or interface disabled"
 
+_TUNNEL = "a tunnel"
 # Interfaces that rarely reach the user's other devices, by the start of their names. Windows has descriptions as names.
 _VIRTUAL = {
     "a container network": r"docker|br-|veth|lxc|lxd|cni|flannel|podman|cali|kube",
     "a virtual machine network": r"virbr|vnet\d|vme?net|vmware virtual|vboxnet|virtualbox|hyper-v virtual|bridge1\d\d",
-    "a tunnel": r"u?tun|tap|wg|wireguard|wintun|tailscale|zt[a-z0-9]{8}|zerotier|feth\d|ppp|sit\d|ipsec\d|cscotun|"
+    _TUNNEL: r"u?tun|tap|wg|wireguard|wintun|tailscale|zt[a-z0-9]{8}|zerotier|feth\d|ppp|sit\d|ipsec\d|cscotun|"
     r"cisco (anyconnect|secure client)|openvpn",
     "a link between Apple devices": r"awdl\d|llw\d|anpi\d",
 }
@@ -90,7 +91,7 @@ def virtual_reason(name: str, device: Device = UNKNOWN) -> str:
         if re.match(pattern, name, re.IGNORECASE):
             return f"{description}, judging by its name"
     if device.tunnel:
-        return "a tunnel"
+        return _TUNNEL
     if device.bridge:
         return "a bridge with only virtual ports" if device.ports else "a bridge with no ports"
     return ""
@@ -124,6 +125,12 @@ class Selection(msgspec.Struct, frozen=True):
         skipped = dict(self.skipped)
         real = [one for one in self.every if not one.loopback and one.name not in skipped]
         return bool(real) and not any(one.up for one in real)
+
+    @property
+    def tunnels(self) -> list[Interface]:
+        """The connected VPN interfaces that are skipped only for being tunnels, and not by a setting."""
+        skipped = dict(self.skipped)
+        return [one for one in self.every if one.up and skipped.get(one.name, "").startswith(_TUNNEL)]
 
     def describe_unmatched(self, setting: str) -> str:
         """Describe a setting's patterns that match no interface, or return an empty string."""

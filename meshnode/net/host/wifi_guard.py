@@ -54,9 +54,16 @@ class WifiGuard:
         self._cache_expires_at = float("-inf")
         self._allowed: dict[str, Network] = {}  # the network of each interface allowed by the last check
 
+    @property
+    def is_restricting(self) -> bool:
+        return not self._policy.everywhere
+
     def follow(self, policy: WifiPolicy) -> None:
-        """Set a new policy. The next check queries the networks again."""
         self._policy = policy
+        self.forget()
+
+    def forget(self) -> None:
+        """Have the next check query the networks again."""
         self._cache_expires_at = float("-inf")
 
     async def look(self, interfaces: Sequence[Interface]) -> BlockedInterfaces:

@@ -161,11 +161,12 @@ class AnnouncementCache:
             return _Entry(claim, AnnouncementStatus.NO_ATTESTATION, "the announcement has no attestation")
         try:
             attested = self._open(claim.attestation)
-        except UnknownSignerError:
+        except (UnknownSignerError, BadSignatureError) as error:
             # A tag is a mesh's public id. Without its own, this node cannot tell meshes apart.
-            same_mesh = self._own_tag in (None, claim.tag)
-            return _Entry(claim, AnnouncementStatus.UNKNOWN_SITE if same_mesh else AnnouncementStatus.OTHER_MESH)
-        except BadSignatureError:
+            if self._own_tag not in (None, claim.tag):  # a device that has just joined may still announce its old mesh
+                return _Entry(claim, AnnouncementStatus.OTHER_MESH)
+            if isinstance(error, UnknownSignerError):
+                return _Entry(claim, AnnouncementStatus.UNKNOWN_SITE)
             return _Entry(claim, AnnouncementStatus.BAD_ATTESTATION, FORGED)
         except EnvelopeError as error:
             return _Entry(claim, AnnouncementStatus.BAD_ATTESTATION, f"its attestation cannot be read: {error}")

@@ -7,6 +7,7 @@ its state and retried with jittered exponential backoff.
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -15,7 +16,7 @@ from dataclasses import dataclass
 import msgspec
 
 from meshnode.errors import MalformedError, TransportError
-from meshnode.limits import RESOLVES_AT_ONCE
+from meshnode.limits import RESOLVES_AT_ONCE, WIFI_POLL_S
 from meshnode.net.host.adapters import selection
 from meshnode.net.host.addresses import Address, announced_addresses, dialable_untrusted, is_own
 from meshnode.net.host.interfaces import ALLOW, OFF_LINE, Selection
@@ -250,7 +251,9 @@ class Discovery:
         clock = asyncio.get_running_loop().time
         browsed_at = self_check_started = swept_at = clock()
         while True:
-            await self._wait(self._timing.rescan_s)
+            # A move to another Wi-Fi network may change no address, and this node answers there until it notices.
+            is_guarded = self._guard is not None and self._guard.is_restricting
+            await self._wait(min(self._timing.rescan_s, WIFI_POLL_S if is_guarded else math.inf))
             used = self.selection.used
             blocked = await self._scan_network()
             self._send_goodbye = not blocked.moved  # it would reveal this node to a network that the policy blocks

@@ -17,8 +17,10 @@ from meshnode.api.views.members import MemberView
 from meshnode.api.views.replication import SyncStateView
 from meshnode.features.doctor import adopted, database, home, keys, mesh, network, ports, rows, software
 from meshnode.features.doctor.context import DiagnosticContext
+from meshnode.features.doctor.network import InterfaceFacts, InterfacesFacts, evaluate_interfaces
 from meshnode.home.directory import Home
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, SKEW_MS
+from meshnode.net.host.wifi_policy import Wifi, WifiPolicy, Wired, blocked_reasons
 from meshnode.store.log.event_log import RECOVERY_HINT
 
 Judge = Callable[[Any], Sequence[FindingView]]
@@ -471,3 +473,13 @@ def test_recovery_check_does_not_assume_that_recovery_words_were_shown() -> None
     (finding,) = keys.evaluate_recovery(keys.RecoveryFacts("/h/recovery.key", False))
     assert "recovery key" in finding.found
     assert "words" not in finding.found
+
+
+@pytest.mark.parametrize(
+    ("network", "setting"),
+    [(Wifi(b"Cafe"), "trusted_ssids"), (Wifi(None), "announce_on_unknown_networks"), (Wired(), "announce_on_wired")],
+)
+def test_an_untrusted_network_is_answered_with_the_setting_that_allows_it(network, setting) -> None:
+    reasons = blocked_reasons({"net0": network}, WifiPolicy(False, False, False))
+    skipped = (InterfaceFacts("docker0", "add it to allow_interfaces"), InterfaceFacts("net0", reasons["net0"]))
+    assert f"`{setting}" in str(evaluate_interfaces(InterfacesFacts(skipped))[-1])

@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 
 from meshnode.errors import TransportError
+from meshnode.home.config import Config
+from meshnode.home.interfaces import reachable_addresses
 from meshnode.net.host import adapters
 from meshnode.net.host.adapters import linux_device, local_interfaces, loopback_selection, selection_at
 from meshnode.net.host.interfaces import (
@@ -273,3 +275,12 @@ def test_a_failure_to_list_interfaces_raises_transport_error(fault: Exception, m
     monkeypatch.setattr("ifaddr.get_adapters", fail)
     with pytest.raises(TransportError, match="cannot list network interfaces"):
         local_interfaces()
+
+
+def test_an_invite_has_a_vpn_address_unless_a_setting_excludes_it(monkeypatch) -> None:
+    hosts = {"eth0": "192.168.1.5/24", "wg0": "10.8.0.1/24", "docker0": "172.17.0.1/16"}
+    every = [Interface(name, 1, (ip_interface(host),)) for name, host in hosts.items()]
+    monkeypatch.setattr("meshnode.home.interfaces.selection_at", lambda _host, rules: select(every, rules))
+    assert reachable_addresses(Config(), 1) == ["192.168.1.5:1", "10.8.0.1:1"]
+    for config in Config(deny_interfaces=["wg*"]), Config(allow_interfaces=["eth0"]):
+        assert reachable_addresses(config, 1) == ["192.168.1.5:1"]

@@ -345,3 +345,9 @@ def test_real_attestations_open_under_their_mesh_and_key_only() -> None:
     for cut in range(len(service.attestation)):
         with pytest.raises(MalformedError):
             opener(service.attestation[:cut])
+
+
+def test_a_new_member_that_still_announces_its_old_mesh_is_not_called_forged() -> None:
+    cache = AnnouncementCache(OWN, Keyring({site(1)}).open, TAG)
+    (sighting,) = cache.add(announce(1, tag=b"old mesh", attestation=b"forged"))
+    assert (sighting.verified, cache.seen()[0].standing) == (False, "other-mesh")
