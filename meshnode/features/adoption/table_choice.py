@@ -173,8 +173,8 @@ def _unsynced_data(db: sqlite3.Connection, path: Path, tables: Sequence[AppTable
     ]
     if synced_folder := nearby_files.file_sync_tool(path):
         tool, folder = synced_folder
-        warnings.append(
-            f"{tool} seems to sync {folder}, and two tools that sync one database can corrupt it: move the database, "
-            f"or have {tool} ignore {path.name} with its -wal, -shm and -journal files"
-        )
+        advice = "move the database out of that folder"
+        if tool in nearby_files.CAN_IGNORE:
+            advice += f", or have {tool} ignore {path.name} with its -wal, -shm and -journal files"
+        warnings.append(f"{tool} seems to sync {folder}, and two tools that sync one database can corrupt it: {advice}")
     return warnings

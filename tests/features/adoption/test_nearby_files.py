@@ -52,7 +52,7 @@ def test_other_text_is_not_reported(value, tmp_path):
 )
 def test_a_folder_that_another_tool_syncs_is_reported(mark, tool, tmp_path):
     (warning,) = warnings_for(tmp_path, "", [f"../{mark}"])
-    assert (warning.startswith(tool), "ignore index.db" in warning) == (True, True)
+    assert (warning.startswith(tool), "ignore index.db" in warning) == (True, tool != "Dropbox")
 
 
 def test_a_folder_is_recognized_by_its_name(tmp_path):

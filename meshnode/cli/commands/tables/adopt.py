@@ -309,5 +309,5 @@ def _print(view: AdoptedView) -> None:
         print(f"Other members may create tables named {' or '.join(map(cell, view.creates))} in the file.")
     if view.folders:
         print(f"meshnode does not sync the application's files in {' and '.join(map(printable, view.folders))}.")
-        print("Use a file-sync tool, with these lines in .stignore (Syncthing) or rules.dropboxignore (Dropbox):")
+        print("Use a file-sync tool that can ignore the database. For Syncthing, put these lines in .stignore:")
         print("\n".join(f"  {printable(line)}" for line in view.ignore))

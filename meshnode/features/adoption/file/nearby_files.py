@@ -29,6 +29,8 @@ _SYNC_MARKS: Final = {
     "Synology Drive": (".SynologyWorkingDirectory",),
     "MEGA": (".megaignore",),
 }
+# The tools whose ignore rules are known to cover a file that they already sync. Those of Dropbox do not.
+CAN_IGNORE: Final = ("Syncthing", "Nextcloud or ownCloud")
 _SYNC_FOLDERS: Final = {
     "Dropbox": r"Dropbox( \(.*\)|-.*)?",
     "OneDrive": r"OneDrive( - .*|-.*)?",
@@ -54,8 +56,8 @@ def file_sync_tool(path: Path) -> tuple[str, Path] | None:
 
 
 def ignore_lines(path: Path) -> list[str]:
-    """Return the patterns that keep a file-sync tool off a database. Syncthing and Dropbox both read them."""
-    name = re.sub(r"^[#!(]|[][{}*?\\]", "*", path.name)  # they have no common way to escape these
+    """Return the patterns that keep Syncthing off a database."""
+    name = re.sub(r"^[#!(]|[][{}*?\\]", "*", path.name)  # their escaping differs by platform
     return [name + suffix for suffix in ("", "-wal", "-shm", "-journal")]
 
 
