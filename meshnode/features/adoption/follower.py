@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar
 from meshnode.engine.core.context import Context
 from meshnode.errors import ClosedError
 from meshnode.features.adoption.file.access import Timing
-from meshnode.features.adoption.working_copy import Step, WorkingCopy
+from meshnode.features.adoption.working_copy import NOTES_KEPT, Step, WorkingCopy
 from meshnode.limits import CAPTURE_RETRY_S
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import CLOSED_MESSAGE
@@ -38,6 +38,7 @@ _POLLS_S: Final = (0.005, 0.02, 0.08, 0.3, 1.0)
 _QUICK_POLLS: Final = 3  # these are left out once the only write has been found
 _QUIET_POLLS: Final = 2  # after this many, earlier writes are unlikely to be still on their way
 _IDLE_S: Final = 60.0
+_SETTLED_S: Final = 5.0  # a store without a write for this long has gone idle
 _MAX_REST_S: Final = 0.1
 _CLOCK_TICK_S: Final = 0.02  # a timer may fire this early on Windows
 
@@ -203,11 +204,12 @@ class Follower:
 
     async def _follow(self, watch: DatabaseWatch, wake: asyncio.Event) -> None:
         """Run a round after every change, and then at growing intervals in case a commit was not visible yet."""
-        polls, thorough = 0, True
+        polls, thorough, checked_writes = 0, True, 0
         is_only_write = False  # the file has been written once since it was last quiet
         while True:
             seen = self._observe(watch)
             signed_before = self.copy.signed
+            checked_writes = self._store_writes if thorough else checked_writes
             begun = time.monotonic()
             step = await self.step(thorough=thorough)
             took_s = time.monotonic() - begun
@@ -222,13 +224,16 @@ class Follower:
             if found_the_write and not step.retry and self._observe(watch) == seen:
                 polls = max(polls, _QUICK_POLLS)  # no other commit is on its way, so skip the short intervals
             poll_s = self._next_poll_s(watch, step, polls)
-            if await self._wait(watch, wake, seen, poll_s):  # a change
+            # Many notes are cleared once they are old enough, and a problem may end without any change that is watched.
+            is_idle = poll_s == _IDLE_S and step == Step() and self.copy.session.state.captured_to <= NOTES_KEPT
+            wait = partial(self._wait, watch, wake, seen)
+            if await (self._wait_idle(wait, checked_writes) if is_idle else wait(poll_s)):  # a change
                 is_only_write = polls >= _QUIET_POLLS
                 polls = 0
                 thorough = False
             else:  # a timeout; after a long one, also look for changes to the store that wake no follower
                 polls += 1
-                thorough = poll_s >= _POLLS_S[-1]
+                thorough = is_idle or poll_s >= _POLLS_S[-1]
 
     def _next_poll_s(self, watch: DatabaseWatch, step: Step, polls: int) -> float:
         """Return the time until the next round, after `polls` rounds without a change."""
@@ -238,6 +243,22 @@ class Follower:
         if polls < (len(_POLLS_S) if uncertain else 1):
             return _POLLS_S[polls]
         return CAPTURE_RETRY_S if uncertain else _IDLE_S
+
+    async def _wait_idle(self, wait: Callable[[float], Awaitable[bool]], checked_writes: int) -> bool:
+        """Wait without a timeout while the store has no write since the last thorough round, so that disks can sleep.
+
+        Opening the file would create its WAL. After a write, time out once the store has settled, or `_IDLE_S` is over.
+        """
+        end, writes = time.monotonic() + _IDLE_S, self._store_writes
+        while not await wait(_SETTLED_S):
+            before, writes = writes, self._store_writes
+            if writes != checked_writes and (writes == before or time.monotonic() >= end):
+                return False
+        return True
+
+    @property
+    def _store_writes(self) -> int:
+        return self._runtime.storage.engine.context.db.total_changes
 
     async def _wait(self, watch: DatabaseWatch, wake: asyncio.Event, seen: object, seconds: float) -> bool:
         """Wait until the file or the store differs from `seen`, and return False if neither does in time."""

@@ -215,6 +215,11 @@ class Database:
         except sqlite.DatabaseError as error:
             raise unreadable_error(path, error, key) from error
 
+    @property
+    def total_changes(self) -> int:
+        """How many rows this connection has written. Any thread may read it."""
+        return int(self._connection.total_changes)
+
     def _guard_files(self) -> FileGuard:
         """Lock the database's files, and record their identity so that a later replacement is noticed."""
         self._connection.execute("PRAGMA schema_version").fetchall()  # the first read creates the WAL
