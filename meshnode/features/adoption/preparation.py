@@ -42,7 +42,7 @@ from meshnode.model.profiles import Access
 from meshnode.model.tokens import is_internal, plain_name, token_name
 from meshnode.store.blobs import content, large_values, waiting_rows
 from meshnode.store.sqlite import meta
-from meshnode.store.tables import adopted_files
+from meshnode.store.tables import adopted_files, row_states
 from meshnode.store.tables.adopted_files import CaptureGap, Existing, FileOptions, FileState, Position, Wait
 from meshnode.store.tables.pending_rows import RowId
 
@@ -53,7 +53,7 @@ class Preparation:
     def __init__(self, session: Session) -> None:
         self.warnings: list[str] = []
         self._needs_application = False  # the file is empty, and only the application can create its tables
-        self._problem = self._token_problem = ""
+        self._problem = self._token_problem = self._lost_problem = ""
         self._session = session
         self._prepared: tuple[Catalog, FileOptions] | None = None  # the schema and options that need no more work
         self._just_raised_sequences = (
@@ -68,7 +68,9 @@ class Preparation:
         """Why a table cannot sync, or an empty string: the application has yet to create it, or its key differs."""
         # `_problem` is a key that differs by `--own-numbers`, and `_token_problem` one that a profile or a
         # migration has changed.
-        return empty_file.RUN_APPLICATION if self._needs_application else self._problem or self._token_problem
+        if self._needs_application:
+            return empty_file.RUN_APPLICATION
+        return self._problem or self._token_problem or self._lost_problem
 
     def run(self, db: sqlite3.Connection, sign_captured: Callable[[], None]) -> None:
         """Leave the file with its triggers and an expected position. Raises FileChangedError.
@@ -159,6 +161,7 @@ class Preparation:
         # Leave out a table whose ids are too high to have room for blocks above them.
         numbered = [each.app for each in session.numbered if id_blocks.can_number(id_blocks.largest_id(db, each.app))]
         if has_base and setup.is_installed(catalog, tables, numbered) and not self._has_wrong_sequence(db, numbered):
+            self._lost_problem = session.update(partial(_lost_problem, catalog))
             self._prepared = (catalog, session.options)
             self._just_raised_sequences = False
             return
@@ -389,6 +392,7 @@ class Preparation:
         if stamp is None and state.gap is None and self._has_unrecorded_release(workspace, state):
             state.gap = CaptureGap([table.name for table in tables], state.modified_ms, workspace.now_ms)
         state.position, state.note = session.next_position(workspace, known), None
+        state.lost_tables = sorted({*state.lost_tables, *(state.table_names or ())})
         state.version = state.table_names = None  # a difference now is not the result of a migration
         bindings.set_scan(workspace.tx, session.file_no, Scan.MATCH)
         self._in_file.clear()
@@ -501,6 +505,24 @@ class Preparation:
         self.warnings = [
             f"trigger {name!r} does not run for other devices' changes: {why}" for name, why in failed.items()
         ]
+
+
+def _lost_problem(catalog: Catalog, workspace: Workspace, state: FileState) -> str:
+    """Return which synced rows the file cannot show, because it was replaced by one without their tables.
+
+    A table that a migration drops is not lost, unless no synced table is left.
+    """
+    present = {fold_case(name) for kind, name in catalog if kind == "table" and isinstance(name, str)}
+    bound = bindings.read_bindings(workspace.tx, workspace.file_no)
+    absent = {no: each.name for no, each in bound.items() if fold_case(each.name) not in present}
+    state.lost_tables = [name for name in state.lost_tables if name in absent.values()]
+    lost = {no: name for no, name in absent.items() if name in state.lost_tables or len(absent) == len(bound)}
+    if names := sorted(name for no, name in lost.items() if row_states.count_live(workspace.tx, no)):
+        return (
+            f"it lacks the synced rows of {', '.join(map(repr, names))}, because it has no such table: run the "
+            "application so that it creates its tables, put the right file back, or run `meshnode release`"
+        )
+    return ""
 
 
 def _token_problem(workspace: Workspace, table: BoundTable) -> str:

@@ -214,6 +214,7 @@ class FileState(msgspec.Struct, kw_only=True):
     question: Question = Question.NONE
     suspects: list[tuple[str, str, str]] = []  # for that question: `table.column`, its likely parent, and the evidence
     table_names: list[str] | None = None  # all the file's tables, as of the last capture
+    lost_tables: list[str] = []  # those that an earlier file at this path had, and this one has not had since
     local: dict[str, str] = {}  # tables that do not sync, with reasons
     runtime_tables: dict[str, RuntimeTable] = {}
     same_tables: list[str] = []  # the user's answer to `Question.TABLE`

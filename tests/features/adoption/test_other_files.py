@@ -147,3 +147,14 @@ def test_putting_the_right_file_back_ends_the_question(tmp_path):
     b.put_back(right)
     b.do("UPDATE t SET v = 'edited' WHERE v = 'later'")
     assert agreed([a, b], VALUES) == [("edited",), ("one",), ("two",)]
+
+
+@pytest.mark.parametrize("script", ["PRAGMA user_version = 0", "CREATE TABLE other (id TEXT PRIMARY KEY)"])
+def test_a_file_without_its_synced_tables_has_a_problem_until_they_return(script, tmp_path):
+    _, b = adopted(tmp_path, SCHEMA.format("TEXT") + "; CREATE TABLE other (id TEXT PRIMARY KEY)", ROWS)
+    save_by_rename(b, script)
+    assert "lacks the synced rows of 't'" in b.settle(strict=False)
+    with closing(sqlite3.connect(b.path)) as db:
+        db.execute(SCHEMA.format("TEXT"))
+    b.settle()
+    assert b.query(VALUES) == [("one",), ("two",)]
