@@ -16,6 +16,7 @@ from meshnode.cli.service.manager import (
     ToolRunner,
     check_serializable,
     parse_service,
+    program_command,
 )
 from meshnode.errors import UsageError
 
@@ -114,13 +115,17 @@ class Windows:
         return parse_service([program, *rest], usual=usual, passphrase_file=None, environment=())
 
     def start(self, service: Service, *, now: bool) -> Sequence[ServiceCommand]:
-        """Create or replace the task. End a running instance first, or the new one would be ignored."""
+        """Create or replace the task. End a running instance first, or the new one would be ignored.
+
+        `/End` kills the node and does not wait for its lock, so the node is first asked to stop.
+        """
         label = self.label(service)
         create = ServiceCommand(("schtasks", "/Create", "/TN", label, "/XML", str(self.path(service)), "/F"))
         if not now:
             return [create]
         end = ServiceCommand(("schtasks", "/End", "/TN", label), optional=True)
-        return [create, end, ServiceCommand(("schtasks", "/Run", "/TN", label))]
+        stop = ServiceCommand((*program_command(service.program[0]), "--home", service.home, "stop"), optional=True)
+        return [create, stop, end, ServiceCommand(("schtasks", "/Run", "/TN", label))]
 
     def stop(self, service: Service) -> Sequence[ServiceCommand]:
         """End and delete the task."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import stat
@@ -10,6 +11,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
+from support.blobs import eventually
 from support.command import Result, meshnode
 
 from meshnode.home.directory import Home
@@ -206,6 +208,21 @@ async def test_running_windows_service_is_updated(node_home: Path, tools: Tools)
         updated = await service(node_home, tools, "install", "--log-level", "debug", manager="windows")
     assert updated.code == 0, updated
     assert [call.split()[1] for call in tools.calls()[-3:]] == ["/Create", "/End", "/Run"]
+
+
+@pytest.mark.slow
+async def test_windows_update_stops_the_node_cleanly(node_home: Path, tools: Tools) -> None:
+    await service(node_home, tools, "install", "--no-start", manager="windows")
+    up = ("-m", "meshnode", "--home", str(node_home), "up", "--no-mdns", "--listen", "127.0.0.1")
+    node = await asyncio.create_subprocess_exec(sys.executable, *up)
+    try:
+        await eventually(lambda: asyncio.to_thread(Home(node_home).socket_path.exists))
+        assert (await service(node_home, tools, "install", manager="windows")).code == 0
+        assert await asyncio.wait_for(node.wait(), 30) == 0
+    finally:
+        if node.returncode is None:
+            node.kill()
+            await node.wait()
 
 
 async def test_missing_tool_is_reported(node_home: Path, tools: Tools) -> None:
