@@ -50,6 +50,12 @@ def print_note(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
 
 
+def print_confirmation(text: str) -> None:
+    """Tell a person at a terminal that a command has worked. Scripts get no output."""
+    if sys.stdout.isatty():
+        print(printable(text))
+
+
 def print_progress(text: str) -> None:
     """Print a progress message, which may contain untrusted text, on standard error."""
     print_note(printable(text))

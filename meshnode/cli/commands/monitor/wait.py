@@ -14,7 +14,7 @@ import sys
 
 from meshnode.api.views.common import WaitResult
 from meshnode.cli import connect, status_report
-from meshnode.cli.output import print_note, print_one, print_warnings, printable
+from meshnode.cli.output import print_confirmation, print_note, print_one, print_warnings, printable
 from meshnode.errors import UsageError
 
 BEHIND = 2  # exit code
@@ -41,6 +41,8 @@ def run(options: argparse.Namespace) -> int:
         for line in status_report.mismatch_lines(result.mismatches, result.mismatches_more):
             print_note(line)
         print_warnings([*result.versions, *result.warnings])
+        if result.complete:
+            print_confirmation(f"Up to date with all {'connected ' if options.live else ''}devices.")
     if result.complete:
         return 0
     print(f"meshnode: {_behind_text(result)}", file=sys.stderr)

@@ -12,7 +12,7 @@ from meshnode.api.column_values import split_key
 from meshnode.api.views.common import Receipt
 from meshnode.cli import connect
 from meshnode.cli.columns import find_table, parse_fields
-from meshnode.cli.output import print_one, print_warnings
+from meshnode.cli.output import print_confirmation, print_one, print_warnings
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -27,6 +27,8 @@ def run(options: argparse.Namespace) -> None:
     print_warnings(receipt.warnings)
     if options.output in ("json", "jsonl"):
         print_one(receipt, options.output)
+    else:
+        print_confirmation(f"Saved the row in {options.table}.")
 
 
 async def _put(options: argparse.Namespace) -> Receipt:

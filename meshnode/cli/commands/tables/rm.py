@@ -7,7 +7,7 @@ import argparse
 from meshnode.api.views.common import Receipt
 from meshnode.cli import connect
 from meshnode.cli.columns import find_key
-from meshnode.cli.output import print_one
+from meshnode.cli.output import print_confirmation, print_one
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -19,6 +19,8 @@ def run(options: argparse.Namespace) -> None:
     receipt = connect.run(_remove(options))
     if options.output in ("json", "jsonl"):
         print_one(receipt, options.output)
+    else:
+        print_confirmation(f"Deleted the row from {options.table}.")
 
 
 async def _remove(options: argparse.Namespace) -> Receipt:
