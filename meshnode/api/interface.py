@@ -176,10 +176,11 @@ class Operations:
         """
 
     @operation("integrity")
-    async def check(self, *, repair: bool = False) -> CheckReport:
+    async def check(self, *, repair: bool = False, invite: str = "") -> CheckReport:
         """Check the database against its log, and report the differences. This reads the whole database.
 
-        With `repair`, restore rows, clocks and counters from the log, and request lost events from peers.
+        With `repair`, restore rows, clocks and counters from the log, and request lost events from peers. If the
+        database has to be rebuilt, `invite` supplies the membership that it may have lost.
         """
 
     # --- Tables and rows

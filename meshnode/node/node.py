@@ -204,11 +204,12 @@ class Node(LocalNode):
         self.refuse_ended()
         return subscribe_on_loop(self.follow_status(), callback, failed)
 
-    async def check(self, *, repair: bool = False) -> CheckReport:
+    async def check(self, *, repair: bool = False, invite: str = "") -> CheckReport:
         """Check the database against its log, and report the differences. This reads the whole database.
 
         With `repair`, fix the differences and request lost events from peers. An embedded node raises DamagedError if
-        the file must be rebuilt, because its program may have the file open.
+        the file must be rebuilt, because its program may have the file open. Otherwise `invite` supplies the
+        membership for the new file.
         """
         self.refuse_ended()
         await self._services.load("integrity")
@@ -225,7 +226,7 @@ class Node(LocalNode):
         async def run() -> CheckReport:
             async with self._repairing:
                 self.refuse_ended()
-                return await repair_running(self.home, self.storage, in_place, self._suspended)
+                return await repair_running(self.home, self.storage, in_place, self._suspended, invite)
 
         return await asyncio.shield(run())  # a client that hangs up must not leave the node half stopped
 

@@ -49,13 +49,7 @@ async def repair_home(
         async with open_node() as node:
             return await node.check(repair=True)
 
-    async def replace_file() -> SalvageReport:
-        manifest = _load_manifest(home, key)
-        if invite:
-            manifest = await _rejoin(home, key, manifest, invite)
-        return await run_in_thread_shielded(lambda: rebuild(home, key, manifest, progress))
-
-    return await _repair(home, key, in_place, replace_file, nullcontext)
+    return await _repair(home, key, in_place, partial(_rebuild, home, key, invite, progress), nullcontext)
 
 
 async def repair_running(
@@ -63,6 +57,7 @@ async def repair_running(
     storage: Storage,
     in_place: Callable[[], Awaitable[CheckReport]],
     suspended: Callable[[], AbstractAsyncContextManager[None]],
+    invite: str,
 ) -> CheckReport:
     """Repair the home of a running node, which is `suspended` while its file is replaced.
 
@@ -77,9 +72,7 @@ async def repair_running(
         async with suspended():
             if rescued:
                 await run_in_thread_shielded(lambda: relink(storage.file.path))  # puts the copy in the file's place
-            return await run_in_thread_shielded(
-                lambda: rebuild(home, key, _load_manifest(home, key), lambda _events: None)
-            )
+            return await _rebuild(home, key, invite, lambda _events: None)
 
     return await _repair(home, key, in_place, replace_file, suspended)
 
@@ -119,9 +112,11 @@ def _with_rebuilds(report: CheckReport, rebuilt: list[SalvageReport]) -> CheckRe
     return replace(report, mended=report.mended + len(rebuilt), mendings=[*notes, *report.mendings])
 
 
-def _load_manifest(home: Home, key: SiteKey) -> Manifest:
-    """Return the home's manifest, or an empty one."""
-    return ManifestFile(home.manifest_path).load(key) or Manifest()
+async def _rebuild(home: Home, key: SiteKey, invite: str, progress: Callable[[int], None]) -> SalvageReport:
+    manifest = await run_in_thread_shielded(lambda: ManifestFile(home.manifest_path).load(key)) or Manifest()
+    if invite:
+        manifest = await _rejoin(home, key, manifest, invite)
+    return await run_in_thread_shielded(lambda: rebuild(home, key, manifest, progress))
 
 
 def _needs_rebuild(home: Home, key: SiteKey) -> bool:

@@ -18,6 +18,7 @@ from support.verbs import call, done
 from meshnode import DamagedError, Home, Node, join
 from meshnode.features.identity.transfer import export_device, import_device
 from meshnode.features.integrity.database_rebuild import rescue_unlinked
+from meshnode.features.integrity.repair_service import repair_running
 from meshnode.home.database_file import database_of, is_encrypted
 from meshnode.home.lock import try_lock
 from meshnode.runtime import storage
@@ -167,7 +168,18 @@ async def test_a_released_home_without_a_database_rejoins_as_itself(home, peer, 
     assert query(peer, site) == before
 
 
-async def test_rejoin_reports_that_a_running_node_does_not_use_the_invite(tmp_path, monkeypatch):
+async def test_a_running_node_rejoins_with_the_invite(home, peer):
+    async with Node(home, config=loopback()) as inviter, Node(peer, config=loopback()) as node:
+        invite = await inviter.invite()
+        for name in "meshnode_records", "meshnode_meta":
+            execute(peer / "meshnode.db", f"DELETE FROM {name}")
+        (peer / "manifest").unlink()
+        await repair_running(node.home, node.storage, node.check, node._suspended, invite.invite)
+        assert len(await node.members()) == 2
+        assert not await inviter.invites()
+
+
+async def test_rejoin_reports_an_invite_that_is_not_needed(tmp_path, monkeypatch):
     async with serving_node(tmp_path / "n") as node:
         monkeypatch.setattr("sys.stdin", io.StringIO((await node.invite()).invite))
         repaired = await asyncio.to_thread(done, tmp_path / "n", "check", "--repair", "--rejoin")

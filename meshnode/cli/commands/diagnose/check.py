@@ -31,6 +31,8 @@ def run(options: argparse.Namespace) -> int:
         raise UsageError("--rejoin needs --repair")
     if options.repair:
         report = connect.run(_repair(options, _invite(options)))
+        if options.rejoin and not any(each.what.startswith("rebuilt:") for each in report.mendings):
+            print_note("the invite is not used, because the database needs no rebuild")
     else:
         report = connect.read(options, lambda node: node.check())
     if options.output in ("json", "jsonl"):
@@ -80,9 +82,7 @@ async def _repair(options: argparse.Namespace, invite: str) -> CheckReport:
     """Repair through the running node, or else directly in the home. `invite` is empty without --rejoin."""
     async with connect.open_for_config(options, "check --repair") as (_, running):
         if running is not None:
-            if invite:
-                print_note("the invite is not used while the node runs: to rejoin, stop it and repeat this command")
-            return await running.check(repair=True)
+            return await running.check(repair=True, invite=invite)
         from meshnode.features.integrity.repair_service import repair_home
         from meshnode.node.local import open_local
 
