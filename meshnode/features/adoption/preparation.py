@@ -119,7 +119,8 @@ class Preparation:
         session.wait_until_quiet(db)
         with app_file.transaction(db, write=True):
             pass  # one of its transactions may still be open
-        was_capturing = not session.state.problem or session.state.wait is Wait.CHANGESET  # that delays only checkouts
+        # Neither a missing table nor a wait for a changeset holds up capture.
+        was_capturing = session.state.problem in ("", self._lost_problem) or session.state.wait is Wait.CHANGESET
         # A file that is opened only while the application is closed is never watched.
         session.saw_migration = was_capturing and not session.access.is_alone
 
@@ -508,15 +509,12 @@ class Preparation:
 
 
 def _lost_problem(catalog: Catalog, workspace: Workspace, state: FileState) -> str:
-    """Return which synced rows the file cannot show, because it was replaced by one without their tables.
-
-    A table that a migration drops is not lost, unless no synced table is left.
-    """
+    """Return which synced rows the file cannot show, because it was replaced by one without their tables."""
     present = {fold_case(name) for kind, name in catalog if kind == "table" and isinstance(name, str)}
     bound = bindings.read_bindings(workspace.tx, workspace.file_no)
     absent = {no: each.name for no, each in bound.items() if fold_case(each.name) not in present}
     state.lost_tables = [name for name in state.lost_tables if name in absent.values()]
-    lost = {no: name for no, name in absent.items() if name in state.lost_tables or len(absent) == len(bound)}
+    lost = {no: name for no, name in absent.items() if name in state.lost_tables}
     if names := sorted(name for no, name in lost.items() if row_states.count_live(workspace.tx, no)):
         return (
             f"it lacks the synced rows of {', '.join(map(repr, names))}, because it has no such table: run the "
