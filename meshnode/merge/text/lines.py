@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import pairwise
 from typing import Final, TypeVar
 
 from meshnode.limits import MERGE_STEPS
 from meshnode.merge.differences import Budget, UnmergeableError
 from meshnode.merge.text.order import arrange
-from meshnode.merge.text.outline import TOP, Line, Outline, parents_of, render
+from meshnode.merge.text.outline import ORG, TOP, Line, Outline, parents_of, render
 from meshnode.merge.text.pairing import Side
-from meshnode.merge.text.words import check_copies, merge_words
+from meshnode.merge.text.words import check_copies, letters_by_word, merge_words
 
 T = TypeVar("T")
 
@@ -22,7 +23,8 @@ def merge_text(ancestor: str, edit: str, winner: str) -> str:
     texts, budget = (ancestor, winner, edit), Budget(MERGE_STEPS)
     budget.spend(_LINE_STEPS * sum(text.count("\n") for text in texts))
     endings = [_ending(text) for text in texts]
-    old, *new = (Outline(text.replace(ending or "\n", "\n")) for text, ending in zip(texts, endings, strict=True))
+    sign = "*" if any(map(ORG.search, texts)) else "#"
+    old, *new = (Outline(text.replace(end or "\n", "\n"), sign) for text, end in zip(texts, endings, strict=True))
     winning = Side(old, new[0], len(old.lines), budget)
     edited = Side(old, new[1], len(old.lines) + len(new[0].lines), budget)
     merged = _Merge(winning, edited, budget).text()
@@ -48,6 +50,11 @@ def _agreed(old: T, winning: T, edited: T) -> T:
     return _changed(old, winning, edited)
 
 
+def _ragged_rows(lines: Sequence[Line]) -> int:
+    widths = (line.text.count("|") if line.text.startswith("|") else 0 for line in lines)
+    return sum(0 != above != below != 0 for above, below in pairwise(widths))
+
+
 class _Merge:
     def __init__(self, winner: Side, edit: Side, budget: Budget) -> None:
         self._old, self._sides, self._budget = winner.old, (winner, edit), budget
@@ -59,6 +66,7 @@ class _Merge:
         lines = [self._line(each) for each in ids]
         parents = parents_of(lines)
         self._check_parents(ids, [TOP if at == TOP else ids[at] for at in parents], twins)
+        self._check_additions(ids, lines, parents)
         outlines = (self._old, *(each.new for each in self._sides))
         check_copies(*([line.text for line in each] for each in (*(each.lines for each in outlines), lines)))
         if not ids:
@@ -74,7 +82,7 @@ class _Merge:
             for line_id in (each for each in range(len(self._old.lines)) if each not in side.index):
                 if line_id in other.index:
                     is_clear = not (other.has_changed(line_id) or line_id in other.moved)
-                    is_clear = is_clear and not other.is_doubtful(line_id)
+                    is_clear = is_clear and not (other.is_doubtful(line_id) or other.has_left_parent(line_id))
                 else:
                     is_clear = not side.is_doubtful(line_id) and texts.issuperset(side.successors(line_id))
                 if not is_clear:
@@ -85,10 +93,15 @@ class _Merge:
         if line_id >= len(self._old.lines):
             return versions[0]
         old, (winning, edited) = self._old.lines[line_id], versions
+        if winning.text != old.text != edited.text:
+            lost = letters_by_word(old.text) - (letters_by_word(winning.text) | letters_by_word(edited.text))
+            if lost and self._sides[0].gained_beside(line_id) & lost != self._sides[1].gained_beside(line_id) & lost:
+                raise UnmergeableError("one moved text that the other moved or deleted")
         if winning == edited:
             return winning
         for side, other in self._both_ways:
-            if (other.has_changed(line_id) or other.may_have_moved(line_id)) and not side.is_certain(line_id):
+            is_touched = other.has_changed(line_id) or other.may_have_moved(line_id)
+            if is_touched and not side.is_certain(line_id, is_task=winning.is_task or edited.is_task):
                 raise UnmergeableError("one changed or moved a line that the other may have replaced")
         if len({old.text, winning.text, edited.text}) == 3:
             text = merge_words(old.text, edited.text, winning.text, self._budget)
@@ -99,7 +112,23 @@ class _Merge:
             _agreed(old.marker, winning.marker, edited.marker),
             _agreed(old.box, winning.box, edited.box),
             text,
+            _changed(old.level, winning.level, edited.level),
         )
+
+    def _check_additions(self, ids: Sequence[int], lines: Sequence[Line], parents: Sequence[int]) -> None:
+        """Refuse a list that would get one item twice, and a table whose rows would have different columns."""
+        added = [
+            {
+                (parents[at], lines[at].text)
+                for at, each in enumerate(ids)
+                if each not in side.index and lines[at].is_item
+            }
+            for side in self._sides
+        ]
+        if added[0] & added[1]:
+            raise UnmergeableError("both added the same item in different places")
+        if _ragged_rows(lines) > max(_ragged_rows(each.new.lines) for each in self._sides):
+            raise UnmergeableError("one changed the columns of a table that the other added to")
 
     def _check_parents(self, ids: Sequence[int], parents: Sequence[int], twins: dict[int, int]) -> None:
         """Refuse a result in which a line is not under the parent that a side has given it, or else its former one."""

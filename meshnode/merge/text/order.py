@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from itertools import groupby
+from itertools import accumulate, groupby
 from typing import Final, NamedTuple
 
 from meshnode.merge.differences import UnmergeableError
@@ -32,6 +32,10 @@ class _Run(NamedTuple):
         """The lines before and after it in its side. The other side may have deleted them."""
         ids = self.side.ids
         return ids[self.start - 1] if self.start else TOP, ids[self.end] if self.end < len(ids) else _END
+
+    @property
+    def gaps(self) -> list[str]:
+        return self.side.new.gaps[self.start : self.end]
 
 
 def arrange(winner: Side, edit: Side) -> tuple[list[int], dict[int, int]]:
@@ -130,16 +134,20 @@ def _merge_runs(runs: Sequence[_Run], winner: Side, edit: Side, twins: dict[int,
         ),
         key=len,
     )
-    if {line.text for _, line in fewer} & {line.text for _, line in more}:
+    # Equal lines are unrelated if each is under a parent that its side has added, such as two new weekdays.
+    outer = {run.side.text(each) for run in runs for each in run.ids if run.side.parent(each) < len(winner.old.lines)}
+    if outer & {line.text for _, line in fewer} & {line.text for _, line in more}:
         remaining = iter(more)
+        # A gap may begin another passage, whose title is a plain line.
+        apart = {each for run in runs for each, gap in zip(run.ids, accumulate(run.gaps, max), strict=True) if gap}
         for line_id, line in fewer:
             twin = next((each for each, same in remaining if same.says_the_same(line)), None)
-            if twin is None:
+            if twin is None or (twin in apart) != (line_id in apart):
                 raise UnmergeableError("both added the same line among different ones")
             twins[line_id] = twin
         return [line_id for line_id, _ in more]
     if not fewer:
         return [line_id for line_id, _ in more]
     # A run that belongs to the line above comes first: the deeper one, or else the one without a gap.
-    ordered = sorted(runs, key=lambda run: (run.neighbors, -run.lines[0].depth, bool(run.side.new.gaps[run.start])))
+    ordered = sorted(runs, key=lambda run: (run.neighbors, -run.lines[0].depth, bool(run.gaps[0]), any(run.gaps)))
     return [line_id for run in ordered for line_id in run.ids]

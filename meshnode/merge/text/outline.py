@@ -10,7 +10,13 @@ import msgspec
 
 TOP: Final = -1  # the parent of a line that is under no other, and the id of the text's start
 
-_LINE: Final = re.compile(r"(\s*)((?:[-*+•]|\d{1,4}[.)]|#{1,6})(?:\s+|$))?(\[[ xX]\](?:\s+|$))?(.*)", re.DOTALL)
+_MARKER: Final = r"(?:[-*+•]|\*+(?= )|\d{1,4}[.)]|#{1,6})(?:\s+|$)|・\s*"
+_BOX: Final = r"(?:\[[ xX]\]|TODO|DONE)(?:\s+|$)|[☐☑☒□■]\s*"
+_LINE: Final = re.compile(rf"(\s*)({_MARKER})?({_BOX})?(.*)", re.DOTALL)
+ORG: Final = re.compile(r"^(?:\*\*+ \w|\* (?:TODO|DONE) |#\+\w|(?:SCHEDULED|DEADLINE): <)", re.MULTILINE)
+_TASK: Final = re.compile(r"^x |^\([A-Z]\) |~~|[✓✔✅]")  # as in todo.txt, struck out, or with a check mark
+_LABEL: Final = re.compile(r"(?:.{1,24}[:\uff1a]|[\[【].{1,24}[]】]|\*\*.{1,24}\*\*)\s*")
+_LABEL_LEVEL: Final = 100  # below all headings
 _NUMBER: Final = re.compile(r"^(?:\d+|\0)")
 _ORDINAL: Final = "\0"  # stands for a number that only counts the items of its list
 
@@ -22,20 +28,23 @@ class Line(msgspec.Struct, frozen=True, gc=False):
     marker: str  # a bullet, a number or a heading's signs, with the space after it
     box: str  # a checkbox
     text: str
+    level: int  # of a heading or a label, or else 0
 
     @property
     def is_item(self) -> bool:
-        return bool(self.box or self.marker) and not self.marker.startswith("#")
+        return bool(self.box or self.marker) and not (self.level or self.marker.startswith("#"))
+
+    @property
+    def is_task(self) -> bool:
+        return bool(self.marker or self.box or self.level or _TASK.search(self.text))
 
     @property
     def depth(self) -> int:
         """Headings are above all other lines, and a plain line is above the items that follow it."""
-        if self.marker.startswith("#") and not self.indent:
-            return self.marker.count("#") - 7
-        return 2 * len(self.indent.expandtabs(4)) + self.is_item
+        return self.level - 1000 if self.level else 2 * len(self.indent.expandtabs(4)) + self.is_item
 
     def with_number(self, number: str) -> Line:
-        return Line(self.indent, _NUMBER.sub(number, self.marker), self.box, self.text)
+        return Line(self.indent, _NUMBER.sub(number, self.marker), self.box, self.text, self.level)
 
     def says_the_same(self, other: Line) -> bool:
         """Return whether two lines differ at most in their numbers, which an editor changes by itself."""
@@ -43,13 +52,15 @@ class Line(msgspec.Struct, frozen=True, gc=False):
 
 
 class Outline:
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, heading_sign: str) -> None:
         self.lines: list[Line] = []
         self.gaps: list[str] = []  # before each line
         blank = list[str]()
         for each in text.split("\n"):
             if each.strip() and (parts := _LINE.match(each)):
-                self.lines.append(Line(*parts.groups("")))
+                indent, marker, box, words = parts.groups("")
+                level = _LABEL_LEVEL if words == each and _LABEL.fullmatch(words) else marker.count(heading_sign)
+                self.lines.append(Line(indent, marker, box, words, 0 if indent else level))
                 self.gaps.append("".join(f"{line}\n" for line in blank) if blank else "")
                 blank.clear()
             else:

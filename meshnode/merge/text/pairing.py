@@ -22,7 +22,8 @@ Key = TypeVar("Key", bound=Hashable)
 
 _MOST_COMPARED: Final = 2500  # pairs of lines, in the whole text or in one changed stretch
 _MARGIN: Final = 0.15  # by which a line must resemble its own version more than any other line
-_SHORT_ITEM: Final = 12  # words
+_SHORT_WORDS: Final = 12
+_SHORT_LETTERS: Final = 30  # for scripts in which each character counts as a word
 
 
 class Side:
@@ -59,6 +60,9 @@ class Side:
         at = self.new.parents[self.index[line_id]]
         return TOP if at == TOP else self.ids[at]
 
+    def text(self, line_id: int) -> str:
+        return self.new.lines[self.index[line_id]].text
+
     def has_changed(self, line_id: int) -> bool:
         """Return whether this side has edited or deleted a line."""
         at = self.index.get(line_id)
@@ -68,14 +72,28 @@ class Side:
         has_other_parent = self.old.lines[line_id].is_item and self.parent(line_id) != self.old.parents[line_id]
         return has_other_parent or line_id in self._maybe_moved
 
-    def is_certain(self, line_id: int) -> bool:
+    def has_left_parent(self, line_id: int) -> bool:
+        """Return whether a line has another parent, other than a new one in place of its former one."""
+        former, present = self.old.parents[line_id], self.parent(line_id)
+        return former != present and (former in self.index or TOP < present < len(self.old.lines))
+
+    def gained_beside(self, line_id: int) -> Counter[str]:
+        """Return the words that are new in a line's neighbors, as when its paragraph has been wrapped again."""
+        before, after = (
+            self._letters(" ".join(line.text for line in lines[max(at - 1, 0) : at] + lines[at + 1 : at + 2]))
+            for lines, at in ((self.old.lines, line_id), (self.new.lines, self.index[line_id]))
+        )
+        return after - before
+
+    def is_certain(self, line_id: int, *, is_task: bool = False) -> bool:
         """Return whether a line that this side has kept is still the same line, and not another in its place."""
         at, line = self.index[line_id], self.old.lines[line_id]
         text = self.new.lines[at].text
         if text == line.text or line_id in self._doubtful:
             return line_id not in self._doubtful
         # "Call the plumber" is another task than "Call the dentist", so a short item or heading must keep its words.
-        is_short = bool(line.marker or line.box) and len(self._letters(line.text)) < _SHORT_ITEM
+        words = self._letters(line.text)
+        is_short = (is_task or line.is_task) and (len(words) < _SHORT_WORDS or words.total() < _SHORT_LETTERS)
         if self._share_kept(line.text, text) < (1 if is_short else 0.5):
             return False
         rivals = [(line.text, self.new.lines[each].text) for each in self._written if each != at]

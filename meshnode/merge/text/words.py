@@ -27,7 +27,10 @@ def merge_words(ancestor: str, edit: str, winner: str, budget: Budget) -> str:
         if 2 * sum(_count_letters("".join(old[each.start : each.end])) for each in side) > _count_letters(ancestor):
             raise UnmergeableError("one rewrote a line that the other changed")
     own = [hunk for hunk in edited if hunk not in winning]
-    if any(one.low <= other.high and other.low <= one.high for one in own for other in winning):
+    if ancestor.startswith("|"):  # a formatter pads the cells of a table, which gives way to an edit
+        own = [one for one in own if not (_is_padding(old, one) and _touches(one, winning))]
+        winning = [one for one in winning if not (_is_padding(old, one) and _touches(one, own))]
+    if any(_touches(one, winning) for one in own):
         raise UnmergeableError("both changed the same words")
     merged, at = [], 0
     for hunk in sorted(own + winning, key=lambda each: (each.start, each.end)):
@@ -36,6 +39,14 @@ def merge_words(ancestor: str, edit: str, winner: str, budget: Budget) -> str:
     merged += old[at:]
     check_copies(old, *sides, merged)
     return "".join(merged)
+
+
+def _touches(hunk: Hunk, others: Sequence[Hunk]) -> bool:
+    return any(hunk.low <= other.high and other.low <= hunk.high for other in others)
+
+
+def _is_padding(old: list[str], hunk: Hunk) -> bool:
+    return "".join(old[hunk.start : hunk.end] + hunk.new).isspace()
 
 
 def _widened(old: list[str], hunk: Hunk) -> Hunk:
