@@ -66,6 +66,7 @@ EXAMPLES = {
         ("我们一共付一百五十元。", "我们一共付二百五十元。", "我们一共付一百八十元。", CONFLICT),
         ("* Mon\n** a", "* Mon\n** a\n** b", "* Mon\n** a\n* Tue\n** c", "* Mon\n** a\n** b\n* Tue\n** c"),
         ("* TODO a", "* DONE a\nwhy", "* TODO a\n* TODO b", "* DONE a\nwhy\n* TODO b"),
+        ("# A\n* TODO a", "# A\n* TODO a\n* b", "# A\n* TODO a\n# B\n* c", "# A\n* TODO a\n* b\n# B\n* c"),
         ("Mon:\na", "Mon:\na\nb", "Mon:\na\nTue:\nc", "Mon:\na\nb\nTue:\nc"),
         ("月\n・卵", "月\n・卵\n・米", "月\n・卵\n火\n・茶", "月\n・卵\n・米\n火\n・茶"),
         ("Mon\na", "Mon\na\nb", "Mon\na\nc\n\nTue\nd", "Mon\na\nb\nc\n\nTue\nd"),

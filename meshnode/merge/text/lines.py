@@ -23,8 +23,8 @@ def merge_text(ancestor: str, edit: str, winner: str) -> str:
     texts, budget = (ancestor, winner, edit), Budget(MERGE_STEPS)
     budget.spend(_LINE_STEPS * sum(text.count("\n") for text in texts))
     endings = [_ending(text) for text in texts]
-    sign = "*" if any(map(ORG.search, texts)) else "#"
-    old, *new = (Outline(text.replace(end or "\n", "\n"), sign) for text, end in zip(texts, endings, strict=True))
+    is_org = any(map(ORG.search, texts))
+    old, *new = (Outline(text.replace(end or "\n", "\n"), is_org) for text, end in zip(texts, endings, strict=True))
     winning = Side(old, new[0], len(old.lines), budget)
     edited = Side(old, new[1], len(old.lines) + len(new[0].lines), budget)
     merged = _Merge(winning, edited, budget).text()
@@ -82,9 +82,9 @@ class _Merge:
             for line_id in (each for each in range(len(self._old.lines)) if each not in side.index):
                 if line_id in other.index:
                     is_clear = not (other.has_changed(line_id) or line_id in other.moved)
-                    is_clear = is_clear and not (other.is_doubtful(line_id) or other.has_left_parent(line_id))
+                    is_clear = is_clear and not (line_id in other.doubtful or other.has_left_parent(line_id))
                 else:
-                    is_clear = not side.is_doubtful(line_id) and texts.issuperset(side.successors(line_id))
+                    is_clear = line_id not in side.doubtful and texts.issuperset(side.successors(line_id))
                 if not is_clear:
                     raise UnmergeableError("one deleted a line that the other changed or moved")
 
@@ -117,15 +117,9 @@ class _Merge:
 
     def _check_additions(self, ids: Sequence[int], lines: Sequence[Line], parents: Sequence[int]) -> None:
         """Refuse a list that would get one item twice, and a table whose rows would have different columns."""
-        added = [
-            {
-                (parents[at], lines[at].text)
-                for at, each in enumerate(ids)
-                if each not in side.index and lines[at].is_item
-            }
-            for side in self._sides
-        ]
-        if added[0] & added[1]:
+        items = {each: (at, line.text) for each, at, line in zip(ids, parents, lines, strict=True) if line.is_item}
+        one, other = ({items[each] for each in items.keys() - side.index.keys()} for side in self._sides)
+        if one & other:
             raise UnmergeableError("both added the same item in different places")
         if _ragged_rows(lines) > max(_ragged_rows(each.new.lines) for each in self._sides):
             raise UnmergeableError("one changed the columns of a table that the other added to")

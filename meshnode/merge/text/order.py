@@ -40,11 +40,10 @@ class _Run(NamedTuple):
 
 def arrange(winner: Side, edit: Side) -> tuple[list[int], dict[int, int]]:
     """Return the ids of the merged text's lines, and for each line that both sides added, the id that stands for it."""
-    shared = _merge_moves(
-        *([each for each in one.ids if each in other.index] for one, other in _both_ways(winner, edit))
-    )
+    both_ways = (winner, edit), (edit, winner)
+    shared = _merge_moves(*([each for each in one.ids if each in other.index] for one, other in both_ways))
     places = defaultdict[int, list[_Run]](list)  # by the number of shared lines before them
-    for side, other in _both_ways(winner, edit):
+    for side, other in both_ways:
         for place, run in _Placer(side, other, shared).runs():
             places[place].append(run)
     ids, twins = list[int](), dict[int, int]()
@@ -53,10 +52,6 @@ def arrange(winner: Side, edit: Side) -> tuple[list[int], dict[int, int]]:
             ids += _merge_runs(places[place], winner, edit, twins)
         ids += shared[place : place + 1]
     return ids, twins
-
-
-def _both_ways(one: Side, other: Side) -> tuple[tuple[Side, Side], ...]:
-    return (one, other), (other, one)
 
 
 def _merge_moves(one: list[int], other: list[int]) -> list[int]:
@@ -135,8 +130,9 @@ def _merge_runs(runs: Sequence[_Run], winner: Side, edit: Side, twins: dict[int,
         key=len,
     )
     # Equal lines are unrelated if each is under a parent that its side has added, such as two new weekdays.
-    outer = {run.side.text(each) for run in runs for each in run.ids if run.side.parent(each) < len(winner.old.lines)}
-    if outer & {line.text for _, line in fewer} & {line.text for _, line in more}:
+    outer = {each for run in runs for each in run.ids if run.side.parent(each) < len(winner.old.lines)}
+    common = {line.text for _, line in fewer} & {line.text for _, line in more}
+    if not fewer or any(each in outer and line.text in common for each, line in fewer + more):
         remaining = iter(more)
         # A gap may begin another passage, whose title is a plain line.
         apart = {each for run in runs for each, gap in zip(run.ids, accumulate(run.gaps, max), strict=True) if gap}
@@ -145,8 +141,6 @@ def _merge_runs(runs: Sequence[_Run], winner: Side, edit: Side, twins: dict[int,
             if twin is None or (twin in apart) != (line_id in apart):
                 raise UnmergeableError("both added the same line among different ones")
             twins[line_id] = twin
-        return [line_id for line_id, _ in more]
-    if not fewer:
         return [line_id for line_id, _ in more]
     # A run that belongs to the line above comes first: the deeper one, or else the one without a gap.
     ordered = sorted(runs, key=lambda run: (run.neighbors, -run.lines[0].depth, bool(run.gaps[0]), any(run.gaps)))

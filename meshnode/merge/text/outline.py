@@ -16,7 +16,7 @@ _LINE: Final = re.compile(rf"(\s*)({_MARKER})?({_BOX})?(.*)", re.DOTALL)
 ORG: Final = re.compile(r"^(?:\*\*+ \w|\* (?:TODO|DONE) |#\+\w|(?:SCHEDULED|DEADLINE): <)", re.MULTILINE)
 _TASK: Final = re.compile(r"^x |^\([A-Z]\) |~~|[✓✔✅]")  # as in todo.txt, struck out, or with a check mark
 _LABEL: Final = re.compile(r"(?:.{1,24}[:\uff1a]|[\[【].{1,24}[]】]|\*\*.{1,24}\*\*)\s*")
-_LABEL_LEVEL: Final = 100  # below all headings
+_STAR_LEVEL, _LABEL_LEVEL = 10, 500  # Org's headings rank below Markdown's, and labels below both
 _NUMBER: Final = re.compile(r"^(?:\d+|\0)")
 _ORDINAL: Final = "\0"  # stands for a number that only counts the items of its list
 
@@ -52,14 +52,15 @@ class Line(msgspec.Struct, frozen=True, gc=False):
 
 
 class Outline:
-    def __init__(self, text: str, heading_sign: str) -> None:
+    def __init__(self, text: str, is_org: bool) -> None:
         self.lines: list[Line] = []
         self.gaps: list[str] = []  # before each line
         blank = list[str]()
         for each in text.split("\n"):
             if each.strip() and (parts := _LINE.match(each)):
                 indent, marker, box, words = parts.groups("")
-                level = _LABEL_LEVEL if words == each and _LABEL.fullmatch(words) else marker.count(heading_sign)
+                stars = marker.count("*") * _STAR_LEVEL if is_org else 0
+                level = _LABEL_LEVEL if words == each and _LABEL.fullmatch(words) else marker.count("#") or stars
                 self.lines.append(Line(indent, marker, box, words, 0 if indent else level))
                 self.gaps.append("".join(f"{line}\n" for line in blank) if blank else "")
                 blank.clear()

@@ -32,7 +32,7 @@ class Side:
     def __init__(self, old: Outline, new: Outline, first_id: int, budget: Budget) -> None:
         self.old, self.new, self._budget = old, new, budget
         self._letters = cache(letters_by_word)
-        self._doubtful = set[int]()  # repeated lines, and those that seem both edited and moved
+        self.doubtful = set[int]()  # lines that may be taken for a copy, or seem both edited and moved
         self._replacements = dict[int, Sequence[int]]()  # for each changed or deleted line, the lines in its place
         self._written = list[int]()  # the indexes of the lines with new text
         self._pairs = self._recognize()  # the id of each line that was in the ancestor, by its index
@@ -46,7 +46,7 @@ class Side:
         for at, line_id in edited.items():
             self._pairs[at], self._replacements[line_id] = line_id, [at]
             self._written.append(at)
-        self._doubtful |= self.moved.intersection(edited.values())
+        self.doubtful |= self.moved.intersection(edited.values())
         for (start, old_start), (end, old_end) in pairwise([(-1, -1), *unmoved, (len(new.lines), len(old.lines))]):
             if end > start + 1 or old_end > old_start + 1:
                 self._pair_between(range(old_start + 1, old_end), range(start + 1, end))
@@ -59,9 +59,6 @@ class Side:
     def parent(self, line_id: int) -> int:
         at = self.new.parents[self.index[line_id]]
         return TOP if at == TOP else self.ids[at]
-
-    def text(self, line_id: int) -> str:
-        return self.new.lines[self.index[line_id]].text
 
     def has_changed(self, line_id: int) -> bool:
         """Return whether this side has edited or deleted a line."""
@@ -89,8 +86,8 @@ class Side:
         """Return whether a line that this side has kept is still the same line, and not another in its place."""
         at, line = self.index[line_id], self.old.lines[line_id]
         text = self.new.lines[at].text
-        if text == line.text or line_id in self._doubtful:
-            return line_id not in self._doubtful
+        if text == line.text or line_id in self.doubtful:
+            return line_id not in self.doubtful
         # "Call the plumber" is another task than "Call the dentist", so a short item or heading must keep its words.
         words = self._letters(line.text)
         is_short = (is_task or line.is_task) and (len(words) < _SHORT_WORDS or words.total() < _SHORT_LETTERS)
@@ -117,10 +114,6 @@ class Side:
             for at in self._written
             if (at in in_place and at not in self._pairs) or self._share_kept(text, self.new.lines[at].text) > 0.5
         ]
-
-    def is_doubtful(self, line_id: int) -> bool:
-        """Return whether this side may have done to a copy of a repeated line what it seems to have done to it."""
-        return line_id in self._doubtful
 
     def _recognize(self) -> dict[int, int]:
         old, new = self.old, self.new
@@ -169,7 +162,7 @@ class Side:
             self._pair_edits(ids[hunk.start : hunk.end], indexes[start:new_at])
             doubtful.update(text for text in hunk.new if text in counts)
         self._pairs.update(zip(indexes[new_at:], ids[old_at:], strict=True))
-        self._doubtful.update(each for each, text in zip(ids, before, strict=True) if text in doubtful)
+        self.doubtful.update(each for each, text in zip(ids, before, strict=True) if text in doubtful)
 
     def _pair_edits(self, ids: list[int], indexes: list[int]) -> None:
         """Pair a stretch of lines with those that replaced it: the most similar first, and equally many in order."""
