@@ -41,13 +41,6 @@ class ValueEdit(NamedTuple):
     after: Cell
     null_is_empty: bool = False  # an inverse may have undone the cell's first edit, so a null is no value of its own
 
-    def applied_to(self, value: Cell, rule: MergeRule, load: Callable[[Cell], Cell]) -> Cell:
-        """Apply the edit to a value that lacks it. `load` reads a large value. Raises UnmergeableError."""
-        before, after, value = map(load, (self.before, self.after, value))
-        if self.null_is_empty and before not in (after, value):
-            after, value = (_EMPTY[rule] if each is None else each for each in (after, value))
-        return merged_value(rule, before, after, value)
-
 
 def common_ancestor(earlier: Iterable[Write], column: str, one: Write, other: Write) -> Write | None:
     """Return the latest value that both writes include. `earlier` has the row's writes below both, latest first."""
@@ -60,16 +53,25 @@ def common_ancestor(earlier: Iterable[Write], column: str, one: Write, other: Wr
 
 
 class CellHistory:
-    def __init__(self, heads: RowHeads, column: str) -> None:
-        """Index the logged values of `column` by clock, which is how parent links name them."""
-        self.column = column
+    def __init__(self, heads: RowHeads, column: str, rule: MergeRule, load: Callable[[Cell], Cell]) -> None:
+        """Index the logged values of `column` by clock, as parent links name them. `load` reads large ones."""
+        self.column, self.rule, self.load = column, rule, load
         # A decision to keep the winner is an annotation, and an inverse that changes nothing.
         values = (each for each in heads.history(column) if each.kind is Kind.UPSERT or each.undoes(column) is not None)
         self.writes = {each.rank[:CLOCK_BYTES]: each for each in values if each.is_logged and column in each.cells}
         self.inverses = [each for each in self.writes.values() if each.undoes(column) is not None]  # both latest first
 
-    def missing_edits(self, loser: Write, merged: Ranges) -> list[ValueEdit]:
-        """Return the edits of `loser` that are not among the `merged` writes, in order. Raises UnmergeableError."""
+    def apply(self, edits: Iterable[ValueEdit], value: Cell) -> Cell:
+        """Apply edits to a value that lacks them. Raises UnmergeableError."""
+        for edit in edits:
+            before, after, value = map(self.load, (edit.before, edit.after, value))
+            if edit.null_is_empty and before not in (after, value):
+                after, value = (_EMPTY[self.rule] if each is None else each for each in (after, value))
+            value = merged_value(self.rule, before, after, value)
+        return value
+
+    def with_edits(self, value: Cell, loser: Write, merged: Ranges) -> Cell:
+        """Apply the edits of `loser` that are not among the `merged` writes to a value. Raises UnmergeableError."""
         if loser.rank[:CLOCK_BYTES] not in self.writes:
             raise UnmergeableError(FOUND_IN_FILE)
         included = loser.included(self.column)
@@ -80,7 +82,8 @@ class CellHistory:
         if not is_complete:
             raise UnmergeableError(_NO_COMMON_START if any(map(self.is_root, edits)) else NOT_IN_LOG)
         repeated = self._repeated_inverses(included, merged)
-        return self.joined([each for each in edits if self.links(each) is not None and each not in repeated])
+        missing = (each for each in edits if self.links(each) is not None and each not in repeated)
+        return self.apply(self.joined(missing), value)
 
     def joined(self, edits: Iterable[Write]) -> list[ValueEdit]:
         """Return what these edits did, oldest first. Raises UnmergeableError if the parent of one is gone.

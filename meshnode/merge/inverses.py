@@ -12,11 +12,10 @@ from typing import Final, NamedTuple
 
 from meshnode.merge.differences import UnmergeableError
 from meshnode.merge.edits import NOT_IN_LOG, CellHistory, ValueEdit
-from meshnode.merge.heads import RowHeads, Write
+from meshnode.merge.heads import Write
 from meshnode.model.ancestry import NOTHING, PREVIOUS_WRITE, Ranges, Reading, reading_of
 from meshnode.model.event import Cell
 from meshnode.model.hlc import CLOCK_BYTES
-from meshnode.model.schema_records import MergeRule
 
 _SET_SINCE: Final = "the value was set rather than edited, for example by an insert or a data migration"
 
@@ -27,13 +26,6 @@ class Inverse(NamedTuple):
 
 
 class InvertibleCell(CellHistory):
-    """The history of a cell with a merge rule. `load` reads a large value."""
-
-    def __init__(self, heads: RowHeads, column: str, rule: MergeRule, load: Callable[[Cell], Cell]) -> None:
-        super().__init__(heads, column)
-        self.rule = rule
-        self.load = load
-
     def without(self, winner: Write, is_unwanted: Callable[[bytes], bool], since: Reading) -> Inverse:
         """Return the winner's value without the unwanted writes. Raises UnmergeableError.
 
@@ -41,8 +33,7 @@ class InvertibleCell(CellHistory):
         parents of later ones.
         """
         linked, unwanted, kept = self._separate(winner, is_unwanted, since)
-        included = winner.included(self.column)
-        twins = (twin for each in unwanted for twin in self._twins(each) if twin.rank in included)
+        twins = (twin for each in unwanted for twin in self._twins(each, winner.included(self.column)))
         undoes = self.ranges_of([*unwanted, *twins])
         # Usually some write has just the edits that stay, and nothing has to be merged.
         clean = next((each for each in linked if not each.included(self.column).overlaps(undoes)), None)
@@ -50,10 +41,8 @@ class InvertibleCell(CellHistory):
             return Inverse(self.load(clean.cells[self.column]), undoes)
         if any(map(self.is_root, unwanted)):
             raise UnmergeableError(_SET_SINCE)
-        value = winner.cells[self.column]
-        for edit in reversed(self.joined(unwanted)):
-            value = ValueEdit(edit.after, edit.before, null_is_empty=True).applied_to(value, self.rule, self.load)
-        return Inverse(value, undoes)
+        backwards = (ValueEdit(each.after, each.before, null_is_empty=True) for each in reversed(self.joined(unwanted)))
+        return Inverse(self.apply(backwards, winner.cells[self.column]), undoes)
 
     def _separate(
         self, winner: Write, is_unwanted: Callable[[bytes], bool], since: Reading
@@ -71,7 +60,7 @@ class InvertibleCell(CellHistory):
             if clock not in linked:
                 continue
             links = self.links(write) or []
-            twins = [write, *(each for each in self._twins(write) if each.rank in included)]
+            twins = [write, *self._twins(write, included)]
             if reading_of(clock) < since:
                 kept += write.latest_edits(column)
                 links = []
@@ -101,9 +90,9 @@ class InvertibleCell(CellHistory):
         kept += (clock for clock in gaps if clock not in undone)
         return [write for clock, write in self.writes.items() if clock in linked], unwanted, kept
 
-    def _twins(self, write: Write) -> list[Write]:
-        is_inverse = write.undoes(self.column) is not None
-        return [each for each in self.inverses if self.are_twins(write, each)] if is_inverse else []
+    def _twins(self, write: Write, included: Ranges) -> list[Write]:
+        others = self.inverses if write.undoes(self.column) is not None else ()
+        return [each for each in others if each.rank in included and self.are_twins(write, each)]
 
     def preferring(self, chosen: Write, sides: Sequence[Write], winner: Write) -> Inverse:
         """Return the value in which one side of a conflict prevails. Raises UnmergeableError.
@@ -121,8 +110,7 @@ class InvertibleCell(CellHistory):
             merged |= side.included(column)
         shown = [each for each in sides if each.rank in winner.included(column)]
         if shown and winner.rank not in merged:
-            since = ValueEdit(shown[-1].cells[column], winner.cells[column])
-            value = since.applied_to(value, self.rule, self.load)
+            value = self.apply([ValueEdit(shown[-1].cells[column], winner.cells[column])], value)
         return Inverse(value, self.ranges_of(rejected))
 
     def _with_fitting(self, value: Cell, writes: Sequence[Write]) -> tuple[Cell, list[Write]]:
@@ -132,7 +120,7 @@ class InvertibleCell(CellHistory):
             try:
                 if self.is_root(write):
                     raise UnmergeableError(_SET_SINCE)
-                value = self.joined([write])[0].applied_to(value, self.rule, self.load)
+                value = self.apply(self.joined([write]), value)
             except UnmergeableError:
                 misfits.append(write)
         return value, misfits

@@ -18,7 +18,7 @@ from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import NotFoundError, RegistrationError, UsageError
 from meshnode.features.adoption import resolution as file_resolution
 from meshnode.features.adoption.sync import base_rows, repairs, unique_choices
-from meshnode.features.conflicts import moved_edits, ruled_cell
+from meshnode.features.conflicts import moved_edits
 from meshnode.features.conflicts.causes import Entry, Group, Kind
 from meshnode.features.conflicts.plans import Pick, Plan, Scope, dismiss, shown_descendants
 from meshnode.features.conflicts.sides import Candidate, candidates, card_sides, clashing_columns, is_gone
@@ -156,7 +156,7 @@ class Card:
 
     def _sentences(self) -> Iterator[str]:
         """Yield the card's summary: what the devices did, what has become of the row, and any further remark."""
-        entries, kind, row = self._group.entries, self._lead.kind, self._group.row
+        entries, kind, row = self._group.described, self._lead.kind, self._group.row
         yield from dict.fromkeys(map(self._causes.summary, entries[:_SENTENCES]))
         if len(entries) > _SENTENCES:
             yield f"The same cause led to {pluralize(len(entries) - _SENTENCES, 'more conflict')}."
@@ -172,13 +172,6 @@ class Card:
             yield f"It still exists, and now holds {self._causes.phrases(descendants)}."
         if remark := self._remark():
             yield remark
-        yield from self._unmerged([self._lead])
-
-    def _unmerged(self, entries: Sequence[Entry]) -> Iterator[str]:
-        """Say why a merge rule has left these conflicts, if their columns have one."""
-        undecided = (each for each in entries if each.kind is Kind.CELL and each.is_undecided)
-        reasons = (ruled_cell.why_unmerged(self._scope.context, self._causes.tx, each) for each in undecided)
-        return (f"The edits were not merged, because {each}." for each in dict.fromkeys(reasons) if each)
 
     def _remark(self) -> str:
         """Return a sentence for a conflict that is not simply two concurrent writes, or an empty string."""
@@ -242,7 +235,7 @@ class Card:
         if kind not in (Kind.CELL, Kind.DELETE, Kind.ORPHAN):
             return
         if plan.keeps_edits:
-            yield "Also keeps the other edits that are later, or do not overlap this version."
+            yield "Also keeps the other edits that are later, or do not overlap this version. The rest are lost whole."
         # A choice about a cell does not say that it may restore the row. The others name all of the group's rows.
         mentioned = set() if kind is Kind.CELL else {self._group.row, *(each.row for each in self._group.entries)}
         if restored := [row for row in plan.restored if row not in mentioned]:

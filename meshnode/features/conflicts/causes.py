@@ -135,6 +135,12 @@ class Group(msgspec.Struct, frozen=True):
         return self.entries[0]
 
     @property
+    def described(self) -> list[Entry]:
+        """The conflicts without those of an orphan that was deleted too, which would name its edit twice."""
+        deleted = {each.row for each in self.entries if each.kind is Kind.DELETE}
+        return [each for each in self.entries if each.kind is not Kind.ORPHAN or each.row not in deleted]
+
+    @property
     def ids(self) -> list[str]:
         return [each.record.id.hex() for each in self.entries]
 
@@ -143,7 +149,7 @@ class Causes:
     """Groups and describes the conflicts of one snapshot."""
 
     def __init__(self, tx: Tx, membership: Membership, *, thorough: bool = False) -> None:
-        self.tx = tx
+        self.tx, self.thorough = tx, thorough
         self.family = RowFamily(tx, thorough=thorough)
         self.name = cache(self._name)
         self._membership = membership
@@ -360,12 +366,12 @@ class Causes:
         return f"{first} and {second} both changed {column}"
 
     def _verb(self, entry: Entry) -> str:
-        """Return "added" if the author of the conflicting write also inserted the row, or else "edited"."""
+        """Return "added" if the conflicting write inserted the row, or else "edited"."""
         try:
             first = event_log.first_of_row(self.tx, *entry.row)
         except _UNREADABLE:
             first = None
-        return "added" if first and first.site == entry.write.site else "edited"
+        return "added" if first and first.rank == entry.write.rank else "edited"
 
     def _absent_parent(self, entry: Entry) -> str:
         """Name an orphan's parent in a sentence, with the reason why it is missing."""

@@ -41,8 +41,9 @@ from meshnode.store.blobs import large_values
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
+from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry, TableNumbers
 from meshnode.store.tables import pending_rows, queries, row_states
+from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.row_heads import HeadReader
@@ -179,7 +180,7 @@ def _views(tx: Tx, membership: Membership, found: list[Conflict | FileConflict])
         for each in found
     ]
     for at, each in enumerate(found):  # last, because the sides have the first claim on the budget
-        if isinstance(each, Conflict) and (ancestor := _ancestor(tx, sites, each)):
+        if isinstance(each, Conflict) and (ancestor := _ancestor(tx, each)):
             side, left_out = _load_side(tx, sites, ancestor, each, budget)
             views[at] = replace(views[at], ancestor=_side_view(side, names, left_out=left_out))
     causes, entries = Causes(tx, membership), [Entry.of(each) for each in found]
@@ -189,17 +190,24 @@ def _views(tx: Tx, membership: Membership, found: list[Conflict | FileConflict])
     ]
 
 
-def _ancestor(tx: Tx, sites: SiteNumbers, found: Conflict) -> Side | None:
+def open_row(tx: Tx, row: RowId) -> tuple[TableEntry, ReplicatedTable, RowState, HeadReader] | None:
+    """Return a row's table and state, and a reader of its history. Return None if the row or the table is gone."""
+    entry = TableNumbers().numbered(tx, row[0])
+    table, state = open_replicated_table(tx, entry), row_states.get(tx, *row)
+    if isinstance(table, str) or state is None:
+        return None
+    return entry, table, state, HeadReader(tx, SiteNumbers(), table, Periods(schema_records.announcements(tx)))
+
+
+def _ancestor(tx: Tx, found: Conflict) -> Side | None:
     """Return the write from which both sides of a conflict started, without its value, if their ancestry tells."""
     # Only a conflict about a cell has one, and only if it was derived from ancestry rather than inferred without it.
     if found.column is None or not found.derived:
         return None
     with suppress(CorruptStateError, EnvelopeError):  # a damaged event must not hide the conflict
-        table = open_replicated_table(tx, TableNumbers().numbered(tx, found.table_no))
-        state = row_states.get(tx, found.table_no, found.key_bytes)
-        if isinstance(table, str) or state is None:
+        if (opened := open_row(tx, (found.table_no, found.key_bytes))) is None:
             return None
-        reader = HeadReader(tx, sites, table, Periods(schema_records.announcements(tx)))
+        _, _, state, reader = opened
         ranks = (found.ours.rank, found.theirs.rank)
         sides = [each for each in reader.among(state, ranks).writes if each.rank in ranks]
         earlier = reader.writes_below(found.key_bytes, min(ranks))
@@ -283,12 +291,11 @@ def _view(
 
 def is_incomplete(tx: Tx, found: Conflict) -> bool:
     """Return whether typed tables hide a conflict's row, because a delete took all but its edited columns."""
-    state = row_states.get(tx, found.table_no, found.key_bytes)
-    if state is None or not state.exists or found.table_no in pending_rows.adopted_tables(tx):
+    row = open_row(tx, (found.table_no, found.key_bytes))
+    if row is None or found.table_no in pending_rows.adopted_tables(tx):
         return False  # an adopted file reports its incomplete rows itself
-    entry = TableNumbers().numbered(tx, found.table_no)
-    table = open_replicated_table(tx, entry)
-    return not isinstance(table, str) and WholeRows(tx, entry, table).is_incomplete(found.key_bytes, state)
+    entry, table, state, _ = row
+    return state.exists and WholeRows(tx, entry, table).is_incomplete(found.key_bytes, state)
 
 
 def _file_view(tx: Tx, found: FileConflict, names: dict[bytes, str], table: str, budget: _SizeBudget) -> ConflictView:

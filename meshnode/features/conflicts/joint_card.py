@@ -71,7 +71,6 @@ class JointCard(Card):
             yield (f"In {self._causes.phrase(group.row)}, " if names_row else "") + self._causes.summary(group.lead)
         if len(self._groups) > _DESCRIBED:
             yield f"The same changes led to {pluralize(len(self._groups) - _DESCRIBED, 'more conflict')}."
-        yield from self._unmerged([each.lead for each in self._groups[:_DESCRIBED]])
         yield "Each device made its changes together, so one choice decides them all."
 
     def _sides(self) -> list[CardSide]:

@@ -305,7 +305,7 @@ class Plan:
         if (column := entry.column) is None or column not in chosen:
             return {}
         side = choice if isinstance(choice, Side) and not self._is_verbatim else None
-        if (inverse := ruled_cell.decide(self._scope.context, self._tx, entry, chosen[column], side)) is None:
+        if (inverse := ruled_cell.decide(self._scope.context, self._scope.causes, entry, chosen[column], side)) is None:
             return {}
         self._undoes[entry.row][column] = inverse.undoes
         self.keeps_edits |= not same_value(inverse.value, chosen[column])

@@ -7,10 +7,12 @@ from functools import partial
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
-from meshnode.engine.core.ancestry_periods import periods, writes_ancestry
+from meshnode.engine.core.ancestry_periods import writes_ancestry
 from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError
-from meshnode.features.conflicts.causes import Entry
+from meshnode.features.conflicts.causes import Causes, Entry
+from meshnode.features.conflicts.conflict_queries import open_row
+from meshnode.limits import INLINE_MERGE_CHARACTERS
 from meshnode.merge.differences import UnmergeableError
 from meshnode.merge.edits import FOUND_IN_FILE, NO_ANCESTRY
 from meshnode.merge.heads import Kind, RowHeads, Write
@@ -21,13 +23,11 @@ from meshnode.model.conflict import Side
 from meshnode.model.event import Cell
 from meshnode.store.blobs import large_values
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import row_states
-from meshnode.store.tables.row_heads import HeadReader
 
 
-def why_unmerged(context: Context, tx: Tx, entry: Entry) -> str:
-    """Try a conflict's merge again, and return why it fails. Return "" if no rule applies to its cell."""
-    if (found := _load(context, tx, entry)) is None:
+def why_unmerged(tx: Tx, entry: Entry) -> str:
+    """Try a conflict's merge again, and return why it fails. Return "" if it is decided, or no rule applies."""
+    if not entry.is_undecided or (found := _load(tx, entry)) is None:
         return ""
     cell, heads, winner = found
     if not isinstance(entry.record, Conflict):
@@ -37,51 +37,53 @@ def why_unmerged(context: Context, tx: Tx, entry: Entry) -> str:
     if loser is None or winner.claims is None:
         return NO_ANCESTRY
     try:
-        value = winner.cells[cell.column]
-        for edit in cell.missing_edits(loser, winner.included(cell.column)):
-            value = edit.applied_to(value, cell.rule, cell.load)
+        cell.with_edits(winner.cells[cell.column], loser, winner.included(cell.column))
     except UnmergeableError as error:
-        return str(error) or "they overlap"
-    return "the result breaks a constraint or a quota" if may_write(context) else "this device may not write the result"
+        return str(error)
+    return "the result breaks a constraint or a quota, or this device may not write it"
 
 
-def decide(context: Context, tx: Tx, entry: Entry, value: Cell, side: Side | None) -> Inverse | None:
+def decide(context: Context, causes: Causes, entry: Entry, value: Cell, side: Side | None) -> Inverse | None:
     """Return the inverse that chooses a `side` with this value, or else the value as it is. Raises UsageError.
 
     Return None if no rule applies to the cell, so that the value is simply written.
     """
-    is_derived = isinstance(entry.record, Conflict) and entry.record.derived
-    found = _load(context, tx, entry) if is_derived and may_write(context) and writes_ancestry(context, tx) else None
+    tx, is_derived = causes.tx, isinstance(entry.record, Conflict) and entry.record.derived
+    found = _load(tx, entry) if is_derived and may_write(context) and writes_ancestry(context, tx) else None
     if found is None or found[2].claims is None:
         return None
     cell, heads, winner = found
-    if side is None:
-        return Inverse(value, NOTHING)
     # A decision ends all open conflicts about its cell.
     others = (
         each for each in conflict_store.derived(tx, *entry.row) if each.column == cell.column and not each.is_dismissed
     )
     ranks = {each.rank for each in entry.sides} | {side.rank for each in others for side in (each.ours, each.theirs)}
     sides = {each.rank: each for each in reversed(heads.history(cell.column)) if each.rank in ranks}
-    if side.rank not in sides:
+    # A preview runs on the writer thread, which merging a long value would hold up.
+    is_slow = not causes.thorough and any(_is_long(each.cells.get(cell.column)) for each in (winner, *sides.values()))
+    if side is None or side.rank not in sides or is_slow:
         return Inverse(value, NOTHING)
     try:
         inverse = cell.preferring(sides[side.rank], list(sides.values()), winner)
     except UnmergeableError as error:
         raise UsageError(
             f"{cell.column} has been edited since, and that version cannot take those edits, because "
-            f"{str(error) or 'they overlap'}: keep the later version, or write a value of your own"
+            f"{error}: keep the later version, or write a value of your own"
         ) from error
     return Inverse(value, inverse.undoes) if isinstance(inverse.value, LargeValue) else inverse
 
 
-def _load(context: Context, tx: Tx, entry: Entry) -> tuple[InvertibleCell, RowHeads, Write] | None:
+def _is_long(value: Cell) -> bool:
+    return isinstance(value, LargeValue) or (isinstance(value, str) and len(value) > INLINE_MERGE_CHARACTERS)
+
+
+def _load(tx: Tx, entry: Entry) -> tuple[InvertibleCell, RowHeads, Write] | None:
     """Return the history, heads and winner of a conflict's cell, or None if it has no rule or no value."""
-    table = context.destination(tx, context.tables.numbered(tx, entry.row[0]))
-    state, column = row_states.get(tx, *entry.row), entry.column
-    if table is None or state is None or column is None or column not in table.merged_columns:
+    column, row = entry.column, entry.column and open_row(tx, entry.row)
+    if not (column and row and column in row[1].merged_columns):
         return None
-    heads = HeadReader(tx, context.sites, table, periods(context, tx)).of_history(entry.row[1], state)
+    _, table, state, reader = row
+    heads = reader.of_history(entry.row[1], state)
     if (winner := heads.winner(column)) is None or winner.kind is not Kind.UPSERT:
         return None
     return InvertibleCell(heads, column, table.merge_rules[column], partial(large_values.load, tx)), heads, winner

@@ -21,7 +21,7 @@ from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file_conflicts import FileConflict
 from meshnode.features.adoption.service import AdoptionService
 from meshnode.features.adoption.sync.workspace import Workspace
-from meshnode.features.conflicts import grouping, versions
+from meshnode.features.conflicts import grouping, ruled_cell, versions
 from meshnode.features.conflicts.cards import VALUE, Card, own_cells
 from meshnode.features.conflicts.causes import Causes, Entry, Group, Kind
 from meshnode.features.conflicts.conflict_queries import (
@@ -51,6 +51,7 @@ from meshnode.store.tables.value_lookup import lookup_side
 T = TypeVar("T")
 
 _CELLS_AT_ONCE: Final = 100  # settled in one transaction
+_REASONS: Final = 3  # cells per card whose merge is explained
 _ID_DIGITS: Final = 8  # shortest accepted ID prefix
 _WHOLE_FILE: Final = "a conflict about a whole file ends only when you choose one device's version"
 
@@ -99,7 +100,9 @@ class ConflictService:
         groups = await self._groups(conflict_ids, without=cards)
         if len(groups) > CARDS_PER_CALL:
             raise UsageError(f"at most {CARDS_PER_CALL} cards can be explained at once, and these make {len(groups)}")
-        return [*cards.values(), *await self._for_each_card(groups, Card.view, writes=False)]
+        views = await self._for_each_card(groups, Card.view, writes=False)
+        views = await self._runtime.storage.read_isolated(lambda tx: [*map(partial(_with_reasons, tx), views, groups)])
+        return [*cards.values(), *views]
 
     async def settle_conflicts(
         self, conflict_ids: Sequence[str], *, choice: str | None = None, prefer: str | None = None, value: Value = UNSET
@@ -209,6 +212,13 @@ def _scope(context: Context, tx: Tx, workspace: Workspace | None, *, writes: boo
     return Scope(context, Causes(tx, context.membership, thorough=writes), workspace)
 
 
+def _with_reasons(tx: Tx, card: ConflictCard, groups: Sequence[Group]) -> ConflictCard:
+    """Add why merge rules have left a card's conflicts. That repeats the merges, so it is not for the writer thread."""
+    cells = [each.lead for each in groups if each.lead.kind is Kind.CELL][:_REASONS]
+    reasons = dict.fromkeys(filter(None, (ruled_cell.why_unmerged(tx, each) for each in cells)))
+    return replace(card, summary=card.summary + "".join(f" The edits were not merged, because {x}." for x in reasons))
+
+
 def _reloaded(tx: Tx, groups: Sequence[Group]) -> list[Group]:
     """Read a card's conflicts again, and drop those that have been decided since, except the first.
 
@@ -315,28 +325,14 @@ def _sites(tx: Tx, membership: Membership, *conflicts: Conflict | FileConflict) 
 
 def _receipt(tx: Tx, conflict_id: bytes, preferred: str | None, event: str | None) -> ConflictReceipt:
     """Report a conflict's state after a decision: its status, and the side that is now in effect."""
+    receipt = partial(ConflictReceipt, id=conflict_id.hex(), preferred=preferred, event=event)
     # Adopted files store their conflicts separately. A full ID matches at most one.
     for each in file_conflicts.find_by_prefix(tx, conflict_id.hex()):
-        shown = file_visible_side(tx, each)[0]
-        return ConflictReceipt(
-            id=each.id.hex(),
-            status=each.status.value,
-            preferred=preferred,
-            event=event,
-            shown=shown,
-            kind=each.detail.kind,
-        )
+        return receipt(status=each.status.value, shown=file_visible_side(tx, each)[0], kind=each.detail.kind)
     found = conflict_store.get(tx, conflict_id)
     if found is None:  # dropped because the ledger is full
-        return ConflictReceipt(
-            id=conflict_id.hex(), status=Status.RESOLVED, preferred=preferred, event=event, shown="neither"
-        )
+        return receipt(status=Status.RESOLVED, shown="neither")
     sites = SiteNumbers()
     ours, theirs = (lookup_side(tx, sites, side, found.column) for side in (found.ours, found.theirs))
-    return ConflictReceipt(
-        id=conflict_id.hex(),
-        status=found.status.value,
-        preferred=preferred,
-        event=event,
-        shown=visible_side(tx, sites, (found.table_no, found.key_bytes), found.column, ours, theirs)[0],
-    )
+    shown, _ = visible_side(tx, sites, (found.table_no, found.key_bytes), found.column, ours, theirs)
+    return receipt(status=found.status.value, shown=shown)

@@ -171,7 +171,7 @@ def _format_delete_sides(causes: Causes, group: Group) -> list[CardSide]:
     else:
         heading, note = f"Deleted on {causes.device(lead.delete)}", "" if gone else "This delete is not in effect."
         sides = [CardSide(heading=heading, written_ms=_time(lead.delete), shown=gone, note=note)]
-    for entry in group.entries[:_ROWS]:
+    for entry in group.described[:_ROWS]:
         write = load_side(causes.tx, SiteNumbers(), entry.write, None)
         now = causes.values(entry.row)
         # The write has no cells if its content is missing; the current values then stand in.

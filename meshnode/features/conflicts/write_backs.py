@@ -1,8 +1,8 @@
 """Merge concurrent edits by their columns' rules, and write the result as an ordinary event (profile §27.6).
 
 The engine queues each row in which a column with a rule has a losing edit, and keeps that conflict unlisted. A row is
-then planned in a read transaction, merged on another thread, and written if it has not changed in between. What cannot
-be merged is listed. Each write-back includes more edits than the value that it replaces, so the process ends.
+then merged on another thread, and written if it has not changed in between. What cannot be merged is listed. Each
+write-back includes more edits than the value that it replaces, so the process ends.
 """
 
 from __future__ import annotations
@@ -31,27 +31,22 @@ from meshnode.errors import (
     NotFoundError,
     UsageError,
 )
+from meshnode.features.conflicts.conflict_queries import open_row
 from meshnode.features.retention.maintenance import log_deferred
 from meshnode.limits import MERGE_CHARACTERS, MIB
 from meshnode.merge.differences import UnmergeableError
 from meshnode.merge.edits import CellHistory
-from meshnode.merge.heads import Write
-from meshnode.model.ancestry import Periods
+from meshnode.model.ancestry import Ranges
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Cell
-from meshnode.model.schema_records import MergeRule
 from meshnode.runtime.files import Files
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.blobs import content, large_values
-from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
-from meshnode.store.tables import merge_queue, queries, row_states
-from meshnode.store.tables.eligibility import open_replicated_table
+from meshnode.store.tables import merge_queue, queries
 from meshnode.store.tables.merge_queue import QueuedRow
-from meshnode.store.tables.row_heads import HeadReader
 from meshnode.store.tables.whole_rows import WholeRows
 
 EDITORS_FIRST_MS: Final = 3_000  # other devices wait, so that a large mesh does not write each merge many times
@@ -60,32 +55,17 @@ _PAGE_ROWS: Final = 64
 _PAGE_BYTES: Final = 16 * MIB
 
 
-class _Cell(msgspec.Struct):
-    """A cell with a merge rule, its winning write, and the concurrent writes that lost, by conflict ID."""
-
-    name: str
-    rule: MergeRule
-    history: CellHistory
-    winner: Write
-    losers: dict[bytes, Write] = {}
-    merged: set[bytes] = set()  # the losers whose edits fit
-
-
 class _Plan(msgspec.Struct):
     """What to do for one queued row. By default nothing is written, and its conflicts are listed."""
 
     queued: QueuedRow
-    cells: list[_Cell] = []
-    content: dict[LargeValue, Cell] = {}  # the large values that the merge reads
+    merged: dict[str, frozenset[bytes]] = {}  # by column, the IDs of the conflicts whose edits fit
     editors: set[bytes] = set()  # the authors of the edits, who write the result before other devices do
     size: int = 0  # of the values in memory
     awaits_content: bool = False  # a large value is still being downloaded
     columns: dict[str, Cell] | None = None  # to write, or None to delete the row
     view: View | None = None  # None if there is nothing to write
     untried: dict[str, Cell] = {}  # merged columns still to be tried alone, after the whole result was refused
-
-    def loaded(self, cell: Cell) -> Cell:
-        return self.content.get(cell, cell) if isinstance(cell, LargeValue) else cell
 
 
 class WriteBacks:
@@ -116,9 +96,8 @@ class WriteBacks:
     async def finish(self) -> None:
         """Merge the rows that are due."""
         async with self._lock:
-            while plans := await self._runtime.storage.read(lambda tx: list(_plan_page(tx))):
-                await asyncio.to_thread(_merge_all, plans)
-                await self._write(plans)
+            while await self._runtime.storage.read(lambda tx: merge_queue.due(tx, wall_ms(), 1)):
+                await self._write(await self._runtime.storage.read_isolated(lambda tx: list(_plan_page(tx))))
                 self._runtime.peers.log_grew()  # offers the results to connected peers
 
     async def _write(self, plans: Sequence[_Plan]) -> None:
@@ -145,17 +124,15 @@ def _fallback(refused: _Plan) -> _Plan:
     if not untried:
         return _Plan(refused.queued)
     name, value = untried.popitem()
-    merged = frozenset(each for cell in refused.cells if cell.name == name for each in cell.merged)
-    return replace(refused, columns={name: value}, view=View(merges=merged), untried=untried)
+    return replace(refused, columns={name: value}, view=View(merges=refused.merged[name]), untried=untried)
 
 
 def _plan_page(tx: Tx) -> Iterator[_Plan]:
     """Yield plans for the next rows that are due. A damaged row gets an empty plan, so its conflicts are listed."""
-    size, periods = 0, None
+    size = 0
     for queued in merge_queue.due(tx, wall_ms(), _PAGE_ROWS):
         try:
-            periods = periods or Periods(schema_records.announcements(tx))
-            plan = _plan(tx, periods, queued)
+            plan = _plan(tx, queued)
         except (CorruptStateError, EnvelopeError):
             plan = _Plan(queued)
         yield plan
@@ -163,18 +140,17 @@ def _plan_page(tx: Tx) -> Iterator[_Plan]:
             return
 
 
-def _plan(tx: Tx, periods: Periods, queued: QueuedRow) -> _Plan:
-    """Collect the cells of a queued row that have edits to merge.
+def _plan(tx: Tx, queued: QueuedRow) -> _Plan:
+    """Apply each loser's edits to its cell's winner, and skip those that do not fit.
 
     If only merge results have brought a deleted row back, the plan deletes it again: a merge is not a user's edit.
     """
-    plan, entry = _Plan(queued), TableNumbers().numbered(tx, queued.table_no)
-    table = open_replicated_table(tx, entry)
-    state = row_states.get(tx, queued.table_no, queued.key)
-    # The table is unusable or unregistered, or the row is gone. The empty plan has its conflicts listed.
-    if isinstance(table, str) or state is None or not entry.registered:
+    plan = _Plan(queued)
+    row = open_row(tx, (queued.table_no, queued.key))
+    if row is None or not row[0].registered:  # the empty plan has its conflicts listed
         return plan
-    heads = HeadReader(tx, SiteNumbers(), table, periods).of_history(queued.key, state)
+    entry, table, state, reader = row
+    heads = reader.of_history(queued.key, state)
     plan.size = sum(
         len(each) for write in heads.writes for each in write.cells.values() if isinstance(each, str | bytes)
     )
@@ -185,63 +161,34 @@ def _plan(tx: Tx, periods: Periods, queued: QueuedRow) -> _Plan:
         return plan
     if WholeRows(tx, entry, table).is_incomplete(queued.key, state):  # its conflict with a delete comes first
         return plan
-    cells: dict[str, _Cell] = {}
+    columns, included = dict[str, Cell](), dict[str, Ranges]()
     undecided = {each.id for each in conflict_store.derived(tx, table.no, queued.key) if not each.is_dismissed}
     for clash in heads.clashes(table.merged_columns):
         name, conflict_id = clash.column, id_of(entry, queued.key, clash)
-        # Skip clashes with a delete, and those that have been dismissed.
-        if name is None or conflict_id not in undecided:
+        # Skip clashes with a delete, and dismissed ones. A merge must know which edits the winner includes already.
+        if name is None or conflict_id not in undecided or not ((winner := heads.winner(name)) and winner.claims):
             continue
-        winner = heads.winner(name)
-        if winner and winner.claims:  # a merge must know which edits the winner includes already
-            if name not in cells:
-                cells[name] = _Cell(name, table.merge_rules[name], CellHistory(heads, name), winner)
-            cells[name].losers[conflict_id] = clash.heads[name]
-    for cell in cells.values():
-        _add_cell(tx, plan, cell)
+        loser, seen = clash.heads[name], included.get(name, winner.included(name))
+        plan.editors.update(clock[SITE_OF_RANK] for each in (winner, loser) for clock in each.latest_edits(name))
+        with suppress(UnmergeableError):
+            cell = CellHistory(heads, name, table.merge_rules[name], partial(_load, tx, plan))
+            columns[name] = cell.with_edits(columns.get(name, winner.cells[name]), loser, seen)
+            included[name] = seen | loser.included(name)  # two losers may share an edit, which must count once
+            plan.merged[name] = plan.merged.get(name, frozenset()) | {conflict_id}
+    if columns:
+        plan.columns, plan.view = columns, View(merges=frozenset().union(*plan.merged.values()))
     return plan
 
 
-def _add_cell(tx: Tx, plan: _Plan, cell: _Cell) -> None:
-    """Add a cell to a plan, with the large values that merging it reads."""
-    plan.cells.append(cell)
-    sides = (cell.winner, *cell.losers.values())
-    plan.editors.update(clock[SITE_OF_RANK] for each in sides for clock in each.latest_edits(cell.name))
-    # Merging reads the winner's value, and the values before and after each edit that the winner lacks.
-    values, merged = [cell.winner.cells[cell.name]], cell.winner.included(cell.name)
-    for loser in cell.losers.values():
-        with suppress(UnmergeableError):
-            values += [
-                value for edit in cell.history.missing_edits(loser, merged) for value in (edit.before, edit.after)
-            ]
-    for value in values:
-        # A character has at most 4 bytes, so a larger value is too long to merge and need not be loaded.
-        if type(value) is LargeValue and value.blob.size <= 4 * MERGE_CHARACTERS and value not in plan.content:
-            stored = content.find(tx, value.blob)
-            # Wait for a download in progress, but not for one that has stalled.
-            plan.awaits_content |= stored is not None and bool(stored.missing) and not stored.problem
-            plan.content[value] = large_values.load(tx, value)
-            plan.size += value.blob.size
-
-
-def _merge_all(plans: Sequence[_Plan]) -> None:
-    """Apply each loser's edits to its cell's winner, and put the results in the plans. Skip those that do not fit."""
-    for plan in plans:
-        columns: dict[str, Cell] = {}
-        for cell in () if plan.awaits_content else plan.cells:
-            value, merged = cell.winner.cells[cell.name], cell.winner.included(cell.name)
-            for conflict_id, loser in cell.losers.items():
-                with suppress(UnmergeableError):
-                    result = value
-                    for edit in cell.history.missing_edits(loser, merged):
-                        result = edit.applied_to(result, cell.rule, plan.loaded)
-                    value = columns[cell.name] = result
-                    # Two losers may share an edit, which must be applied only once.
-                    merged |= loser.included(cell.name)
-                    cell.merged.add(conflict_id)
-        if columns:
-            plan.columns = columns
-            plan.view = View(merges=frozenset(each for cell in plan.cells for each in cell.merged))
+def _load(tx: Tx, plan: _Plan, value: Cell) -> Cell:
+    """Read a large value for a merge. A character has at most 4 bytes, so a longer one need not be loaded."""
+    if type(value) is not LargeValue or value.blob.size > 4 * MERGE_CHARACTERS:
+        return value
+    stored = content.find(tx, value.blob)
+    # Wait for a download in progress, but not for one that has stalled.
+    plan.awaits_content |= stored is not None and bool(stored.missing) and not stored.problem
+    plan.size += value.blob.size
+    return large_values.load(tx, value)
 
 
 def _check_file_accepts(tx: Tx, files: Files, table_no: int, change: LocalChange) -> None:

@@ -59,7 +59,8 @@ class MergedCells:
     ) -> CellReverts:
         """Take the edits that a cutoff excludes out of a row's cells, or `only` those of one transaction."""
         found, history, key = CellReverts({}, {}, {}), self._history, past.key_bytes
-        if not (columns := self.changed_after(state, cutoff.at_ms)):
+        columns = self.changed_after(state, cutoff.at_ms)
+        if not columns or not past.state.exists or cutoff.excludes(state.tombstone):
             return found
         heads = RowHeads(self._writes_since(key, cutoff.at_ms, columns))
         conflicts = [each for each in conflict_store.derived(history.tx, history.table.no, key) if each.watched]
@@ -87,11 +88,13 @@ class MergedCells:
                     raise UnmergeableError("it is in a conflict, or is still being merged")
                 value, undone = cell.without(winner, undoes.__contains__, reading((cutoff.at_ms + 1, 0)))
                 if not isinstance(value, LargeValue):
-                    found.values[name], found.undoes[name] = value, undone
+                    found.undoes[name] = undone
+                    if value is not None or name in past.values:  # an unwritten cell goes back to its default
+                        found.values[name] = value
             except UnmergeableError as error:
                 # Otherwise the value of that time will do.
                 if recent != unwanted and any(not cell.is_root(each) for each in recent):
-                    found.problems[name] = str(error) or "later edits overlap it"
+                    found.problems[name] = str(error)
         return found
 
     def _is_correction(self, write: Write, column: str) -> bool:

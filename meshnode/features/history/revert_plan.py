@@ -175,11 +175,7 @@ class RevertPlan:
         known = without_internal({**past.values, **current})
         label = row_name(view.key, {name: known[name] for name in history.table.columns if name in known})
         step = step._replace(view=replace(view, label=label))
-        merged = CellReverts({}, {}, {})
-        if past.state.exists and not cutoff.excludes(state.tombstone):
-            merged = self._merged.revert(past, state, cutoff, self._only)
-        for name in [name for name, value in merged.values.items() if value is None and name not in past.values]:
-            del merged.values[name]  # an unwritten cell goes back to its default, as without a rule
+        merged = self._merged.revert(past, state, cutoff, self._only)
         if merged.problems and cutoff.site is not None:
             return step.skipped(_MERGED.format(min(merged.problems.values())))
         # Nothing changes if all of the row's winning writes stay.

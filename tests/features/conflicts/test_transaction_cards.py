@@ -157,3 +157,21 @@ async def test_opposite_decisions_on_two_devices_conflict_in_every_cell():
             await mesh.heal()
             await k.sync()
             assert sorted(each.column for each in await k.lap.conflicts()) == ["high", "low"]
+
+
+async def test_a_card_shows_each_edited_child_of_a_deleted_parent_once(tmp_path):
+    # The edit writes every column outside the key, so each leg is both an orphan and in conflict with its delete.
+    schema = """
+    CREATE TABLE transfers (id INTEGER PRIMARY KEY, name TEXT);
+    CREATE TABLE legs (transfer REFERENCES transfers ON DELETE CASCADE, side TEXT, cents, PRIMARY KEY (transfer, side))
+    """
+    async with kitchen(tmp_path, schema, "INSERT INTO transfers VALUES (1, 'Rent')") as k:
+        await k.apart(("", "INSERT INTO legs VALUES (1, 'from', -1), (1, 'to', 1)"))
+        await k.apart(("DELETE FROM transfers", set_amount(300)))
+        card = await k.card("Rent")
+        assert [each.heading for each in card.sides] == ["Deleted on desk", "lap's leg", "lap's leg"]
+        assert (card.summary.count("lap edited"), card.summary.count("lap")) == (2, 2)
+        assert not any("added" in each.summary for each in await k.lap.conflicts())
+        await k.choose("Rent", "Keep this transfer")
+        await k.assert_settled()
+        assert k.agreed(CENTS) == [-300, 300]
