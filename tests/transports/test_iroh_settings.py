@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from dataclasses import replace
-from unittest.mock import MagicMock
+from unittest.mock import AsyncMock, MagicMock, Mock, patch
 
 import pytest
 from support.separate import separate
@@ -12,7 +12,8 @@ from support.separate import separate
 from meshnode import Config, Node, join
 from meshnode.codec import cbor
 from meshnode.errors import ConfigError, InviteError, MalformedError, PairingError
-from meshnode.features.doctor.iroh import IrohFacts, evaluate_iroh
+from meshnode.features.doctor.context import DiagnosticContext
+from meshnode.features.doctor.iroh import check_iroh
 from meshnode.features.pairing import invite_format
 from meshnode.features.pairing.invite_format import Invite, parse_invite_untrusted
 from meshnode.home.config import with_settings
@@ -117,8 +118,16 @@ def test_an_invalid_token_is_refused_without_being_shown(tmp_path, content):
     assert "hunter2" not in str(refusal.value)
 
 
-def test_doctor_names_a_private_ca_as_a_possible_cause():
-    (finding,) = evaluate_iroh(IrohFacts(True, relays=("https://own.example",), relay=""))
+async def iroh_finding(transports=("iroh",), relays=("public",), relay=None, missing=""):
+    config = Config(transports=[*transports], iroh_relays=[*relays])
+    node = AsyncMock(status=AsyncMock(return_value=Mock(iroh_relay=relay)))
+    with patch("meshnode.features.doctor.iroh.missing_extra", return_value=missing):
+        (finding,) = await check_iroh(DiagnosticContext(Mock(), 0, config, node, running=True))
+    return finding
+
+
+async def test_doctor_names_a_private_ca_as_a_possible_cause():
+    finding = await iroh_finding(relays=["https://own.example"], relay="")
     assert "private CA" in str(finding)
     assert "internet" not in str(finding)
 
@@ -156,14 +165,14 @@ async def test_an_invite_does_not_enable_iroh(tmp_path, without_extra):
 @pytest.mark.parametrize(
     ("facts", "verdict", "says"),
     [
-        (IrohFacts(False), "pass", "no outside server"),
-        (IrohFacts(True, missing="needs an extra"), "fail", "needs an extra"),
-        (IrohFacts(True, relay=""), "pass", "only direct paths"),
-        (IrohFacts(True, relays=("public",)), "pass", "not running"),
-        (IrohFacts(True, relays=("public",), relay=""), "warn", "no relay has answered"),
+        ({"transports": ["quic"]}, "pass", "no outside server"),
+        ({"missing": "needs an extra"}, "fail", "needs an extra"),
+        ({"relays": [], "relay": ""}, "pass", "only direct paths"),
+        ({}, "pass", "not running"),
+        ({"relay": ""}, "warn", "no relay has answered"),
     ],
 )
-def test_doctor_reports_the_state_of_iroh(facts, verdict, says):
-    (finding,) = evaluate_iroh(facts)
+async def test_doctor_reports_the_state_of_iroh(facts, verdict, says):
+    finding = await iroh_finding(**facts)
     assert finding.verdict == verdict
     assert says in finding.found

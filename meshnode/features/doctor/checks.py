@@ -7,66 +7,60 @@ import difflib
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Generic, TypeVar
+from functools import partial
+from typing import Final
 
 from meshnode.api.views.doctor import FAIL, DoctorView, FindingView, worst
 from meshnode.errors import DamagedError, MeshError, UsageError
-from meshnode.features.doctor import database, home, iroh, keys, mesh, network, ports, rows, software
-from meshnode.features.doctor.adopted import evaluate_adopted, probe_adopted
+from meshnode.features.doctor import adopted, database, home, iroh, keys, mesh, network, ports, rows, software
 from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext
 from meshnode.features.doctor.findings import failed, warned
 from meshnode.features.status.overview import SOFTWARE
 from meshnode.model.formatting import quoted
 from meshnode.util.log_events import LogEvent, log_event
 
-F = TypeVar("F")
 LOG = logging.getLogger("meshnode.doctor")
 ProgressCallback = Callable[[str], None]  # receives each check's name before it runs
 
 
 @dataclass(frozen=True, slots=True)
-class Check(Generic[F]):
-    """A probe and its evaluation. `standalone` marks checks that also run in a home without a node."""
+class Check:
+    """`standalone` marks checks that also run in a home without a node."""
 
     name: str
-    gather: Callable[[DiagnosticContext], Awaitable[F]]
-    evaluate: Callable[[F], list[FindingView]]
+    run: Callable[[DiagnosticContext], Awaitable[list[FindingView]]]
     standalone: bool = False
 
 
-def _in_thread(probe: Callable[[DiagnosticContext], F]) -> Callable[[DiagnosticContext], Awaitable[F]]:
-    return lambda context: asyncio.to_thread(probe, context)
-
-
-CHECKS: Final[tuple[Check[Any], ...]] = (
-    Check("home", _in_thread(home.probe_home), home.evaluate_home, standalone=True),
-    Check("config", home.probe_config, home.evaluate_config),
-    Check("key", _in_thread(keys.probe_key), keys.evaluate_key),
-    Check("recovery", keys.probe_recovery, keys.evaluate_recovery),
-    Check("identity", _in_thread(keys.probe_identity), keys.evaluate_identity),
-    Check("database", _in_thread(database.scan_database), database.evaluate_database),
-    Check("disk", _in_thread(database.probe_disk), database.evaluate_disk),
-    Check("wal", database.probe_wal, database.evaluate_wal),
-    Check("versions", software.probe_versions, software.evaluate_versions, standalone=True),
-    Check("node", ports.probe_node, ports.evaluate_node),
-    Check("interfaces", network.probe_interfaces, network.evaluate_interfaces, standalone=True),
-    Check("port", ports.probe_port, ports.evaluate_port),
-    Check("mdns", network.probe_mdns, network.evaluate_mdns, standalone=True),
-    Check("iroh", iroh.probe_iroh, iroh.evaluate_iroh),
-    Check("clock", mesh.probe_clock, mesh.evaluate_clock),
-    Check("links", mesh.probe_links, mesh.evaluate_links),
-    Check("membership", mesh.probe_membership, mesh.evaluate_membership),
-    Check("schema", rows.probe_tables, rows.evaluate_schema),
-    Check("adopted", probe_adopted, evaluate_adopted),
-    Check("held", rows.probe_tables, rows.evaluate_held),
-    Check("withheld", rows.probe_tables, rows.evaluate_withheld),
-    Check("conflicts", rows.probe_conflicts, rows.evaluate_conflicts),
-    Check("streams", rows.probe_streams, rows.evaluate_streams),
-    Check("notices", rows.probe_notices, rows.evaluate_notices),
+CHECKS: Final = (
+    Check("home", partial(asyncio.to_thread, home.check_home), standalone=True),
+    Check("config", partial(asyncio.to_thread, home.check_config)),
+    Check("key", partial(asyncio.to_thread, keys.check_key)),
+    Check("recovery", partial(asyncio.to_thread, keys.check_recovery)),
+    Check("identity", partial(asyncio.to_thread, keys.check_identity)),
+    Check("database", partial(asyncio.to_thread, database.check_database)),
+    Check("disk", partial(asyncio.to_thread, database.check_disk)),
+    Check("wal", partial(asyncio.to_thread, database.check_wal)),
+    Check("versions", software.check_versions, standalone=True),
+    Check("node", ports.check_node),
+    Check("interfaces", network.check_interfaces, standalone=True),
+    Check("port", ports.check_port),
+    Check("mdns", network.check_mdns, standalone=True),
+    Check("iroh", iroh.check_iroh),
+    Check("clock", mesh.check_clock),
+    Check("links", mesh.check_links),
+    Check("membership", mesh.check_membership),
+    Check("schema", rows.check_schema),
+    Check("adopted", partial(asyncio.to_thread, adopted.check_adopted)),
+    Check("held", rows.check_held),
+    Check("withheld", rows.check_withheld),
+    Check("conflicts", rows.check_conflicts),
+    Check("streams", rows.check_streams),
+    Check("notices", rows.check_notices),
 )
 
 
-def select_checks(names: Sequence[str]) -> list[Check[Any]]:
+def select_checks(names: Sequence[str]) -> list[Check]:
     """Return the named checks, or all if `names` is empty. Raises UsageError for an unknown name."""
     known = [check.name for check in CHECKS]
     for name in names:
@@ -112,10 +106,10 @@ def _with_damage(findings: list[FindingView], error: DamagedError) -> list[Findi
     return [*others[:place], database.evaluate_damage(str(error)), *others[place:]]
 
 
-async def _run(check: Check[Any], context: DiagnosticContext, damage: list[DamagedError]) -> list[FindingView]:
+async def _run(check: Check, context: DiagnosticContext, damage: list[DamagedError]) -> list[FindingView]:
     """Run one check, collecting corruption errors in `damage` for the `database` check to report."""
     try:
-        return check.evaluate(await check.gather(context))
+        return await check.run(context)
     except DamagedError as error:
         damage.append(error)
         found = "skipped because part of the database cannot be read"

@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class DiagnosticContext:
-    """The input of every probe. `config` is the effective configuration, or the defaults if it is unreadable."""
+    """The input of every check. `config` is the effective configuration, or the defaults if it is unreadable."""
 
     home: Home
     now_ms: int

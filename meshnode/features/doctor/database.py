@@ -11,10 +11,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from meshnode.api.views.doctor import FindingView
-from meshnode.errors import LockedError, MeshError, NoRoomError, NotAllowedError
+from meshnode.errors import LockedError, MeshError, NoRoomError, NotAllowedError, reason_of
 from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext
 from meshnode.features.doctor.findings import bytes_text, failed, or_passed, passed, warned
-from meshnode.features.doctor.home import SEE_HOME, is_unreadable
+from meshnode.features.doctor.home import SEE_HOME, UNLOCK_ADVICE, is_unreadable
 from meshnode.home.database_file import is_encrypted
 from meshnode.limits import MIB
 from meshnode.model.formatting import pluralize
@@ -53,6 +53,10 @@ class DatabaseFacts:
     events: int = 0
     rows: int = 0  # including deleted ones
     history_days: int = 0
+
+
+def check_database(context: DiagnosticContext) -> list[FindingView]:
+    return evaluate_database(scan_database(context))
 
 
 def scan_database(context: DiagnosticContext, seconds: float = QUICK_CHECK_S) -> DatabaseFacts:
@@ -114,8 +118,8 @@ def evaluate_database(facts: DatabaseFacts) -> list[FindingView]:
     if not facts.exists:
         return [failed(check, f"the database {facts.path} is missing", _REPAIR)]
     if facts.locked:
-        todo = "run doctor in a terminal, or supply the passphrase with `--passphrase-fd N`"
-        return [warned(check, f"{facts.path} was not checked: it is encrypted and its key needs a passphrase", todo)]
+        found = f"{facts.path} was not checked: it is encrypted and its key needs a passphrase"
+        return [warned(check, found, UNLOCK_ADVICE)]
     if facts.error:
         return [failed(check, facts.error, _advice_for_error(facts))]
     return or_passed(check, _content_problems(facts), f"{_summary(facts)}: `PRAGMA quick_check` passed")
@@ -175,66 +179,37 @@ def _summary(facts: DatabaseFacts) -> str:
     return f"{facts.path}, {bytes_text(facts.bytes)}, format {facts.format}, {encryption}"
 
 
-@dataclass(frozen=True, slots=True)
-class PlaceFacts:
-    path: str
-    free: int = 0
-    writable: bool = True
-    error: str = ""
+def check_disk(context: DiagnosticContext) -> list[FindingView]:
+    """Check the file systems of the home and, if it is elsewhere, the database."""
+    database, findings, room = context.home.database_path, [], []
+    for folder in dict.fromkeys((context.home.path, database.parent)):
+        try:
+            free = shutil.disk_usage(folder).free
+        except OSError as error:
+            found = f"cannot access the file system of {folder}: {reason_of(error)}"
+            findings.append(failed("disk", found, "is it mounted?"))
+            continue
+        room.append(f"{bytes_text(free)} free at {folder}")
+        if not os.access(folder, os.W_OK):
+            todo = "check its owner and that it is not mounted read-only"
+            findings.append(failed("disk", f"{folder} is not writable", todo))
+        if free <= DISK_FULL_BYTES:
+            todo = "free some disk space; a full disk loses no data, but stops writes and sync"
+            findings.append(failed("disk", f"only {room[-1]}", todo))
+        elif free <= max(DISK_LOW_BYTES, _file_size(database)):
+            todo = "free some disk space; forgetting a row or moving the device needs room for a copy of the database"
+            findings.append(warned("disk", f"only {room[-1]}", todo))
+    return or_passed("disk", findings, "; ".join(room))
 
 
-@dataclass(frozen=True, slots=True)
-class DiskFacts:
-    """The file systems of the home and, if it is elsewhere, the database."""
-
-    places: tuple[PlaceFacts, ...]
-    database_bytes: int = 0
-
-
-def probe_disk(context: DiagnosticContext) -> DiskFacts:
-    home, database = context.home.path, context.home.database_path
-    folders = [home] if database.parent == home else [home, database.parent]
-    return DiskFacts(tuple(_place(folder) for folder in folders), _file_size(database))
-
-
-def _place(folder: Path) -> PlaceFacts:
-    try:
-        return PlaceFacts(str(folder), shutil.disk_usage(folder).free, os.access(folder, os.W_OK))
-    except OSError as error:
-        return PlaceFacts(str(folder), error=str(error.strerror or error))
-
-
-def evaluate_disk(facts: DiskFacts) -> list[FindingView]:
-    room = "; ".join(f"{bytes_text(place.free)} free at {place.path}" for place in facts.places)
-    return or_passed("disk", (finding for place in facts.places for finding in _disk_problems(place, facts)), room)
-
-
-def _disk_problems(place: PlaceFacts, facts: DiskFacts) -> Iterator[FindingView]:
-    if place.error:
-        yield failed("disk", f"cannot access the file system of {place.path}: {place.error}", "is it mounted?")
-        return
-    if not place.writable:
-        yield failed("disk", f"{place.path} is not writable", "check its owner and that it is not mounted read-only")
-    left = f"only {bytes_text(place.free)} free at {place.path}"
-    if place.free <= DISK_FULL_BYTES:
-        todo = "free some disk space; a full disk loses no data, but stops writes and sync"
-        yield failed("disk", left, todo)
-    elif place.free <= max(DISK_LOW_BYTES, facts.database_bytes):
-        todo = "free some disk space; forgetting a row or moving the device needs room for a copy of the database"
-        yield warned("disk", left, todo)
-
-
-@dataclass(frozen=True, slots=True)
-class WalFacts:
-    path: str
-    bytes: int
-    running: bool = False
-
-
-async def probe_wal(context: DiagnosticContext) -> WalFacts:
-    path = context.home.database_path
-    wal = path.with_name(path.name + "-wal")
-    return WalFacts(str(wal), _file_size(wal), context.running)
+def check_wal(context: DiagnosticContext) -> list[FindingView]:
+    wal = Path(f"{context.home.database_path}-wal")
+    if (size := _file_size(wal)) <= WAL_LONG_BYTES:
+        return passed("wal", bytes_text(size))
+    todo = "close programs that keep the database open for reading, or have a transaction open in it"
+    if not context.running:
+        todo = "start the node to checkpoint the WAL, and close other programs that are reading the database"
+    return [warned("wal", f"{wal} has grown to {bytes_text(size)}", todo)]
 
 
 def _file_size(path: Path) -> int:
@@ -242,12 +217,3 @@ def _file_size(path: Path) -> int:
         return path.stat().st_size
     except OSError:
         return 0
-
-
-def evaluate_wal(facts: WalFacts) -> list[FindingView]:
-    if facts.bytes <= WAL_LONG_BYTES:
-        return passed("wal", f"{bytes_text(facts.bytes)}")
-    todo = "close programs that keep the database open for reading, or have a transaction open in it"
-    if not facts.running:
-        todo = "start the node to checkpoint the WAL, and close other programs that are reading the database"
-    return [warned("wal", f"{facts.path} has grown to {bytes_text(facts.bytes)}", todo)]

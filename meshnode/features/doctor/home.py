@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import stat
 from collections.abc import Iterator
@@ -18,6 +17,7 @@ from meshnode.home.config_file import load_config
 from meshnode.home.directory import IMPORT, JOINING, Home
 
 SEE_HOME = "fix the file permissions (see the `home` check)"
+UNLOCK_ADVICE = "run doctor in a terminal, or supply the passphrase with `--passphrase-fd N`"
 OTHERS = 0o077  # permission bits of group and others
 
 
@@ -44,7 +44,11 @@ class HomeFacts:
     risk: str = ""  # why its location is unsafe
 
 
-def probe_home(context: DiagnosticContext) -> HomeFacts:
+def check_home(context: DiagnosticContext) -> list[FindingView]:
+    return evaluate_home(_probe_home(context))
+
+
+def _probe_home(context: DiagnosticContext) -> HomeFacts:
     home, path = context.home, str(context.home.path)
     try:
         if not home.path.is_file():
@@ -166,33 +170,16 @@ def _permission_problems(facts: HomeFacts) -> Iterator[FindingView]:
                 yield warned("home", what, todo)
 
 
-@dataclass(frozen=True, slots=True)
-class ConfigFacts:
-    path: str
-    exists: bool = True
-    error: str = ""
-    unreadable: bool = False  # this user may not read it
-    running: bool = False  # a running node has already loaded it
-
-
-async def probe_config(context: DiagnosticContext) -> ConfigFacts:
+def check_config(context: DiagnosticContext) -> list[FindingView]:
     """Validate the file on disk, which may differ from what a running node loaded."""
     path = context.home.config_path
     try:
-        await asyncio.to_thread(load_config, path)
+        load_config(path)
     except ConfigError as error:
-        return ConfigFacts(str(path), error=str(error), unreadable=is_unreadable(path))
-    return ConfigFacts(str(path), exists=path.exists(), running=context.running)
-
-
-def evaluate_config(facts: ConfigFacts) -> list[FindingView]:
-    if facts.error:
-        if facts.unreadable:
-            return [failed("config", facts.error, SEE_HOME)]
-        todo = f"fix the lines of {facts.path} that `meshnode config check` lists; deleting it loses the name and port"
-        return [failed("config", facts.error, todo)]
-    if facts.exists:
-        return passed("config", f"{facts.path} is valid")
-    now = "after the next restart" if facts.running else "as a result"
-    found = f"{facts.path} is missing; {now} every setting has its default, including `port` and `name`"
+        todo = f"fix the lines of {path} that `meshnode config check` lists; deleting it loses the name and port"
+        return [failed("config", str(error), SEE_HOME if is_unreadable(path) else todo)]
+    if path.exists():
+        return passed("config", f"{path} is valid")
+    now = "after the next restart" if context.running else "as a result"
+    found = f"{path} is missing; {now} every setting has its default, including `port` and `name`"
     return [warned("config", found, "restore it from a backup, or run `meshnode config set SETTING VALUE`")]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address
 
@@ -38,15 +38,9 @@ class InterfaceFacts:
     up: bool = True
 
 
-@dataclass(frozen=True, slots=True)
-class InterfacesFacts:
-    every: tuple[InterfaceFacts, ...]
-    private: bool = False  # the node is configured to listen on loopback only
-
-
-async def probe_interfaces(context: DiagnosticContext) -> InterfacesFacts:
+async def check_interfaces(context: DiagnosticContext) -> list[FindingView]:
     every = await asyncio.to_thread(_interfaces, await _selection(context))
-    return InterfacesFacts(every, ip_address(context.config.listen).is_loopback)
+    return evaluate_interfaces(every, is_private=ip_address(context.config.listen).is_loopback)
 
 
 async def _selection(context: DiagnosticContext) -> Selection:
@@ -78,10 +72,10 @@ def _interfaces(selected: Selection) -> tuple[InterfaceFacts, ...]:
     )
 
 
-def evaluate_interfaces(facts: InterfacesFacts) -> list[FindingView]:
+def evaluate_interfaces(every: Sequence[InterfaceFacts], *, is_private: bool = False) -> list[FindingView]:
     # `reason` says why an interface is not used.
-    used = [each for each in facts.every if not each.reason]
-    skipped = [each for each in facts.every if each.reason]
+    used = [each for each in every if not each.reason]
+    skipped = [each for each in every if each.reason]
     findings: list[FindingView] = []
     for interface in used:
         findings += list(_problems(interface)) or passed("interfaces", _describe(interface))
@@ -90,7 +84,7 @@ def evaluate_interfaces(facts: InterfacesFacts) -> list[FindingView]:
     if skipped[MAX_LISTED:]:
         findings += passed("interfaces", f"also not used: {format_list([each.name for each in skipped[MAX_LISTED:]])}")
     has_network = any(not each.loopback for each in used)
-    if has_network or facts.private:  # a node that listens only on loopback needs none
+    if has_network or is_private:  # a node that listens only on loopback needs none
         return findings
     advice = [todo for setting, todo in _ADVICE.items() if any(setting in each.reason for each in skipped)]
     todo = (advice or [_ADVICE[ALLOW]])[0].format(format_list([each.name for each in skipped if DENY in each.reason]))
@@ -117,39 +111,24 @@ def _problems(interface: InterfaceFacts) -> Iterator[FindingView]:
         yield warned("interfaces", f"{interface.name} has an address but is disconnected", todo)
 
 
-@dataclass(frozen=True, slots=True)
-class MdnsFacts:
-    enabled: bool
-    running: bool
-    state: str = "on"  # reported by the node, or probed if it is stopped
+async def check_mdns(context: DiagnosticContext) -> list[FindingView]:
+    """Check that peers can discover this device. If the node is stopped, this tests multicast."""
+    if not context.config.mdns_enabled:
+        return passed("mdns", "disabled by `mdns_enabled = false`; only known addresses are dialed")
+    state = (await context.status()).discovery if context.running else await _test_multicast(context)
+    if state == "on":
+        return passed("mdns", "announcing and browsing" if context.running else "available when the node starts")
+    if state == "off":
+        return passed("mdns", "disabled for this run; only known addresses are dialed")
+    todo = "known addresses are still dialed; see the `interfaces` check, or add addresses to `peers`"
+    return [warned("mdns", f"discovery is degraded: {state}", todo)]
 
 
-async def probe_mdns(context: DiagnosticContext) -> MdnsFacts:
-    """Read the node's discovery state, or test multicast if it is stopped."""
-    enabled = context.config.mdns_enabled
-    if context.running:
-        return MdnsFacts(enabled, running=True, state=(await context.status()).discovery)
-    if not enabled:
-        return MdnsFacts(enabled=False, running=False)
+async def _test_multicast(context: DiagnosticContext) -> str:
+    """Return "on", or a description of the problem."""
     selected = await _selection(context)
     try:
         paths = await asyncio.to_thread(multicast_paths, selected)
     except MeshError as error:
-        return MdnsFacts(enabled=True, running=False, state=str(error))
-    return MdnsFacts(
-        enabled=True,
-        running=False,
-        state="on" if paths.beyond_loopback else "; ".join((*paths.refused, "only loopback works")),
-    )
-
-
-def evaluate_mdns(facts: MdnsFacts) -> list[FindingView]:
-    """Check that peers can discover this device. `facts.state` is "on", "off" or a description of the problem."""
-    if not facts.enabled:
-        return passed("mdns", "disabled by `mdns_enabled = false`; only known addresses are dialed")
-    if facts.state == "on":
-        return passed("mdns", "announcing and browsing" if facts.running else "available when the node starts")
-    if facts.state == "off":
-        return passed("mdns", "disabled for this run; only known addresses are dialed")
-    todo = "known addresses are still dialed; see the `interfaces` check, or add addresses to `peers`"
-    return [warned("mdns", f"discovery is degraded: {facts.state}", todo)]
+        return str(error)
+    return "on" if paths.beyond_loopback else "; ".join((*paths.refused, "only loopback works"))

@@ -7,10 +7,11 @@ import errno
 import os
 import socket
 from contextlib import closing, suppress
-from dataclasses import dataclass, replace
 from pathlib import Path
 
+from meshnode.api.views.common import Status
 from meshnode.api.views.doctor import FindingView
+from meshnode.errors import reason_of
 from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext
 from meshnode.features.doctor.findings import failed, passed, warned
 from meshnode.home.config import Config
@@ -20,89 +21,64 @@ from meshnode.net.udp.datagram_socket import open_socket
 UDP, TCP = ("udp", "07"), ("tcp", "0A")  # (table in /proc/net, state of a listening socket)
 _SOCKETS = 4096  # most file descriptors to search per process
 _PROCESSES = 8192  # most processes to search
+_PORT_TAKEN = (
+    "stop that program, or set another `port` in config.toml; until then, members can find this node by mDNS but not "
+    "at its usual address"
+)
 
 
-@dataclass(frozen=True, slots=True)
-class NodeFacts:
-    running: bool
-    pid: int | None = None
-    software: str = ""
-    unanswered: str = ""  # why the node does not respond
-    holder_pid: int | None = None  # the live process that holds the home's lock
-    holder: str = ""  # a description of that process
-
-
-async def probe_node(context: DiagnosticContext) -> NodeFacts:
-    """Find the running node, or the process that locks the home."""
+async def check_node(context: DiagnosticContext) -> list[FindingView]:
+    """Check that a node is running and responding."""
     if context.running:
         status = await context.status()
-        return NodeFacts(running=True, pid=status.pid, software=status.software)
-    # `unanswered` is the error if a node runs but the request to it failed.
-    holder = live_holder(context.home.lock_path)
-    if holder is None:
-        return NodeFacts(running=False, unanswered=context.unanswered)
-    return NodeFacts(running=False, unanswered=context.unanswered, holder_pid=holder.pid, holder=holder.label)
-
-
-def evaluate_node(facts: NodeFacts) -> list[FindingView]:
-    """Check that a node is running and responding."""
-    if facts.running:
-        return passed("node", f"running as process {facts.pid}, {facts.software}")
-    # A node seems to run but does not respond, and this text says why.
-    if facts.unanswered:
+        return passed("node", f"running as process {status.pid}, {status.software}")
+    if context.unanswered:
         todo = "the other checks read its files directly; if this persists, stop the process and run `meshnode up`"
-        return [failed("node", facts.unanswered, todo)]
-    if facts.holder_pid is not None:
-        found = f"process {facts.holder_pid} ({facts.holder}) is using the home without a control socket"
-        return passed("node", found)
+        return [failed("node", context.unanswered, todo)]
+    if holder := live_holder(context.home.lock_path):
+        return passed("node", f"process {holder.pid} ({holder.label}) is using the home without a control socket")
     return [warned("node", "the node is not running, so nothing is syncing", "start it with `meshnode up`")]
 
 
-@dataclass(frozen=True, slots=True)
-class PortFacts:
-    port: int  # the configured port, or 0 if none was chosen
-    listen: str = "::"
-    running: bool = False
-    bound: int | None = None  # the port that the running node uses
-    online: bool = True
-    error: str = ""  # why a test bind failed while the node is stopped
-    taken: bool = False
-    taken_by: str = ""  # the process that uses it, if known
-    by_holder: bool = False  # that process also holds the home's lock
-    foreign: tuple[tuple[str, int, str], ...] = ()  # (setting, TCP port, other process that uses it)
-
-
-async def probe_port(context: DiagnosticContext) -> PortFacts:
-    """Read the node's port, or try to bind it if the node is stopped."""
-    port, listen = context.config.port or context.home.port, context.config.listen
+async def check_port(context: DiagnosticContext) -> list[FindingView]:
+    """Check that the UDP port and the configured TCP ports are available to the node."""
+    port = context.config.port or context.home.port  # 0 until one has been chosen
     if context.running:
         status = await context.status()
-        taken_tcp_ports = await asyncio.to_thread(_tcp_ports_taken, context.config, status.pid)
-        return PortFacts(port, listen, running=True, bound=status.port, online=status.online, foreign=taken_tcp_ports)
-    # Without its settings, the ports that a stopped node would use are unknown.
-    if not context.settings_readable:
+        pid, udp = status.pid, _running_node_port(port, status)
+    elif context.settings_readable:
+        holder = live_holder(context.home.lock_path)  # an application may run the node without a control socket
+        pid = None if holder is None else holder.pid
+        udp = await asyncio.to_thread(_try_udp_port, port, context.config.listen, pid)
+    else:
         raise CheckSkippedError("the settings cannot be read (see the `config` check)")
-    udp_facts = await asyncio.to_thread(_try_udp_port, context, port, listen)
-    # An application may run the node without a control socket. Its own TCP ports must not count as taken.
-    holder = live_holder(context.home.lock_path)
-    taken_tcp_ports = await asyncio.to_thread(_tcp_ports_taken, context.config, None if holder is None else holder.pid)
-    return replace(udp_facts, foreign=taken_tcp_ports)
+    return [*udp, *await asyncio.to_thread(_tcp_ports_taken, context.config, pid)]
 
 
-def _tcp_ports_taken(config: Config, node_pid: int | None) -> tuple[tuple[str, int, str], ...]:
-    """Return the setting, port and user of each configured TCP port that a process other than the node listens on.
+def _running_node_port(port: int, status: Status) -> list[FindingView]:
+    if not status.online:
+        return passed("port", "not bound, because this node is offline")
+    if port not in (0, status.port):
+        found = f"UDP port {port} was taken, so the node listens on {status.port} until it restarts"
+        return [warned("port", found, _PORT_TAKEN)]
+    return passed("port", f"UDP port {status.port} is bound by the node")
 
-    While a node runs, a listener whose process cannot be identified is assumed to be that node.
-    """
-    configured = [("metrics_port", config.metrics_port), ("dashboard_port", config.dashboard_port)]
-    found = [
-        (setting, port, process_at(port, TCP)) for setting, port in configured if port and _is_tcp_port_in_use(port)
-    ]
-    return tuple(
-        (setting, port, _process_label(pid) or "another program")
-        for setting, port, pid in found
-        if (node_pid is None or pid not in (None, node_pid))
-    )
+
+def _tcp_ports_taken(config: Config, node_pid: int | None) -> list[FindingView]:
+    """Report each configured TCP port on which a process other than the node listens."""
+    findings = []
+    for setting, effect in ("metrics_port", "metrics are not served"), ("dashboard_port", "the dashboard cannot start"):
+        port = getattr(config, setting)
+        if port and _is_tcp_port_in_use(port) and not _is_node(pid := process_at(port, TCP), node_pid):
+            found = f"TCP port {port} (`{setting}`) is taken by {_process_label(pid) or 'another program'}: {effect}"
+            todo = f"stop that program or run `meshnode config set {setting} N`, then restart the node"
+            findings.append(warned("port", found, todo))
+    return findings
+
+
+def _is_node(pid: int | None, node_pid: int | None) -> bool:
+    """Return whether a port's process is the node. While one runs, an unidentified process is assumed to be it."""
+    return node_pid is not None and pid in (None, node_pid)
 
 
 def _is_tcp_port_in_use(port: int) -> bool:
@@ -116,21 +92,20 @@ def _is_tcp_port_in_use(port: int) -> bool:
     return False
 
 
-def _try_udp_port(context: DiagnosticContext, port: int, listen: str) -> PortFacts:
-    """Try to bind the port. If it is taken, find out whether the process that uses this home has it."""
-    # The port is 0 until one has been chosen.
+def _try_udp_port(port: int, listen: str, node_pid: int | None) -> list[FindingView]:
     if not port:
-        return PortFacts(port, listen)
+        return [warned("port", "no port has been chosen yet", "the first `meshnode up` chooses one")]
     try:
         with closing(open_socket(listen, port)):
-            return PortFacts(port, listen)
+            return passed("port", f"UDP port {port} is free; the node binds it when it runs")
     except OSError as error:
         if error.errno != errno.EADDRINUSE:
-            return PortFacts(port, listen, error=os.strerror(error.errno) if error.errno else str(error))
-    holder, pid = live_holder(context.home.lock_path), process_at(port)
-    # If the port's process cannot be identified, assume that it is the one that holds the home's lock.
-    by_holder = holder is not None and pid in (None, holder.pid)
-    return PortFacts(port, listen, taken=True, taken_by=_process_label(pid), by_holder=by_holder)
+            todo = "set `listen` in config.toml to an address of this device, or leave it out"
+            return [failed("port", f"UDP port {port} at {listen} cannot be bound: {reason_of(error)}", todo)]
+    if _is_node(pid := process_at(port), node_pid):
+        return passed("port", f"UDP port {port} is bound by the process that is using the home")
+    who = "" if pid is None else f" by {_process_label(pid)}"
+    return [warned("port", f"UDP port {port} is taken{who}; the node would start on a temporary port", _PORT_TAKEN)]
 
 
 def process_at(port: int, kind: tuple[str, str] = UDP) -> int | None:
@@ -170,50 +145,3 @@ def _process_label(pid: int | None) -> str:
         return f"process {pid} ({Path(f'/proc/{pid}/comm').read_text(encoding='utf-8', errors='replace').strip()})"
     except OSError:
         return f"process {pid}"
-
-
-def evaluate_port(facts: PortFacts) -> list[FindingView]:
-    """Check that the UDP port and the configured TCP ports are available to the node."""
-    served = {"metrics_port": "metrics are not served", "dashboard_port": "the dashboard cannot start"}
-    others = [
-        warned(
-            "port",
-            f"TCP port {port} (`{setting}`) is taken by {who}: {served[setting]}",
-            f"stop that program or run `meshnode config set {setting} N`, then restart the node",
-        )
-        for setting, port, who in facts.foreign
-    ]
-    return [*_udp_port(facts), *others]
-
-
-def _udp_port(facts: PortFacts) -> list[FindingView]:
-    if facts.running:
-        return _running_node_port(facts)
-    if not facts.port:
-        return [warned("port", "no port has been chosen yet", "the first `meshnode up` chooses one")]
-    if facts.by_holder:
-        return passed("port", f"UDP port {facts.port} is bound by the process that is using the home")
-    if facts.taken:
-        who = f" by {facts.taken_by}" if facts.taken_by else ""
-        found = f"UDP port {facts.port} is taken{who}; the node would start on a temporary port"
-        return [warned("port", found, _PORT_TAKEN)]
-    if facts.error:
-        todo = "set `listen` in config.toml to an address of this device, or leave it out"
-        return [failed("port", f"UDP port {facts.port} at {facts.listen} cannot be bound: {facts.error}", todo)]
-    return passed("port", f"UDP port {facts.port} is free; the node binds it when it runs")
-
-
-_PORT_TAKEN = (
-    "stop that program, or set another `port` in config.toml; until then, members can find this node by mDNS but not "
-    "at its usual address"
-)
-
-
-def _running_node_port(facts: PortFacts) -> list[FindingView]:
-    """Warn if the port in use (`bound`) is not the configured `port`, which is 0 if none was chosen."""
-    if not facts.online:
-        return passed("port", "not bound, because this node is offline")
-    if facts.bound != facts.port and facts.port:
-        found = f"UDP port {facts.port} was taken, so the node listens on {facts.bound} until it restarts"
-        return [warned("port", found, _PORT_TAKEN)]
-    return passed("port", f"UDP port {facts.bound} is bound by the node")

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections import Counter
+from collections.abc import Iterator
 
-from meshnode.api.views.common import ConflictCounts, LaggingView, NoticeView, TableView
+from meshnode.api.views.common import LaggingView, NoticeView
 from meshnode.api.views.doctor import FindingView
 from meshnode.api.views.replication import SyncStateView
-from meshnode.api.views.schema import MismatchView
 from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.findings import failed, format_list, or_passed, passed, warned
 from meshnode.features.mismatches.comparison import UPGRADE
@@ -20,66 +19,30 @@ from meshnode.store.log.stalled_groups import HELD, REJECTED
 DRIFT = "schema-drift"  # notice kind: peers write columns that are missing locally
 
 
-@dataclass(frozen=True, slots=True)
-class TableFacts:
-    tables: tuple[TableView, ...] = ()
-    drift: tuple[NoticeView, ...] = ()  # notices that peers write columns which are missing here
-    unresolved: tuple[NoticeView, ...] = ()  # notices of events whose key does not fit the table
-    waiting: Mapping[str, int] = field(default_factory=dict)  # held events per missing table
-    lagging: tuple[LaggingView, ...] = ()  # the authors and tables with events that are not applied
-    now_ms: int = 0
-    mismatches: tuple[MismatchView, ...] = ()
-    mismatches_more: int = 0  # how many were left out
-    versions: tuple[str, ...] = ()  # differences between the versions of an adopted file's application
-    versions_elsewhere: tuple[str, ...] = ()  # the differences in which another device must upgrade
-
-
-async def probe_tables(context: DiagnosticContext) -> TableFacts:
-    status = await context.status()
-    return TableFacts(
-        tuple(await context.tables()),
-        tuple(notice for notice in status.notices if notice.kind == DRIFT),
-        tuple(notice for notice in status.notices if notice.kind == UNRESOLVED_KEY),
-        status.waiting,
-        tuple(status.lagging),
-        context.now_ms,
-        tuple(status.mismatches),
-        status.mismatches_more,
-        tuple(f"{file.database}: {line}" for file in status.files for line in file.versions_here),
-        tuple(f"{file.database}: {line}" for file in status.files for line in file.versions_elsewhere),
-    )
-
-
-def evaluate_schema(facts: TableFacts) -> list[FindingView]:
-    """Check that every table can be replicated with all of its columns, and that the members define it alike.
-
-    `drift` has notices of columns that peers write and this device lacks, and `unresolved` those of events whose key
-    does not fit. `versions` describes differences between the devices' versions of an adopted file's application.
-    """
+async def check_schema(context: DiagnosticContext) -> list[FindingView]:
+    """Check that every table can be replicated with all of its columns, and that the members define it alike."""
+    status, tables = await context.status(), await context.tables()
     findings = [
         failed("schema", f"table {each.table} cannot sync: {each.unusable}", "change the table as described")
-        for each in facts.tables
+        for each in tables
         if each.unusable
     ]
-    findings += [
-        warned(
-            "schema",
-            f"table {each.table}: {each.sample}",
-            "add the columns with ALTER TABLE; their values then appear",
-        )
-        for each in facts.drift
-    ]
+    todo = "add the columns with ALTER TABLE; their values then appear"
+    drift = (each for each in status.notices if each.kind == DRIFT)
+    findings += [warned("schema", f"table {each.table}: {each.sample}", todo) for each in drift]
     findings += [
         warned("schema", each.message, f"run `meshnode doctor` on {each.name}" if each.fix_elsewhere else each.advice)
-        for each in facts.mismatches
+        for each in status.mismatches
     ]
-    if facts.mismatches_more:
-        more = f"{facts.mismatches_more} more differences between the devices' tables"
+    if status.mismatches_more:
+        more = f"{status.mismatches_more} more differences between the devices' tables"
         findings.append(warned("schema", more, "`meshnode table show TABLE` lists those of one table"))
-    findings += [warned("schema", line, UPGRADE) for line in facts.versions]
-    findings += [warned("schema", line, "run `meshnode doctor` on that device") for line in facts.versions_elsewhere]
-    findings += [_unresolved(each) for each in facts.unresolved]
-    return or_passed("schema", findings, f"{pluralize(len(facts.tables), 'table')}, no schema drift")
+    for file in status.files:  # differences between the devices' versions of its application
+        todo = "run `meshnode doctor` on that device"
+        findings += [warned("schema", f"{file.database}: {line}", UPGRADE) for line in file.versions_here]
+        findings += [warned("schema", f"{file.database}: {line}", todo) for line in file.versions_elsewhere]
+    findings += [_unresolved(each) for each in status.notices if each.kind == UNRESOLVED_KEY]
+    return or_passed("schema", findings, f"{pluralize(len(tables), 'table')}, no schema drift")
 
 
 def _unresolved(each: NoticeView) -> FindingView:
@@ -87,17 +50,18 @@ def _unresolved(each: NoticeView) -> FindingView:
     return warned("schema", found, f"{key_mismatch_message(each.table)}; `meshnode verify` lists the differences")
 
 
-def evaluate_held(facts: TableFacts) -> list[FindingView]:
+async def check_held(context: DiagnosticContext) -> list[FindingView]:
     """Report events that are held, rejected or missing.
 
     `waiting` counts the held ones by table, so they are skipped in `lagging`, which lists every author and table with
     unapplied events.
     """
-    unusable = {each.table for each in facts.tables if each.unusable}
-    findings = [_held_finding(table, events, table in unusable) for table, events in facts.waiting.items()]
-    rejected = [each for each in facts.lagging if each.reason == REJECTED]
-    findings += [_rejected_finding(each, facts.now_ms) for each in rejected]
-    others = [each for each in facts.lagging if each.reason not in (HELD, REJECTED)]
+    status, tables = await context.status(), await context.tables()
+    unusable = {each.table for each in tables if each.unusable}
+    findings = [_held_finding(table, events, table in unusable) for table, events in status.waiting.items()]
+    rejected = [each for each in status.lagging if each.reason == REJECTED]
+    findings += [_rejected_finding(each, context.now_ms) for each in rejected]
+    others = [each for each in status.lagging if each.reason not in (HELD, REJECTED)]
     if others:
         groups = format_list([f"{each.table} from {each.name or each.site[:8]} ({each.reason})" for each in others])
         todo = "run `meshnode request-sync` to request missing events; `meshnode status` shows the progress"
@@ -126,7 +90,7 @@ def _held_finding(table: str, events: int, unusable: bool) -> FindingView:
     return warned("held", f"{found}, which is missing", f"create it with `meshnode table add {table} …`")
 
 
-def evaluate_withheld(facts: TableFacts) -> list[FindingView]:
+async def check_withheld(context: DiagnosticContext) -> list[FindingView]:
     """Report rows that their table's constraints reject (profile §5)."""
     findings = [
         warned(
@@ -134,18 +98,15 @@ def evaluate_withheld(facts: TableFacts) -> list[FindingView]:
             f"{pluralize(each.withheld, 'row')} of table {each.table} withheld for violating its constraints",
             f"see `meshnode get {each.table} KEY --explain`; a row appears once it satisfies the constraints",
         )
-        for each in facts.tables
+        for each in await context.tables()
         if each.withheld
     ]
     return or_passed("withheld", findings, "no rows are withheld")
 
 
-async def probe_conflicts(context: DiagnosticContext) -> ConflictCounts:
-    return (await context.status()).conflicts
-
-
-def evaluate_conflicts(counts: ConflictCounts) -> list[FindingView]:
+async def check_conflicts(context: DiagnosticContext) -> list[FindingView]:
     """Report unresolved conflicts (profile §5.9). One is only `possible` if its writes may not have been concurrent."""
+    counts = (await context.status()).conflicts
     open_ones = counts.certain + counts.possible
     if not open_ones:
         return passed("conflicts", "no unresolved conflicts")
@@ -154,15 +115,10 @@ def evaluate_conflicts(counts: ConflictCounts) -> list[FindingView]:
     return [warned("conflicts", found, "list them with `meshnode conflicts`, and see the choices with `show ID`")]
 
 
-async def probe_streams(context: DiagnosticContext) -> Sequence[SyncStateView]:
-    status = await context.status()
-    retired = {peer.site for peer in status.peers if peer.retired}
-    return [state for state in await context.require_node.sync_state() if state.site not in retired]
-
-
-def evaluate_streams(states: Iterable[SyncStateView]) -> list[FindingView]:
+async def check_streams(context: DiagnosticContext) -> list[FindingView]:
     """Report stalled or failing delivery streams (profile §8)."""
-    reported = list(states)
+    retired = {peer.site for peer in (await context.status()).peers if peer.retired}
+    reported = [state for state in await context.require_node.sync_state() if state.site not in retired]
     findings = [finding for state in reported for finding in _stream_problems(state)]
     if not reported:
         return passed("streams", "no other members yet")
@@ -184,17 +140,13 @@ def _stream_problems(state: SyncStateView) -> Iterator[FindingView]:
         yield warned("streams", f"sync with {who} failed: {state.last_error}", todo)
 
 
-async def probe_notices(context: DiagnosticContext) -> Sequence[NoticeView]:
-    return [notice for notice in (await context.status()).notices if not notice.is_expected]
-
-
-def evaluate_notices(notices: Iterable[NoticeView]) -> list[FindingView]:
+async def check_notices(context: DiagnosticContext) -> list[FindingView]:
     """Report unacknowledged notices (profile §6)."""
-    kinds: dict[str, int] = {}
-    for notice in notices:
-        # A stored notice stands for `count` occurrences.
-        kinds[notice.kind] = kinds.get(notice.kind, 0) + notice.count
+    kinds: Counter[str] = Counter()
+    for notice in (await context.status()).notices:
+        if not notice.is_expected:
+            kinds[notice.kind] += notice.count
     if not kinds:
         return passed("notices", "none")
-    found = format_list([f"{kind} ×{count}" for kind, count in sorted(kinds.items(), key=lambda each: -each[1])])
+    found = format_list([f"{kind} ×{count}" for kind, count in kinds.most_common()])
     return [warned("notices", found, "run `meshnode status` for details")]

@@ -38,6 +38,10 @@ class VersionFacts:
     shared: bool = False  # an application may also write to the database
 
 
+async def check_versions(context: DiagnosticContext) -> list[FindingView]:
+    return evaluate_versions(await probe_versions(context))
+
+
 async def probe_versions(context: DiagnosticContext) -> VersionFacts:
     # An encrypted database uses SQLCipher's copy of SQLite.
     sqlite = sqlite3 if context.file is None else context.file.sqlite

@@ -16,6 +16,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
+from support.damage import execute
 from support.nodes import (
     COLUMNS,
     KEY,
@@ -30,14 +31,15 @@ from support.nodes import (
     until,
 )
 from support.seeded import random_bytes
+from support.verbs import done
 
 from meshnode import Home, Node
 from meshnode.api.views.common import Status
-from meshnode.api.views.doctor import DoctorView, FindingView, worst
+from meshnode.api.views.doctor import DoctorView, worst
 from meshnode.errors import ConfigError, DamagedError, NotAllowedError, UsageError
 from meshnode.features.doctor.checks import CHECKS, Check, diagnose
 from meshnode.features.doctor.context import DiagnosticContext
-from meshnode.features.doctor.database import evaluate_database, scan_database
+from meshnode.features.doctor.database import DISK_LOW_BYTES, WAL_LONG_BYTES, evaluate_database, scan_database
 from meshnode.features.doctor.ports import process_at
 from meshnode.home.config import Config
 from meshnode.home.database_file import database_of
@@ -340,6 +342,51 @@ async def test_moved_device_and_interrupted_renewal_are_reported(path: Path) -> 
     assert "/usb/desk" in of(view, "identity")[1]
 
 
+def long_wal(path: Path) -> None:
+    (path / "meshnode.db-wal").touch(0o600)
+    os.truncate(path / "meshnode.db-wal", WAL_LONG_BYTES + 1)
+
+
+def adopted_and_written(path: Path) -> None:
+    execute(path / "a.db", "CREATE TABLE t (id TEXT PRIMARY KEY)")
+    done(path, "adopt", str(path / "a.db"))
+    execute(path / "a.db", "INSERT INTO t VALUES ('new')")
+
+
+@pytest.mark.parametrize(
+    ("change", "check", "verdict", "named"),
+    [
+        (without("config.toml"), "config", "warn", "config set"),
+        (without("recovery.key"), "recovery", "pass", "recovery key is not in"),
+        (open_to_all, "recovery", "warn", "off this device"),
+        (lambda path: (path / "site.key").chmod(0o644), "key", "fail", "`home`"),
+        (put("incarnation", b"00" * 16), "identity", "fail", "identity renew"),
+        (truncated, "identity", "pass", "no other copy"),
+        (put("config.toml", b'database = "gone/a.db"'), "disk", "fail", "is it mounted?"),
+        (long_wal, "wal", "warn", "start the node"),
+        (adopted_and_written, "adopted", "warn", "a.db is not current"),
+    ],
+)
+async def test_the_state_of_a_file_is_reported(path: Path, change, check: str, verdict: str, named: str) -> None:
+    await asyncio.to_thread(change, path)
+    found = of(await diagnose(DiagnosticContext(Home(path), 0), [check]), check)
+    assert (found[0], named in found[1]) == (verdict, True), found
+
+
+@pytest.mark.parametrize(("name", "check"), [("config.toml", "config"), ("incarnation", "identity")])
+async def test_an_unreadable_file_is_blamed_on_permissions(path: Path, monkeypatch, name: str, check: str) -> None:
+    (path / name).write_text("?")
+    monkeypatch.setattr(os, "access", lambda *_: False)
+    assert "`home`" in of(await diagnose(DiagnosticContext(Home(path, Config()), 0), [check]), check)[1]
+
+
+@pytest.mark.parametrize(("free", "size"), [(DISK_LOW_BYTES, 0), (2**33, 2**33)])
+async def test_a_disk_without_room_for_a_copy_warns(path: Path, monkeypatch, free: int, size: int) -> None:
+    os.truncate(path / "meshnode.db", size)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: shutil._ntuple_diskusage(2**40, 0, free))
+    assert of(await diagnose(DiagnosticContext(Home(path), 0), ["disk"]), "disk")[0] == "warn"
+
+
 async def test_full_disk_fails(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shutil, "disk_usage", lambda _: shutil._ntuple_diskusage(2**40, 2**40, 0))
     view = await diagnose_offline(path, ["disk"])
@@ -406,10 +453,7 @@ async def test_crashing_check_does_not_stop_the_others(path: Path, monkeypatch: 
     async def broken(_patient: DiagnosticContext) -> None:
         raise ZeroDivisionError("oh")
 
-    def silent(_facts: None) -> list[FindingView]:
-        return []
-
-    checks = (Check("disk", broken, silent), *(check for check in CHECKS if check.name != "disk"))
+    checks = (Check("disk", broken), *(check for check in CHECKS if check.name != "disk"))
     monkeypatch.setattr("meshnode.features.doctor.checks.CHECKS", checks)
     home = Home(path)
     view = await diagnose(DiagnosticContext(home, 0, home.config), ["disk", "config"])

@@ -17,7 +17,8 @@ import meshnode
 from meshnode import Node
 from meshnode.cli.main import main
 from meshnode.errors import MembershipError
-from meshnode.features.doctor.rows import evaluate_streams
+from meshnode.features.doctor.context import DiagnosticContext
+from meshnode.features.doctor.rows import check_streams
 from meshnode.features.folder import exchange
 from meshnode.features.replication.peer_status import PeerState
 from meshnode.home import output_file
@@ -354,5 +355,7 @@ async def test_doctor_counts_each_member_once(two):
     await settle(*two)
     async with two[0].on() as node:
         streams = [replace(each, last_error="") for each in await node.sync_state()]  # these nodes may not dial
+        answers = AsyncMock(status=node.status, sync_state=AsyncMock(return_value=streams))
+        (finding,) = await check_streams(DiagnosticContext(node.home, 0, node=answers))
     assert len(streams) == 2
-    assert "with 1 member" in evaluate_streams(streams)[0].found
+    assert "with 1 member" in finding.found
