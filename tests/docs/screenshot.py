@@ -10,6 +10,7 @@ from playwright.sync_api import sync_playwright
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
+from support.cookbook import ROWS, SCHEMA, execute
 from support.dashboard import Served, chromium, visiting
 
 from meshnode import BlockingNode, Node
@@ -31,19 +32,24 @@ def capture(target: Path) -> None:
         desk = stack.enter_context(Served(Node.open(folder / "desk", name="desk", **LOOPBACK)))
         notes = desk.do(desk.node.table("notes", Note).create(key="id"))
         desk.do(notes.upsert(*(Note(f"n{number}", "Milk") for number in range(240))))
+        execute(folder / "cookbook.db", SCHEMA, ROWS)
+        desk.do(desk.node.adopt_file(folder / "cookbook.db", schema="cookbook"))
         peers = {}
         for name in PEERS:
             invite = desk.do(desk.node.invite()).invite
             peer = stack.enter_context(BlockingNode.open(folder / name, name=name, invite=invite, **LOOPBACK))
             peer.table("notes", Note).create(key="id")
             peers[name] = peer
+            peer.wait_synced("desk")
+            execute(folder / f"{name}.db", SCHEMA)
+            peer.adopt_file(folder / f"{name}.db", schema="cookbook", existing="replace")
             desk.do(desk.node.wait_synced(name))
         peer.close()  # show one device as offline
         # Follow the manual's advice, so that the page shows a healthy mesh.
         (folder / "desk" / "recovery.key").rename(folder / "recovery.key")
         desk.do(desk.node.set_role("nas", "authority"))
         browser = stack.enter_context(chromium(stack.enter_context(sync_playwright())))
-        with visiting(browser, desk, viewport={"width": 1280, "height": 800}) as (page, _):
+        with visiting(browser, desk, viewport={"width": 1280, "height": 470}) as (page, _):
             page.wait_for_timeout(5000)  # peers report their watermarks after a few idle seconds
             page.screenshot(path=target / "dashboard.png")
 

@@ -2,9 +2,9 @@
 
 To add or extend a page:
 
-1. Declare a `Page` in `pages/NAME.py` and list it in `pages/__init__.py`, which defines the navigation, routes and
-   shortcuts. Put it `under` one of the five tabs. Outside the Advanced tab, write device and change, not member and
-   event. `templates/pages/NAME.html` extends `shell.html` and fills the block `main`; extra styles go in `head`.
+1. Declare a `Page` in `pages/NAME.py`, `under` one of the five tabs, and list it in `pages/__init__.py`, which defines
+   the navigation, routes and shortcuts. `templates/pages/NAME.html` extends `shell.html` and fills the block `main`;
+   extra styles go in `head`. Outside the Advanced tab, write device and change, not member and event.
 2. Declare each live part as a `Fragment` with a template `fragments/NAME.html`, and include it inside
    `{% call live("NAME") %}`. It is rendered again on its `RefreshTrigger`s and sent if it changed, at most twice a
    second. Its `context(web, query)` always receives the page's query, so keep filters and page numbers in the URL.

@@ -30,6 +30,7 @@ class Renderer:
         for filter_ in (
             texts.shown,
             texts.whole,
+            texts.sentence,
             texts.hue,
             texts.size,
             texts.rate,

@@ -11,7 +11,7 @@ from contextlib import ExitStack, contextmanager
 from playwright.sync_api import expect
 from support.command import TIMEOUT_S, environment
 from support.cookbook import CLASHES, ROWS, SCHEMA, column, execute
-from support.dashboard import look, violations, visiting
+from support.dashboard import SCREENS, look, violations, visiting
 from support.nodes import free_port
 
 SERVINGS = "SELECT servings FROM recipes WHERE title = 'Soup'"
@@ -112,6 +112,7 @@ def pair(desk, lap):
     for each in (desk, lap):
         each.press("Yes, they match")
     lap.shows("has joined the mesh of desk")
+    expect(lap.page.locator(".digits")).to_have_count(0)
     lap.look("joined")
     for each in (desk, lap):
         each.open("Overview")
@@ -178,8 +179,12 @@ def undo(lap):
 
 def visit_other_pages(desk):
     for name, link in (("rows", "recipes"), ("row", "1")):
+        desk.page.set_viewport_size(SCREENS["phone"])  # its sections start folded
         desk.page.get_by_role("link", name=link, exact=True).click()
         desk.look(name)
+    desk.open("Overview")
+    desk.page.locator("#devices a").click()
+    desk.look("device")
     desk.open("Advanced")
     for title in ("Connections", "Doctor", "Notices", "Tables", "Events", "All settings"):
         desk.page.locator(".sections").get_by_role("link", name=title).click()

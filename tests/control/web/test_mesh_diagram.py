@@ -60,24 +60,23 @@ def test_utc_offsets_are_formatted(minutes: int, said: str) -> None:
     assert texts.zone(datetime.timedelta(minutes=minutes)) == said
 
 
-@pytest.mark.parametrize("members", [1, 2, 3, 6, 8, 9, 50, 200])
+@pytest.mark.parametrize("members", [1, 2, 3, 6, 8, 9, 200])
 @pytest.mark.parametrize("canvas", [WIDE, NARROW], ids=["wide", "narrow"])
 async def test_members_do_not_overlap(members: int, canvas: object) -> None:
     status = await large_mesh(members).status()
     picture = picture_of(status, lambda _short: Rate(10.0, 10.0), canvas)  # type: ignore[arg-type]
-    assert len(picture.spots) == min(members, 60)
+    assert len(picture.spots) == min(members, picture.canvas.most)
     assert picture.left_out == members - len(picture.spots)
     places = [(spot.x, spot.y) for spot in picture.spots]
-    apart = 12.0 if picture.ring else 60.0
     near = [math.dist(a, b) for at, a in enumerate(places) for b in places[:at]]
-    assert min(near, default=math.inf) >= apart * (0.8 if members > 60 else 1)
-    assert all(0 < x < picture.width and 0 < y < picture.height for x, y in places)
+    assert min(near, default=math.inf) >= 60.0
+    assert all(0 < x < picture.canvas.width and 0 < y < picture.canvas.height for x, y in places)
 
 
 async def test_diagram_labels_omit_the_cause() -> None:
     """The table shows the cause. The diagram has too little margin and would clip it."""
     status = await MeshInMemory([peer(0, stuck=True, note="unreadable")]).status()
-    assert picture_of(status, lambda _short: Rate(), WIDE).spots[0].detail == "stalled"
+    assert picture_of(status, lambda _short: Rate(), WIDE).spots[0].state.text == "stalled"
 
 
 async def test_positions_are_stable_across_state_changes() -> None:
@@ -129,4 +128,4 @@ def test_every_notice_kind_except_close_codes_has_help() -> None:
 
 async def test_negligible_traffic_is_drawn_as_idle() -> None:
     picture = picture_of(await MeshInMemory([peer(0)]).status(), lambda _short: Rate(0.6, 0.6), WIDE)
-    assert [line.flow for line in picture.lines] == [""]
+    assert [spot.flows for spot in picture.spots] == [()]

@@ -38,11 +38,15 @@ def test_commands_include_a_non_default_home():
             "run `meshnode config set enabled true`",
             'set <code>enabled</code> to <code>true</code> on the <a href="/settings/all">All settings</a> page',
         ),
+        (
+            "run `meshnode adopt` again with `--local log`",
+            'add it on the <a href="/databases">Databases</a> page, and under Options keep local <code>log</code>',
+        ),
         ("3 events held for table events", "3 changes waiting for table events"),
     ],
 )
 def test_a_page_replaces_a_command(text, html):
-    assert format_message(text) == html
+    assert format_message(text, 400) == html
 
 
 @pytest.mark.parametrize(

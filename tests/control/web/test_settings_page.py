@@ -59,3 +59,14 @@ def test_saving_works_without_javascript(browser, tmp_path):
         page.get_by_label("Days of history").press("Enter")
         expect(page.get_by_role("listitem").first).to_have_text("Days of history: in effect now.")
         assert load_config(node.home.config_path).history_days == 90
+
+
+def test_a_sync_folder_is_checked(browser, tmp_path):
+    with Served(separate(tmp_path / "desk")) as served, visiting(browser, served) as (page, watch):
+        page.goto(f"{served.origin}/settings")
+        watch.expects_loss = True  # the browser logs the refused request
+        for folder, where, text in ((tmp_path, "#said", "contains"), (tmp_path / "a" / "b", "#folder-problem", "a/b")):
+            page.get_by_label("Sync folder").fill(str(folder))
+            page.get_by_role("button", name="Save").click()
+            expect(page.locator(where)).to_contain_text(text)
+        assert violations(page) == []

@@ -32,8 +32,14 @@ _ANSWERS: Final = re.compile(  # how to answer a file's question by a command, f
 _PHRASES: Final = (  # whole phrases, because a single word such as "events" may be the name of a table
     (r"(\d) event(s?) held for", r"\1 change\2 waiting for"),
     (r"(\d) event(s?) (to send|to receive|left in)", r"\1 change\2 \3"),
+    (r"\b(old|older|lost|out) events\b", r"\1 changes"),
     (r"\b(retire|another|other|connected) member(s?)\b", r"\1 device\2"),
     (r"\brun `meshnode config set (\w+) ([^`]+)`", r"set `\1` to `\2` with `meshnode config show`"),
+    (r"\bafter `meshnode wait`", "once this device is up to date"),
+    (r", and see the choices with `show ID`", ""),
+    (r"\brun `meshnode adopt`( again)? with `--local ", "add it with `meshnode adopt`, and under Options keep local `"),
+    (r"\brun `meshnode adopt` with `--root [^`]+`", "choose Review setup with `meshnode adopt`"),
+    (r"\brun `meshnode adopt FILE --schema [^`]+ --whole [^`]+`", "add it as a whole file with `meshnode adopt`"),
     (r"\brun `meshnode nearby --open` on it", "choose Add a device there, and start pairing"),
 )
 _CODE: Final = re.compile(r"(?P<verb>\b(?:[Rr]un|with) )?`(?P<code>[^`]*)`")

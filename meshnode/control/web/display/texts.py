@@ -48,6 +48,11 @@ def whole(value: object, most: int = 100_000) -> str:
     return escaped if len(text) <= most else f"{escaped}…"
 
 
+def sentence(text: str) -> str:
+    """Begin one of the node's messages with a capital, and end it with a full stop."""
+    return f"{text[:1].upper()}{text[1:].removesuffix('.')}."
+
+
 def hue(site: str) -> int:
     """Return a stable colour index for a site."""
     try:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from meshnode.control.web.display.mesh_diagram import build_diagrams, members_of, summary_of
+from meshnode.control.web.display.mesh_diagram import NARROW, WIDE, members_of, picture_of, summary_of
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import ADVANCED, Context, Fragment, Page, Query, Web
 
@@ -14,7 +14,7 @@ async def _connections(web: Web, _query: Query) -> Context:
     return {
         "status": status,
         "summary": summary_of(status),
-        "pictures": build_diagrams(status, throughput.of),
+        "pictures": [picture_of(status, throughput.of, canvas) for canvas in (WIDE, NARROW)],
         "peers": [(peer, throughput.of(peer.short)) for peer in members_of(status)],
     }
 

@@ -17,17 +17,9 @@ _ROLES: Final = (AUTHORITY, MEMBER, READER)
 
 
 async def _join_requests(web: Web, _query: Query) -> Context:
-    """Return the devices that await approval (`asking`), and the node's warnings.
-
-    `lonely` says that this device is the only authority and has a member that it could promote.
-    """
+    """Return the devices that await approval."""
     status = await web.reads.status()
-    return {
-        "asking": status.asking[:QUESTIONS],
-        "asking_more": max(len(status.asking) - QUESTIONS, 0),
-        "warnings": status.warnings,
-        "lonely": roster.is_only_authority(await web.reads.members()),
-    }
+    return {"asking": status.asking[:QUESTIONS], "asking_more": max(len(status.asking) - QUESTIONS, 0)}
 
 
 async def _pairing(web: Web, _query: Query) -> Context:
@@ -75,6 +67,8 @@ async def _members(web: Web, query: Query) -> Context:
         "out_now": sum(each.retired for each in members),
         "able": not roster.cannot_manage_reason(members),
         "chosen": query.get("device", ""),
+        "warnings": (await web.reads.status()).warnings,
+        "lonely": roster.is_only_authority(members),
     }
 
 

@@ -12,7 +12,7 @@ from starlette.responses import Response
 from meshnode.api.states import STALLED, SYNCING, TABLES_DIFFER, UP_TO_DATE
 from meshnode.api.views.common import LaggingView, Status, TableView, table_text
 from meshnode.control.web.display.badges import State, badge_of
-from meshnode.control.web.display.texts import asked, count, shown, span
+from meshnode.control.web.display.texts import asked, count, sentence, shown, span
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import OVERVIEW, Context, Form, Fragment, Page, Query, Web, action_response
 from meshnode.control.web.pages.databases import databases
@@ -36,7 +36,8 @@ class Attention:
 async def _overview(web: Web, query: Query) -> Context:
     status = await web.reads.status()
     adopted = {table_text(file.schema, name) for file in status.files for name in file.tables}
-    tables = [each for each in await web.reads.tables() if each.table not in adopted]
+    everything = await web.reads.tables()
+    tables = [each for each in everything if each.table not in adopted]
     # Devices with a problem come first, so that they are on the first screen of a large mesh.
     peers = sorted(
         (peer for peer in status.peers if not peer.retired),
@@ -47,6 +48,7 @@ async def _overview(web: Web, query: Query) -> Context:
         "status": status,
         "attention": list(attention_of(status))[:LINES],
         "tables": [(each, table_state(each, status)) for each in tables[:LINES]],
+        "adopted": {each.table: table_state(each, status) for each in everything if each.table in adopted},
         "tables_more": max(len(tables) - LINES, 0),
         "peers": [(peer, badge_of(peer.state)) for peer in peers],
         "progress": web.reads.progress.update(status),
@@ -75,7 +77,7 @@ def attention_of(status: Status) -> Iterator[Attention]:
         yield Attention("warn", f"Discovery: {status.discovery}")
     for warning in status.warnings:
         if warning != status.clock_warning:  # already listed as a problem
-            yield Attention("info", warning)
+            yield Attention("info", sentence(warning))
     if status.retired:  # a retired device no longer syncs, so it has no progress to show
         return
     if status.blobs.missing and not status.blobs.problem:

@@ -110,7 +110,7 @@ def _badge(found: RowExplanation) -> tuple[str, str]:
     if found.exists:
         return "good", "visible"
     if found.withheld:
-        return "warn", "withheld"
+        return "warn", "rejected"
     # A reason here means that another program removed the row from the SQL table.
     return "idle", "not in the table" if found.reason else "deleted"
 

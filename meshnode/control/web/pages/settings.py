@@ -14,7 +14,9 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
 from meshnode.api.views.settings import SettingView
-from meshnode.control.web.page_context import ADVANCED, Context, Form, Page, Query, Web, is_htmx_request
+from meshnode.control.web.display.texts import sentence
+from meshnode.control.web.live import RefreshTrigger
+from meshnode.control.web.page_context import ADVANCED, Context, Form, Fragment, Page, Query, Web, is_htmx_request
 from meshnode.features.settings.receipt_text import database_warning
 from meshnode.home.config_toml import parsed_value
 
@@ -59,9 +61,8 @@ def field_of(view: SettingView, label: str = "", about: str = "") -> SettingFiel
     else:
         control = CHECKBOX if isinstance(view.default, bool) else TEXT
         text = value if isinstance(value, str) else _json(value)
-    about = about or f"{view.about[:1].upper()}{view.about[1:]}."
     in_effect = _json(view.value) if needs_restart else ""
-    return SettingField(view, label, about, control, text, _json(view.default), in_effect)
+    return SettingField(view, label, about or sentence(view.about), control, text, _json(view.default), in_effect)
 
 
 def edited_values(fields: list[SettingField], form: Form) -> dict[str, Any]:
@@ -95,6 +96,11 @@ async def _common(web: Web, _query: Query) -> Context:
     return {"file": config.file, "fields": fields}
 
 
+async def _folder(web: Web, _query: Query) -> Context:
+    """Return the sync folder's problem. A missing folder can be saved, because its drive may be unplugged."""
+    return {"folder_problem": (await web.reads.status()).folder_problem}
+
+
 async def _save(web: Web, request: Request, form: Form) -> Response:
     """Save the edited settings of either page and show what changed. Warn if `database` now names a missing file."""
     page, load = (PAGE, _common) if "common" in form else (ALL_PAGE, _all)
@@ -117,6 +123,7 @@ PAGE: Final = Page(
     "settings",
     "Settings",
     "s",
+    fragments=(Fragment("folder", frozenset({RefreshTrigger.TICK}), _folder),),
     context=_common,
     actions={"save": _save},
     count=lambda status: len(status.restart_required),
