@@ -71,6 +71,8 @@ EXAMPLES = {
         ("月\n・卵", "月\n・卵\n・米", "月\n・卵\n火\n・茶", "月\n・卵\n・米\n火\n・茶"),
         ("Mon\na", "Mon\na\nb", "Mon\na\nc\n\nTue\nd", "Mon\na\nb\nc\n\nTue\nd"),
         ("Mon\na", "Mon\na\nb", "Mon\na\n\nTue\nb", CONFLICT),
+        ("Mon\na\n\nTue\nb", "Mon\na", "Mon\na\n\nTue\nb\nc", CONFLICT),
+        ("# Mon\n- gym", "# Mon\n- gym at six", "# Mon\n- gym done\n# Tue\n- gym", CONFLICT),
         ("# Mon", "# Mon\n# Wed\n- gym", "# Mon\n# Tue\n- gym", "# Mon\n# Tue\n- gym\n# Wed\n- gym"),
         ("# Mon\n- gym", "# Mon", "# Mon\n# Tue\n- gym", CONFLICT),
         ("- a\n- b", "- milk\n- a\n- b", "- a\n- b\n- milk", CONFLICT),

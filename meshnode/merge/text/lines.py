@@ -9,7 +9,7 @@ from typing import Final, TypeVar
 from meshnode.limits import MERGE_STEPS
 from meshnode.merge.differences import Budget, UnmergeableError
 from meshnode.merge.text.order import arrange
-from meshnode.merge.text.outline import ORG, TOP, Line, Outline, parents_of, render
+from meshnode.merge.text.outline import ORG, TITLE, TOP, Line, Outline, parents_of, render
 from meshnode.merge.text.pairing import Side
 from meshnode.merge.text.words import check_copies, letters_by_word, merge_words
 
@@ -23,8 +23,8 @@ def merge_text(ancestor: str, edit: str, winner: str) -> str:
     texts, budget = (ancestor, winner, edit), Budget(MERGE_STEPS)
     budget.spend(_LINE_STEPS * sum(text.count("\n") for text in texts))
     endings = [_ending(text) for text in texts]
-    is_org = any(map(ORG.search, texts))
-    old, *new = (Outline(text.replace(end or "\n", "\n"), is_org) for text, end in zip(texts, endings, strict=True))
+    style = any(map(ORG.search, texts)), {each for text in texts for each in TITLE.findall(text)}
+    old, *new = (Outline(text.replace(end or "\n", "\n"), *style) for text, end in zip(texts, endings, strict=True))
     winning = Side(old, new[0], len(old.lines), budget)
     edited = Side(old, new[1], len(old.lines) + len(new[0].lines), budget)
     merged = _Merge(winning, edited, budget).text()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from itertools import accumulate, groupby
+from itertools import groupby
 from typing import Final, NamedTuple
 
 from meshnode.merge.differences import UnmergeableError
@@ -134,11 +134,9 @@ def _merge_runs(runs: Sequence[_Run], winner: Side, edit: Side, twins: dict[int,
     common = {line.text for _, line in fewer} & {line.text for _, line in more}
     if not fewer or any(each in outer and line.text in common for each, line in fewer + more):
         remaining = iter(more)
-        # A gap may begin another passage, whose title is a plain line.
-        apart = {each for run in runs for each, gap in zip(run.ids, accumulate(run.gaps, max), strict=True) if gap}
         for line_id, line in fewer:
             twin = next((each for each, same in remaining if same.says_the_same(line)), None)
-            if twin is None or (twin in apart) != (line_id in apart):
+            if twin is None:
                 raise UnmergeableError("both added the same line among different ones")
             twins[line_id] = twin
         return [line_id for line_id, _ in more]

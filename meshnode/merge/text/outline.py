@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from typing import Final
 
 import msgspec
@@ -14,6 +14,7 @@ _MARKER: Final = r"(?:[-*+•]|\*+(?= )|\d{1,4}[.)]|#{1,6})(?:\s+|$)|・\s*"
 _BOX: Final = r"(?:\[[ xX]\]|TODO|DONE)(?:\s+|$)|[☐☑☒□■]\s*"
 _LINE: Final = re.compile(rf"(\s*)({_MARKER})?({_BOX})?(.*)", re.DOTALL)
 ORG: Final = re.compile(r"^(?:\*\*+ \w|\* (?:TODO|DONE) |#\+\w|(?:SCHEDULED|DEADLINE): <)", re.MULTILINE)
+TITLE: Final = re.compile(r"\n\r?\n(\w[^\r\n]{0,23})(?=\r?\n\w)")  # a short line that begins a block of plain ones
 _TASK: Final = re.compile(r"^x |^\([A-Z]\) |~~|[✓✔✅]")  # as in todo.txt, struck out, or with a check mark
 _LABEL: Final = re.compile(r"(?:.{1,24}[:\uff1a]|[\[【].{1,24}[]】]|\*\*.{1,24}\*\*)\s*")
 _STAR_LEVEL, _LABEL_LEVEL = 10, 500  # Org's headings rank below Markdown's, and labels below both
@@ -52,15 +53,15 @@ class Line(msgspec.Struct, frozen=True, gc=False):
 
 
 class Outline:
-    def __init__(self, text: str, is_org: bool) -> None:
+    def __init__(self, text: str, is_org: bool, titles: Container[str]) -> None:
         self.lines: list[Line] = []
         self.gaps: list[str] = []  # before each line
         blank = list[str]()
         for each in text.split("\n"):
             if each.strip() and (parts := _LINE.match(each)):
                 indent, marker, box, words = parts.groups("")
-                stars = marker.count("*") * _STAR_LEVEL if is_org else 0
-                level = _LABEL_LEVEL if words == each and _LABEL.fullmatch(words) else marker.count("#") or stars
+                is_label = words == each and (words in titles or _LABEL.fullmatch(words))
+                level = _LABEL_LEVEL if is_label else marker.count("#") or is_org * _STAR_LEVEL * marker.count("*")
                 self.lines.append(Line(indent, marker, box, words, 0 if indent else level))
                 self.gaps.append("".join(f"{line}\n" for line in blank) if blank else "")
                 blank.clear()

@@ -72,7 +72,7 @@ class Side:
     def has_left_parent(self, line_id: int) -> bool:
         """Return whether a line has another parent, other than a new one in place of its former one."""
         former, present = self.old.parents[line_id], self.parent(line_id)
-        return former != present and (former in self.index or TOP < present < len(self.old.lines))
+        return former != present and (former in self.index or present < len(self.old.lines))
 
     def gained_beside(self, line_id: int) -> Counter[str]:
         """Return the words that are new in a line's neighbors, as when its paragraph has been wrapped again."""
@@ -85,9 +85,11 @@ class Side:
     def is_certain(self, line_id: int, *, is_task: bool = False) -> bool:
         """Return whether a line that this side has kept is still the same line, and not another in its place."""
         at, line = self.index[line_id], self.old.lines[line_id]
-        text = self.new.lines[at].text
+        text, former = self.new.lines[at].text, self.old.parents[line_id]
         if text == line.text or line_id in self.doubtful:
-            return line_id not in self.doubtful
+            # Under another parent it may be a new copy, and the line itself edited in place.
+            edits = (self.new.lines[each].text for each in self._written if self.parent(line_id) != former)
+            return line_id not in self.doubtful and all(self._share_kept(text, each) < 1 for each in edits)
         # "Call the plumber" is another task than "Call the dentist", so a short item or heading must keep its words.
         words = self._letters(line.text)
         is_short = (is_task or line.is_task) and (len(words) < _SHORT_WORDS or words.total() < _SHORT_LETTERS)
