@@ -85,10 +85,10 @@ class Side:
     def is_certain(self, line_id: int, *, is_task: bool = False) -> bool:
         """Return whether a line that this side has kept is still the same line, and not another in its place."""
         at, line = self.index[line_id], self.old.lines[line_id]
-        text, former = self.new.lines[at].text, self.old.parents[line_id]
+        text, has_same_parent = self.new.lines[at].text, self.parent(line_id) == self.old.parents[line_id]
         if text == line.text or line_id in self.doubtful:
             # Under another parent it may be a new copy, and the line itself edited in place.
-            edits = (self.new.lines[each].text for each in self._written if self.parent(line_id) != former)
+            edits = (self.new.lines[each].text for each in (() if has_same_parent else self._written))
             return line_id not in self.doubtful and all(self._share_kept(text, each) < 1 for each in edits)
         # "Call the plumber" is another task than "Call the dentist", so a short item or heading must keep its words.
         words = self._letters(line.text)
