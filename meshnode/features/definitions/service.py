@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import re
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -22,6 +21,7 @@ from meshnode.engine.schema import column_renames, merge_rules
 from meshnode.engine.schema.publishing import publish
 from meshnode.errors import CorruptStateError, MeshError
 from meshnode.features.definitions.follow import DefinitionFollower, Sources, definition_of, read_sources
+from meshnode.home.app_home import DATABASE, OWN_DATABASE
 from meshnode.home.config import Config
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.log import schema_records
@@ -32,7 +32,6 @@ from meshnode.util.log_events import LogEvent, log_event
 
 LOG = logging.getLogger("meshnode.node")
 RETRY_S: Final = 5.0
-_OWN_FILE: Final = re.compile(r"(meshnode\.db|store(-\d+)?\.db)?")  # values of `database` that the node chooses
 
 
 class DefinitionService:
@@ -98,7 +97,7 @@ class DefinitionService:
     def _exchange(self, context: Context, tx: Tx) -> None:
         """Run one bounded step. If it leaves work, it has changed the schema, which causes another step."""
         # A file name that the node did not choose means that the store is in an application's database.
-        shared_file = _OWN_FILE.fullmatch(self._runtime.home.config.database) is None
+        shared_file = OWN_DATABASE.fullmatch(self._runtime.home.config.database or DATABASE) is None
         try:
             exchange(context, tx, create=self._config().auto_create_tables, shared_file=shared_file)
         except CorruptStateError as error:  # a damaged definition must not stop events

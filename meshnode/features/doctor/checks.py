@@ -7,7 +7,6 @@ import difflib
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from functools import partial
 from typing import Final
 
 from meshnode.api.views.doctor import FAIL, DoctorView, FindingView, worst
@@ -21,6 +20,7 @@ from meshnode.util.log_events import LogEvent, log_event
 
 LOG = logging.getLogger("meshnode.doctor")
 ProgressCallback = Callable[[str], None]  # receives each check's name before it runs
+_Run = Callable[[DiagnosticContext], Awaitable[list[FindingView]]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,19 +28,23 @@ class Check:
     """`standalone` marks checks that also run in a home without a node."""
 
     name: str
-    run: Callable[[DiagnosticContext], Awaitable[list[FindingView]]]
+    run: _Run
     standalone: bool = False
 
 
+def _in_thread(check: Callable[[DiagnosticContext], list[FindingView]]) -> _Run:
+    return lambda context: asyncio.to_thread(check, context)
+
+
 CHECKS: Final = (
-    Check("home", partial(asyncio.to_thread, home.check_home), standalone=True),
-    Check("config", partial(asyncio.to_thread, home.check_config)),
-    Check("key", partial(asyncio.to_thread, keys.check_key)),
-    Check("recovery", partial(asyncio.to_thread, keys.check_recovery)),
-    Check("identity", partial(asyncio.to_thread, keys.check_identity)),
-    Check("database", partial(asyncio.to_thread, database.check_database)),
-    Check("disk", partial(asyncio.to_thread, database.check_disk)),
-    Check("wal", partial(asyncio.to_thread, database.check_wal)),
+    Check("home", _in_thread(home.check_home), standalone=True),
+    Check("config", _in_thread(home.check_config)),
+    Check("key", _in_thread(keys.check_key)),
+    Check("recovery", _in_thread(keys.check_recovery)),
+    Check("identity", _in_thread(keys.check_identity)),
+    Check("database", _in_thread(database.check_database)),
+    Check("disk", _in_thread(database.check_disk)),
+    Check("wal", _in_thread(database.check_wal)),
     Check("versions", software.check_versions, standalone=True),
     Check("node", ports.check_node),
     Check("interfaces", network.check_interfaces, standalone=True),
@@ -51,7 +55,7 @@ CHECKS: Final = (
     Check("links", mesh.check_links),
     Check("membership", mesh.check_membership),
     Check("schema", rows.check_schema),
-    Check("adopted", partial(asyncio.to_thread, adopted.check_adopted)),
+    Check("adopted", _in_thread(adopted.check_adopted)),
     Check("held", rows.check_held),
     Check("withheld", rows.check_withheld),
     Check("conflicts", rows.check_conflicts),

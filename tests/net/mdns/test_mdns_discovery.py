@@ -500,6 +500,18 @@ async def test_goodbye_is_sent_when_trust_ends_but_not_on_a_new_network(moved: b
         assert rig.wire.log[0] == ("close without a goodbye" if moved else "close")
 
 
+async def test_a_move_that_changes_no_address_is_noticed_before_the_next_scan(monkeypatch) -> None:
+    monkeypatch.setattr("meshnode.net.mdns.discovery.WIFI_POLL_S", 0.005)
+    async with running(DiscoveryTiming(rescan_s=LIMIT_S * 2)) as rig:
+        rig.interfaces, rig.joined = (LOOPBACK, WLAN), {"wlan0": Wifi(b"Home")}
+        rig.guard.follow(CAREFUL)
+        rig.discovery.rescan()
+        await rig.until(lambda: rig.wire.log[-1:] == ["announce 4747 10.1.1.1"])
+        rig.joined = {"wlan0": Wifi(b"Cafe")}
+        rig.guard.forget()  # the rig's clock stands still
+        await rig.until(lambda: "close without a goodbye" in rig.wire.log)
+
+
 async def test_a_fully_blocked_node_rescans_soon() -> None:
     async with running(DiscoveryTiming(rescan_s=0.005, retry_s=LIMIT_S * 2)) as rig:
         rig.interfaces, rig.joined = (WLAN,), {"wlan0": Wifi(b"Cafe")}
