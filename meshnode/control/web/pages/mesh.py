@@ -35,6 +35,9 @@ class Attention:
 
 async def _overview(web: Web, query: Query) -> Context:
     status = await web.reads.status()
+    attention = list(attention_of(status))
+    if len(attention) > LINES:
+        attention[LINES:] = [Attention("warn", f"And {len(attention) - LINES} more: see `meshnode doctor`.")]
     adopted = {table_text(file.schema, name) for file in status.files for name in file.tables}
     everything = await web.reads.tables()
     tables = [each for each in everything if each.table not in adopted]
@@ -46,7 +49,7 @@ async def _overview(web: Web, query: Query) -> Context:
     return {
         **await databases(web, query),
         "status": status,
-        "attention": list(attention_of(status))[:LINES],
+        "attention": attention,
         "tables": [(each, table_state(each, status)) for each in tables[:LINES]],
         "adopted": {each.table: table_state(each, status) for each in everything if each.table in adopted},
         "tables_more": max(len(tables) - LINES, 0),
