@@ -31,7 +31,7 @@ def receipt_lines(receipt: ConfigReceipt, format_value: Callable[[Any], str]) ->
         yield f"overridden by startup options: {', '.join(overridden)}"
 
 
-def database_warning(receipt: ConfigReceipt, home: Path) -> str:
+def path_warning(receipt: ConfigReceipt, home: Path) -> str:
     """Return a warning if `database` or `sync_folder` now names something that is missing."""
     return "; ".join(filter(None, (_missing_database(receipt, home), _missing_folder(receipt, home))))
 

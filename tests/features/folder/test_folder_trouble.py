@@ -13,7 +13,7 @@ from support.folder import LOOPBACK, files, notes, paired, settle, sync
 from meshnode import Node
 from meshnode.errors import ConfigError
 from meshnode.features.folder import channel, drive, encryption, service
-from meshnode.features.settings.receipt_text import database_warning
+from meshnode.features.settings.receipt_text import path_warning
 from meshnode.home import output_file
 
 pytestmark = pytest.mark.slow
@@ -46,7 +46,7 @@ async def test_the_setting_is_checked_and_applied_at_once(two, folder, tmp_path)
             with pytest.raises(ConfigError, match="sync_folder cannot be"):
                 await node.set_config({"sync_folder": str(wrong)})
         receipt = await node.set_config({"sync_folder": str(tmp_path / "typo")})
-        assert "does not exist" in database_warning(receipt, a.home)
+        assert "does not exist" in path_warning(receipt, a.home)
         await eventually(lambda: problem(node))
         assert not (await node.set_config({"sync_folder": str(folder)})).restart_required
         await eventually(lambda: has_bundle(folder))

@@ -20,7 +20,7 @@ from meshnode.api.views.settings import ConfigCheck, ConfigReceipt, ConfigView, 
 from meshnode.cli import connect
 from meshnode.cli.output import cell, print_one, print_table, print_with_summary, printable
 from meshnode.errors import ConfigError, unreadable_file
-from meshnode.features.settings.receipt_text import database_warning, receipt_lines
+from meshnode.features.settings.receipt_text import path_warning, receipt_lines
 from meshnode.home.config import SETTINGS, Config, find_setting, with_settings
 from meshnode.home.config_encoding import decode_config
 from meshnode.home.config_toml import (
@@ -91,7 +91,7 @@ def run(options: argparse.Namespace) -> int:
         parse_config_text(text, source)  # reject an invalid file before opening the home
         receipt = connect.run(_apply(options, text))
     _print_receipt(receipt, options.output)
-    if warning := database_warning(receipt, connect.home_path(options)):
+    if warning := path_warning(receipt, connect.home_path(options)):
         print(printable(f"meshnode: {warning}"), file=sys.stderr)
     return 0
 

@@ -17,7 +17,7 @@ from meshnode.api.views.settings import SettingView
 from meshnode.control.web.display.texts import sentence
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import ADVANCED, Context, Form, Fragment, Page, Query, Web, is_htmx_request
-from meshnode.features.settings.receipt_text import database_warning
+from meshnode.features.settings.receipt_text import path_warning
 from meshnode.home.config_toml import parsed_value
 
 CHECKBOX, LINES, TEXT = "checkbox", "lines", "text"
@@ -111,7 +111,7 @@ async def _save(web: Web, request: Request, form: Form) -> Response:
     context = {
         **await load(web, {}),
         "receipt": receipt,
-        "warning": await asyncio.to_thread(database_warning, receipt, Path(before["file"]).parent),
+        "warning": await asyncio.to_thread(path_warning, receipt, Path(before["file"]).parent),
         "kind": "good",
         "back": page.url,
     }
