@@ -8,6 +8,7 @@ brings back its results and the node's callbacks. Try `meshnode --app ledger sta
 import sys
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from datetime import date
 from decimal import Decimal
 from functools import partial
 from typing import Any, Unpack
@@ -286,7 +287,8 @@ class NewTransfer(Dialog):
 
     def save(self) -> None:
         # Read the widgets here, because the worker thread must not touch them.
-        day, memo, cents = self.day.date().toPython(), self.memo.text(), round(self.amount.value() * 100)
+        day = date.fromisoformat(self.day.date().toString(Qt.DateFormat.ISODate))
+        memo, cents = self.memo.text(), round(self.amount.value() * 100)
         source, target = self.source.currentText(), self.target.currentText()
         self.start(partial(self.main.ledger.add_transfer, day, memo, source, target, cents))
 
