@@ -64,7 +64,7 @@ def place(staged: Home, store: DatabaseFile, home: Home, setting: str, chosen: s
         is_restored = copy.exists() and (force or is_redirected or not target.exists())
         if is_restored:
             if force and (is_redirected or not isinstance(file, WholeFile)):  # a whole file has no mark
-                _require_own(staged, target, Content.ADOPTED, is_chosen=is_redirected)
+                _require_own(staged, target, is_chosen=is_redirected)
             placement.moves[copy] = target
         elif target.exists():
             placement.unchanged.append(str(target))
@@ -75,13 +75,14 @@ def place(staged: Home, store: DatabaseFile, home: Home, setting: str, chosen: s
     return placement
 
 
-def _require_own(staged: Home, target: Path, *also: Content, is_chosen: bool) -> None:
+def _require_own(staged: Home, target: Path, *, is_chosen: bool) -> None:
     """Raise UsageError unless the file at `target` is the device's, so that `force` may move it aside.
 
-    A damaged file, or one with the contents `also`, counts only at the backup's own path, not at a chosen one.
+    A damaged or adopted file counts only at the backup's own path, not at a chosen one. That includes the path of a
+    store from an early release, which was inside the application's file until the upgrade.
     """
     content = content_of(target, staged)
-    if content not in (Content.NOTHING, Content.OWN, *(() if is_chosen else (Content.UNREADABLE, *also))):
+    if content not in (Content.NOTHING, Content.OWN, *(() if is_chosen else (Content.UNREADABLE, Content.ADOPTED))):
         raise UsageError(
             f"{target} is {content.value}, which a restore does not replace: move it away, or name another file with "
             "--database"
