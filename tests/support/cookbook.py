@@ -67,11 +67,11 @@ class Kitchen:
     async def apart(self, *clashes, order=1):
         """Run each device's part of each clash as a transaction of its own."""
         await self.mesh.partition()
-        for path, statements in list(zip(self.paths, zip(*clashes, strict=True), strict=True))[::order]:
+        for node, path, *statements in list(zip(self.mesh, self.paths, *clashes, strict=True))[::order]:
             for statement in filter(None, statements):
                 execute(path, statement)
                 await asyncio.sleep(0.003)  # for a later millisecond
-                await self.mesh.wait_synced()
+                await node.wait(timeout_s=0)  # captures the file
         await self.mesh.heal()
         await self.sync()
 
