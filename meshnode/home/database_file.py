@@ -14,12 +14,12 @@ from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, BinaryIO
 
-from meshnode.errors import DamagedError, StoreError, UsageError, unreadable_file
+from meshnode.errors import REPAIR_ADVICE, BusyError, DamagedError, StoreError, UsageError, unreadable_file
 from meshnode.home.app_home import default_home
 from meshnode.home.directory import Home
 from meshnode.home.sqlcipher import sqlcipher
 from meshnode.model.collations import Collation, define_collations
-from meshnode.store.sqlite import connection
+from meshnode.store.sqlite import connection, migrations
 from meshnode.store.sqlite.connection import connect, unreadable_error
 from meshnode.store.sqlite.database import BUSY_MS, Database, Timing
 from meshnode.store.sqlite.reader import Reader
@@ -69,6 +69,18 @@ class DatabaseFile:
         except StoreError:
             return False
         return True
+
+    def refuse_foreign(self) -> None:
+        """Raise StoreError if the file has no node's tables. Call it before `writer`, which switches to WAL mode."""
+        try:
+            with closing(self.reader(immutable=self.is_immutable)) as reader, reader.snapshot() as tx:
+                if migrations.is_present(tx):
+                    return
+        except BusyError:
+            raise
+        except StoreError:  # the writer recovers from a crash, or reports the damage
+            return
+        raise StoreError(f"the database {self.path} holds no node: check the setting `database`, or {REPAIR_ADVICE}")
 
 
 def encrypted_file(path: Path, key: SiteKey) -> DatabaseFile:

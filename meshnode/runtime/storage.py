@@ -107,6 +107,7 @@ class Storage:
             return storage
         from meshnode.runtime.engine import Engine  # read-only commands do not need it
 
+        file.refuse_foreign()
         meter = Meter(time.monotonic)
         database = file.writer(meter.timing)
         try:

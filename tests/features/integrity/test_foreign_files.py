@@ -48,6 +48,23 @@ def test_a_repair_leaves_the_file_that_an_edited_setting_names(folder, name):
     assert not list(home.glob("damaged-*"))
 
 
+@pytest.mark.parametrize(
+    "command",
+    ["put tasks id=2", "table add notes --key id:TEXT", "invite", "compact", "up", "adopt {}/app.db"],
+)
+def test_a_write_leaves_the_file_that_an_edited_setting_names(folder, tmp_path, command):
+    home, app = folder / "home", tmp_path / "app.db"
+    execute(app, TASKS)
+    before = app.read_bytes()
+    change_settings(home / "config.toml", {"database": str(app)})
+    refused = call(home, *command.format(tmp_path).split())
+    done(home, "config", "set", "database", "")
+    assert refused.code
+    assert "holds no node: check the setting `database`" in refused.err
+    assert app.read_bytes() == before
+    assert list(tmp_path.iterdir()) == [app]
+
+
 @pytest.mark.parametrize("name", ["adopted.db", "plain.db", "letter.txt", "home/meshnode.db"])
 def test_a_forced_restore_leaves_the_file(folder, tmp_path, name):
     before = (folder / name).read_bytes()
