@@ -25,6 +25,8 @@ LEFT_IN_FOLDER: Final = "left in the folder"  # a detail of `OFFLINE`
 IN_USE: Final = "in use"
 VERSIONS_DIFFER: Final = "versions differ"
 PAUSED: Final = "paused"
+INCOMPLETE: Final = "incomplete"
+LACKS_ROWS: Final = "it lacks the synced rows"  # begins the problem of an `INCOMPLETE` file, whose other tables sync
 CONFLICT: Final = "conflict"  # only of a whole file
 
 # Of the node
@@ -71,9 +73,11 @@ def _remaining_work(peer: PeerView) -> str:
 
 
 def file_state(file: AdoptedFileView) -> str:
-    """Return an adopted file's state. Only `PAUSED` and `VERSIONS_DIFFER` can need the user."""
+    """Return an adopted file's state. Only `PAUSED`, `INCOMPLETE` and `VERSIONS_DIFFER` can need the user."""
     if file.problem and file.waits_for in ("close", "lock"):  # the application has the file open or locked
         return IN_USE
+    if file.problem.startswith(LACKS_ROWS):
+        return INCOMPLETE
     if file.problem:  # a wait for data from other devices ends by itself
         return SYNCING if file.waits_for in ("peer", "changeset", "content") else PAUSED
     if file.versions:  # changes wait because devices run different versions of the application

@@ -161,7 +161,7 @@ class AdoptedFileView(View, frozen=True, kw_only=True):
     suspects: list[SuspectView] = []  # the columns that "references" is about
     waits_for: str = ""  # what ends `problem`, if known: "close", "lock", "peer", "members", "changeset" or "content"
     profile: str = ""  # the name of the application profile in effect
-    state: str = ""  # "up to date", "syncing", "in use", "versions differ", "conflict" or "paused"
+    state: str = ""  # "up to date", "syncing", "in use", "versions differ", "conflict", "incomplete" or "paused"
     versions_elsewhere: list[str] = []  # those of `versions` in which the other device is behind
     whole: bool = False  # it syncs as a unit; the fields below are only for such a file
     version: str = ""  # the id of the version that it last had

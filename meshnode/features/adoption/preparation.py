@@ -19,6 +19,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from meshnode.api.states import LACKS_ROWS
 from meshnode.codec import cbor
 from meshnode.engine.core.missed_events import RESUMED
 from meshnode.engine.schema import schema_changes
@@ -517,7 +518,7 @@ def _lost_problem(catalog: Catalog, workspace: Workspace, state: FileState) -> s
     lost = {no: name for no, name in absent.items() if name in state.lost_tables}
     if names := sorted(name for no, name in lost.items() if row_states.count_live(workspace.tx, no)):
         return (
-            f"it lacks the synced rows of {', '.join(map(repr, names))}, because it has no such table: run the "
+            f"{LACKS_ROWS} of {', '.join(map(repr, names))}, because it has no such table: run the "
             "application so that it creates its tables, put the right file back, or run `meshnode release`"
         )
     return ""

@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from meshnode.api.states import PAUSED, file_state
+from meshnode.api.states import INCOMPLETE, PAUSED, file_state
 from meshnode.api.views.common import AdoptedFileView, SuspectView
 from meshnode.errors import BusyError, MeshError
 from meshnode.features.adoption.file import access, app_file, ledgers, schema, setup
@@ -75,7 +75,7 @@ def lasting_problems(tx: Tx, home: Path) -> dict[str, str]:
     reasons = {}
     for file in adopted_files.read_all(tx):
         path, view = home / file.path, _view(tx, home, file)
-        problem = view.problem if view.state == PAUSED else ""
+        problem = view.problem if view.state in (PAUSED, INCOMPLETE) else ""
         try:
             with access.open_adopted(path, file) as db:
                 # The result is unused: reading it shows whether the file is a usable database.

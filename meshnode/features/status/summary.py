@@ -152,8 +152,8 @@ def _data_problems(status: Status) -> Iterator[Problem]:
     """Yield the problems with adopted files, tables and downloads, except mismatches that another device must fix."""
     for file in status.files:
         name = PurePath(file.database).name
-        if file.state == states.PAUSED:
-            yield Problem("database paused", f"{name} is paused: {file.problem}")
+        if file.state in (states.PAUSED, states.INCOMPLETE):
+            yield Problem(f"database {file.state}", f"{name} is {file.state}: {file.problem}")
         for line in file.versions_here:  # differences in application versions that this device can fix
             yield Problem(states.VERSIONS_DIFFER, f"{name}: {line}.")
     for table, why in status.unusable.items():

@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 from support.working_copies import adopted, agreed, devices, sync
 
+from meshnode.features.adoption.status import file_views, lasting_problems
 from meshnode.store.tables.adopted_files import Existing
 
 pytestmark = pytest.mark.slow
@@ -158,3 +159,15 @@ def test_a_file_without_its_synced_tables_has_a_problem_until_they_return(script
         db.execute(SCHEMA.format("TEXT"))
     b.settle()
     assert b.query(VALUES) == [("one",), ("two",)]
+
+
+def test_a_file_that_lacks_one_table_is_incomplete_and_keeps_syncing(tmp_path):
+    other = "CREATE TABLE other (id TEXT PRIMARY KEY)"
+    a, b = adopted(tmp_path, f"{SCHEMA.format('TEXT')}; {other}", ROWS)
+    save_by_rename(b, other)
+    b.settle(strict=False)
+    b.do("INSERT INTO other VALUES ('new')")
+    sync(a, b, strict=False)
+    assert a.query("SELECT id FROM other") == [("new",)]
+    assert [view.state for view in b._read(file_views, b.path.parent)] == ["incomplete"]
+    assert b._read(lasting_problems, b.path.parent)

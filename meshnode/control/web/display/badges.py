@@ -13,6 +13,7 @@ _KINDS: Final = {
     states.TABLES_DIFFER: "warn",
     states.VERSIONS_DIFFER: "warn",
     states.PAUSED: "warn",
+    states.INCOMPLETE: "warn",
     states.CONFLICT: "warn",
     states.STALLED: "bad",
 }
