@@ -140,7 +140,10 @@ class FolderSync:
         """List the folder, and return whether it has changed. Raises OSError if it is missing."""
         runtime, settings, known_device = self._runtime, self._mesh.settings, self._device
         self._device = None
-        self._device = (await in_thread(partial(self._drive.call, folder.stat))).st_dev
+        try:
+            self._device = (await in_thread(partial(self._drive.call, folder.stat))).st_dev
+        except FileNotFoundError as error:
+            raise FileNotFoundError(error.errno, "it is missing; plug in its drive, or create it") from error
         if is_new := self._device != known_device:  # it may be another stick, so nothing is known or postponed
             self._exchanges = {}
         for member in runtime.storage.engine.context.membership.members():

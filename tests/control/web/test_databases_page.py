@@ -1,5 +1,6 @@
 """Adopting a file, answering its questions and releasing it, with two real nodes and a real browser."""
 
+import os
 import sqlite3
 from contextlib import closing
 
@@ -77,11 +78,12 @@ def test_a_new_device_finds_adopts_and_releases_a_database(desk, lap, page, tmp_
     page.get_by_role("link", name="Add it to this device").click()
     expect(page.locator("#available")).to_contain_text("desk syncs the player database with the tables albums and")
 
-    for wrong, error in (("lap.db", "enter a full path"), (tmp_path / "none.db", "there is no database")):
+    mistakes = {"lap.db": "enter a full path", tmp_path / "none.db": "there is no database", tmp_path: "is a folder"}
+    for wrong, error in mistakes.items():
         preview(page, wrong)
         expect(page.locator("main").get_by_role("alert")).to_contain_text(error)
     before = path.read_bytes()
-    preview(page, path)
+    preview(page, f'"{path}" ')  # as Windows copies a path
     for text in ("with the profile player", "2 tables will sync", str(tmp_path / "covers"), "lap.db-wal"):
         expect(page.locator("#preview")).to_contain_text(text)
     assert path.read_bytes() == before
@@ -169,6 +171,7 @@ def test_no_page_shows_an_internal_token(browser, desk, tmp_path):
 
 def test_a_whole_file_is_adopted_decided_and_brought_back(desk, lap, page, tmp_path):
     theirs, ours = write(tmp_path / "desk.db", MUSIC + BLUE), write(tmp_path / "lap.db", MUSIC + RED)
+    os.utime(theirs, (ours.stat().st_mtime - 1,) * 2)  # Activity sorts versions by mtime, and these can be equal
     share(desk, theirs, whole=True)
     page.goto(lap.origin + "/databases")
     expect(page.locator("#available")).to_contain_text("desk syncs the whole database")

@@ -49,8 +49,13 @@ def test_digits_that_do_not_match_join_nothing(browser: Browser, tmp_path: Path)
     with Served(desk) as other, Served(lap) as served, visiting(browser, served) as (page, watch):
         watch.expects_loss = True  # the browser logs the refused request
         page.get_by_role("link", name="Join a mesh").click()
+        page.get_by_role("textbox", name="Invite").fill("123456")
+        page.get_by_role("button", name="Join").click()
+        expect(page.locator("#said .note-bad")).to_be_visible()
         page.get_by_label("Name or address").fill(other.do(desk.nearby_open()).addresses[0])
         page.get_by_role("button", name="Pair").click()
+        expect(page.locator("#joining-digits")).to_be_visible()
+        assert page.locator("#said .note-bad").count() == 0  # the invite's error is not about these digits
         page.get_by_role("button", name="No, cancel pairing").click()
         expect(page.locator("#said .note-bad")).to_be_visible()
         expect(page.get_by_role("button", name="Pair", exact=True)).to_be_enabled()

@@ -65,8 +65,15 @@ def test_a_sync_folder_is_checked(browser, tmp_path):
     with Served(separate(tmp_path / "desk")) as served, visiting(browser, served) as (page, watch):
         page.goto(f"{served.origin}/settings")
         watch.expects_loss = True  # the browser logs the refused request
-        for folder, where, text in ((tmp_path, "#said", "contains"), (tmp_path / "a" / "b", "#folder-problem", "a/b")):
+        for folder, where, text in (
+            (tmp_path, "#said", "contains"),
+            ("Dropbox", "#said", "enter a full path"),
+            (f'"{tmp_path}/a/b"', "#folder-problem", f"{tmp_path}/a/b: it is missing; plug in its drive"),
+        ):
             page.get_by_label("Sync folder").fill(str(folder))
             page.get_by_role("button", name="Save").click()
             expect(page.locator(where)).to_contain_text(text)
         assert violations(page) == []
+        served.do(served.node.vouch("7a" * 32, name="phone"))
+        page.goto(served.origin)
+        expect(page.locator("main")).to_contain_text("No changes travel through the sync folder")

@@ -1,17 +1,19 @@
-"""Formatting of text, times and sizes for the dashboard, and parsing of the times that it shows.
+"""Formatting of text, times and sizes for the dashboard, and parsing of the times and paths that users type.
 
 Templates always escape markup. These functions also expose control and bidirectional characters, which could still
-mislead a reader. They are pure except for the local time zone.
+mislead a reader. They are pure except for the local time zone and the user's home folder.
 """
 
 from __future__ import annotations
 
 import datetime
+import os
 import re
 from contextlib import suppress
 from typing import Final
 
 from meshnode.api.times import parse_time
+from meshnode.errors import UsageError
 
 SHOWN: Final = 80  # characters of a value in a table or a line
 _CONTROLS: Final = re.compile("[\x00-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff]")
@@ -166,3 +168,12 @@ def parse_local_time(text: str, now_ms: int) -> int:
         with suppress(ValueError, OverflowError, OSError):  # `parse_time` reads or reports anything else
             text = datetime.datetime.fromisoformat(text).astimezone().isoformat()
     return parse_time(text, now_ms)
+
+
+def typed_path(text: str, example: str = "~/notes/notes.db") -> str:
+    """Return a path from a form. A relative one is refused, because the user cannot see what it is relative to."""
+    # File managers put quotes around a copied path.
+    bare = quoted[2] if (quoted := re.fullmatch(r"""\s*(["'])(.*)\1\s*""", text)) else text
+    if "\0" in text or not os.path.isabs(path := os.path.expanduser(bare)):
+        raise UsageError(f"enter a full path, such as {example}, not {shown(text)!r}")
+    return path

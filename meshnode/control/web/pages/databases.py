@@ -15,7 +15,7 @@ from meshnode.api.views.adoption import AdoptedView
 from meshnode.api.views.common import AdoptedFileView, AvailableDatabaseView, TableView, table_text
 from meshnode.control.web.display.badges import State, badge_of
 from meshnode.control.web.display.messages import without_answers
-from meshnode.control.web.display.texts import count, shown
+from meshnode.control.web.display.texts import count, shown, typed_path
 from meshnode.control.web.display.values import address, element_id
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import OVERVIEW, Context, Form, Fragment, Page, Query, Web, action_response
@@ -78,7 +78,7 @@ async def _preview(web: Web, query: Query) -> Context:
     preview, problem = None, ""
     if query.get("file"):
         try:
-            preview = await web.operations.adopt_file(_absolute(query["file"]), **_options(query), dry_run=True)
+            preview = await web.operations.adopt_file(_database_path(query["file"]), **_options(query), dry_run=True)
         except MeshError as error:  # shown beside the form, so that the user can correct it
             problem = str(error)
     return {
@@ -92,18 +92,18 @@ async def _preview(web: Web, query: Query) -> Context:
 async def _adopt(web: Web, request: Request, form: Form) -> Response:
     """Adopt a file, or answer a question about one by adopting it again."""
     view = await web.operations.adopt_file(
-        _absolute(form.get("file", "")),
+        typed_path(form.get("file", "")),
         **_options(form),
         existing=form.get("existing") or None,
         missing=form.get("missing") or None,
         references=_with_prefix(form, "reference:"),
-        roots={name: _absolute(folder) for name, folder in _with_prefix(form, "root:").items() if folder},
+        roots={name: typed_path(folder) for name, folder in _with_prefix(form, "root:").items() if folder},
     )
     return _respond(web, request, _outcome(view))
 
 
 async def _release(web: Web, request: Request, form: Form) -> Response:
-    view = await web.operations.release_file(_absolute(form.get("file", "")))
+    view = await web.operations.release_file(typed_path(form.get("file", "")))
     return _respond(web, request, f"Released {shown(view.database, 200)}. It keeps its rows, and no longer syncs.")
 
 
@@ -114,17 +114,16 @@ def _options(fields: Query) -> dict[str, Any]:
     # The tables that stay local: those typed as a list, and the one chosen in answer to a question.
     local = [*(name.strip() for name in fields.get("local", "").split(",")), fields.get("local-table", "")]
     return {
-        "profile": _absolute(profile) if is_path else profile or None,
+        "profile": typed_path(profile) if is_path else profile or None,
         "schema": fields.get("schema", "").strip() or None,
         "whole": True if fields.get("whole") else None,
         "local": [name for name in local if name],
     }
 
 
-def _absolute(text: str) -> str:
-    """Return a typed path. A relative one would depend on the node's working directory, which the user cannot see."""
-    if "\0" in text or not os.path.isabs(path := os.path.expanduser(text)):
-        raise UsageError(f"enter a full path, such as ~/notes/notes.db, not {shown(text)!r}")
+def _database_path(text: str) -> str:
+    if os.path.isdir(path := typed_path(text)):
+        raise UsageError(f"{shown(path, 200)} is a folder: enter the path of the database file in it")
     return path
 
 
@@ -161,7 +160,7 @@ PAGE: Final = Page(
     fragments=(Fragment("databases", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.TICK}), databases),),
     context=_preview,
     actions={"adopt": _adopt, "release": _release},
-    count=lambda status: sum(file.state == states.PAUSED for file in status.files),
+    count=lambda status: sum(file.state in (states.PAUSED, states.INCOMPLETE) for file in status.files),
     urgent=True,
     under=OVERVIEW,
 )

@@ -64,7 +64,7 @@ async def _nearby_answer(web: Web, request: Request, form: Form) -> Response:
     view = await web.operations.nearby_answer(form.get("code", ""), yes=yes)
     if not yes:
         return action_response(web, request, "Pairing cancelled: the digits did not match.", back=_HOME)
-    text = "has joined." if view.state == "joined" else "will join once it also confirms the digits."
+    text = "has joined." if view.state == "joined" else "may join: you have confirmed the digits."
     name = "The other device" if view.who is None else shown(view.who.name, 40)
     return action_response(web, request, f"{name} {text}", back=_HOME)
 

@@ -14,7 +14,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
 from meshnode.api.views.settings import SettingView
-from meshnode.control.web.display.texts import sentence
+from meshnode.control.web.display.texts import sentence, typed_path
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import ADVANCED, Context, Form, Fragment, Page, Query, Web, is_htmx_request
 from meshnode.features.settings.receipt_text import path_warning
@@ -105,7 +105,10 @@ async def _save(web: Web, request: Request, form: Form) -> Response:
     """Save the edited settings of either page and show what changed. Warn if `database` now names a missing file."""
     page, load = (PAGE, _common) if "common" in form else (ALL_PAGE, _all)
     before = await load(web, {})
-    receipt = await web.operations.set_config(edited_values(before["fields"], form))
+    values = edited_values(before["fields"], form)
+    if page is PAGE and values.get("sync_folder"):
+        values["sync_folder"] = typed_path(values["sync_folder"], "~/Dropbox/meshnode")
+    receipt = await web.operations.set_config(values)
     # The cached status lists the settings that need a restart.
     web.reads.invalidate()
     context = {

@@ -135,6 +135,11 @@
   }
   document.addEventListener("htmx:afterRequest", pass);
 
+  // The last action's error must not stay on screen during the next one, which may take long, as pairing does.
+  document.addEventListener("htmx:beforeRequest", (event) => {
+    if (event.detail.target.id === "said") all("#said .note-bad").forEach((each) => each.remove());
+  });
+
   // Remove what a successful action has made obsolete, such as its preview. htmx counts error pages as successful here.
   document.addEventListener("htmx:afterRequest", (event) => {
     const done = document.getElementById(event.detail.elt.dataset.done || "");
