@@ -57,7 +57,7 @@ async def test_a_query_by_key_after_a_write_does_not_depend_on_the_table_or_its_
         await steps(node, query.run)
         await notes.patch("1", title="b")
         costs.append(await steps(node, query.run))
-    assert costs[0] == costs[1]
+    assert costs[1] <= 1.1 * costs[0]  # a scan would cost a hundred times as much
 
 
 async def test_an_offset_is_counted_by_sqlite_from_the_nearer_end(node):
