@@ -176,7 +176,7 @@ class Operations:
         """
 
     @operation("integrity")
-    async def check(self, *, repair: bool = False, invite: str = "") -> CheckReport:
+    async def check(self, *, repair: bool = False, invite: str | None = None) -> CheckReport:
         """Check the database against its log, and report the differences. This reads the whole database.
 
         With `repair`, restore rows, clocks and counters from the log, and request lost events from peers. If the

@@ -204,7 +204,7 @@ class Node(LocalNode):
         self.refuse_ended()
         return subscribe_on_loop(self.follow_status(), callback, failed)
 
-    async def check(self, *, repair: bool = False, invite: str = "") -> CheckReport:
+    async def check(self, *, repair: bool = False, invite: str | None = None) -> CheckReport:
         """Check the database against its log, and report the differences. This reads the whole database.
 
         With `repair`, fix the differences and request lost events from peers. An embedded node raises DamagedError if
@@ -226,7 +226,7 @@ class Node(LocalNode):
         async def run() -> CheckReport:
             async with self._repairing:
                 self.refuse_ended()
-                return await repair_running(self.home, self.storage, in_place, self._suspended, invite)
+                return await repair_running(self.home, self.storage, in_place, self._suspended, invite or "")
 
         return await asyncio.shield(run())  # a client that hangs up must not leave the node half stopped
 

@@ -536,7 +536,7 @@ class MemoryNode:
         names = [table] if table else sorted(self.kinds)
         return [TableDigest(table=name, digest="00" * 32, rows=len(self.stored[name])) for name in names]
 
-    async def check(self, *, repair: bool = False, invite: str = "") -> CheckReport:
+    async def check(self, *, repair: bool = False, invite: str | None = None) -> CheckReport:
         rows = sum(map(len, self.stored.values()))
         self.complete = self.complete or repair
         found = [] if self.complete else [DifferenceView(table="t", where="row 1\x1b[0m", what="is another")]

@@ -25,7 +25,7 @@ class IntegrityService:
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
 
-    async def check(self, *, repair: bool = False, invite: str = "") -> CheckReport:
+    async def check(self, *, repair: bool = False, invite: str | None = None) -> CheckReport:
         """Check, or repair in place. Only a rebuild would use the `invite`."""
         if repair:
             return await self.repair_in_place(_no_connections)

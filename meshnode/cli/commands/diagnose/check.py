@@ -82,7 +82,7 @@ async def _repair(options: argparse.Namespace, invite: str) -> CheckReport:
     """Repair through the running node, or else directly in the home. `invite` is empty without --rejoin."""
     async with connect.open_for_config(options, "check --repair") as (_, running):
         if running is not None:
-            return await running.check(repair=True, invite=invite)
+            return await running.check(repair=True, invite=invite or None)
         from meshnode.features.integrity.repair_service import repair_home
         from meshnode.node.local import open_local
 
