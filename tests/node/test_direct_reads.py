@@ -11,8 +11,7 @@ from support.embedded import in_a_fork
 from support.nodes import PATIENCE_S
 
 from meshnode import BlockingNode, ClosedError
-from meshnode.features.integrity import database_rebuild
-from meshnode.features.integrity.repair_service import _load_manifest
+from meshnode.features.integrity.repair_service import _rebuild
 from meshnode.home.directory import Home
 
 pytestmark = pytest.mark.slow
@@ -90,11 +89,8 @@ def test_threads_that_read_while_the_node_closes_get_rows_or_closed_error(node, 
 
 def test_reads_and_subscribers_move_to_a_rebuilt_database(node):
     async def rebuild(inner):
-        key = inner.home.site_key()
         async with inner._suspended():
-            await asyncio.to_thread(
-                database_rebuild.rebuild, inner.home, key, _load_manifest(inner.home, key), lambda _: None
-            )
+            await _rebuild(inner.home, inner.home.site_key(), "", lambda _: None)
 
     notes = node.table("notes", Note)
     with node.live("SELECT id FROM notes") as live, notes.changes() as changes, ThreadPoolExecutor(1) as thread:
