@@ -1,6 +1,7 @@
 """Decide which conflicts share a card: those with one cause, and the causes that lie between the same transactions.
 
-This module does not load the engine.
+A *run* is a transaction as far as the clocks of its events tell (`history.transactions`). This module does not load the
+engine.
 """
 
 from __future__ import annotations
@@ -40,7 +41,8 @@ def cards(causes: Causes, named: Sequence[Entry]) -> list[list[Group]]:
     joined = _join(causes, {cause_id: each.entries for cause_id, each in by_cause.items()})
     found: dict[str, list[Group]] = {joined[each]: [] for each in wanted}
     for cause_id, group in by_cause.items():
-        found.get(joined[cause_id], []).append(group)
+        if joined[cause_id] in found:
+            found[joined[cause_id]].append(group)
     return list(found.values())
 
 
@@ -101,7 +103,7 @@ def _transactions(tx: Tx, entries: Iterable[Entry]) -> dict[Rank, Rank]:
     for run, ranks in runs.items():
         first = previous = min(ranks)
         for rank in sorted(ranks):
-            if not transactions.lasts(tx, rank[SITE_OF_RANK], run, hlc_of_rank(previous), hlc_of_rank(rank)):
+            if not transactions.continues_to(tx, rank[SITE_OF_RANK], run, hlc_of_rank(previous), hlc_of_rank(rank)):
                 first = rank
             found[rank], previous = first, rank
     return found

@@ -52,7 +52,7 @@ def run_key(site: bytes, hlc: Hlc, table_no: int) -> object:
     return (site, hlc.physical, table_no) if mark is None else mark.changeset
 
 
-def lasts(tx: Tx, site: bytes, run: object, start: Hlc, end: Hlc) -> bool:
+def continues_to(tx: Tx, site: bytes, run: object, start: Hlc, end: Hlc) -> bool:
     """Return whether the transaction of an event at `start` includes the later event of the same run at `end`."""
     following = takewhile(lambda each: each.run == run, _walk(tx, site, start, backward=False))
     while end.physical - start.physical > _PAUSE_MS:

@@ -23,8 +23,10 @@ def merge_text(ancestor: str, edit: str, winner: str) -> str:
     texts, budget = (ancestor, winner, edit), Budget(MERGE_STEPS)
     budget.spend(_LINE_STEPS * sum(text.count("\n") for text in texts))
     endings = [_ending(text) for text in texts]
-    style = any(map(ORG.search, texts)), {each for text in texts for each in TITLE.findall(text)}
-    old, *new = (Outline(text.replace(end or "\n", "\n"), *style) for text, end in zip(texts, endings, strict=True))
+    # All three texts must agree on what a heading is.
+    is_org, titles = any(map(ORG.search, texts)), {each for text in texts for each in TITLE.findall(text)}
+    normalized = (text.replace(ending or "\n", "\n") for text, ending in zip(texts, endings, strict=True))
+    old, *new = (Outline(text, is_org, titles) for text in normalized)
     winning = Side(old, new[0], len(old.lines), budget)
     edited = Side(old, new[1], len(old.lines) + len(new[0].lines), budget)
     merged = _Merge(winning, edited, budget).text()
@@ -45,14 +47,16 @@ def _changed(old: T, winning: T, edited: T) -> T:
 
 
 def _agreed(old: T, winning: T, edited: T) -> T:
-    if old != winning != edited != old:
+    """Return the version that has changed. Raises UnmergeableError if both have, in different ways."""
+    if winning != edited and old not in (winning, edited):
         raise UnmergeableError("both changed the same line")
     return _changed(old, winning, edited)
 
 
 def _ragged_rows(lines: Sequence[Line]) -> int:
+    """Count the table rows that have another number of columns than the row above."""
     widths = (line.text.count("|") if line.text.startswith("|") else 0 for line in lines)
-    return sum(0 != above != below != 0 for above, below in pairwise(widths))
+    return sum(above != below for above, below in pairwise(widths) if above and below)
 
 
 class _Merge:

@@ -14,10 +14,15 @@ _MARKER: Final = r"(?:[-*+•]|\*+(?= )|\d{1,4}[.)]|#{1,6})(?:\s+|$)|・\s*"
 _BOX: Final = r"(?:\[[ xX]\]|TODO|DONE)(?:\s+|$)|[☐☑☒□■]\s*"
 _LINE: Final = re.compile(rf"(\s*)({_MARKER})?({_BOX})?(.*)", re.DOTALL)
 ORG: Final = re.compile(r"^(?:\*\*+ \w|\* (?:TODO|DONE) |#\+\w|(?:SCHEDULED|DEADLINE): <)", re.MULTILINE)
+"""Found only in Org files, where stars make a heading and not a bullet."""
 TITLE: Final = re.compile(r"\n\r?\n(\w[^\r\n]{0,23})(?=\r?\n\w)")  # a short line that begins a block of plain ones
 _TASK: Final = re.compile(r"^x |^\([A-Z]\) |~~|[✓✔✅]")  # as in todo.txt, struck out, or with a check mark
 _LABEL: Final = re.compile(r"(?:.{1,24}[:\uff1a]|[\[【].{1,24}[]】]|\*\*.{1,24}\*\*)\s*")
-_STAR_LEVEL, _LABEL_LEVEL = 10, 500  # Org's headings rank below Markdown's, and labels below both
+"""A plain line that acts as a heading, such as `Monday:`."""
+# Markdown's headings have the levels 1 to 6. Org's rank below them, labels below those, and all other lines last.
+_STAR_LEVEL: Final = 10
+_LABEL_LEVEL: Final = 500
+_BODY_LEVEL: Final = 1000
 _NUMBER: Final = re.compile(r"^(?:\d+|\0)")
 _ORDINAL: Final = "\0"  # stands for a number that only counts the items of its list
 
@@ -42,7 +47,7 @@ class Line(msgspec.Struct, frozen=True, gc=False):
     @property
     def depth(self) -> int:
         """Headings are above all other lines, and a plain line is above the items that follow it."""
-        return self.level - 1000 if self.level else 2 * len(self.indent.expandtabs(4)) + self.is_item
+        return self.level - _BODY_LEVEL if self.level else 2 * len(self.indent.expandtabs(4)) + self.is_item
 
     def with_number(self, number: str) -> Line:
         return Line(self.indent, _NUMBER.sub(number, self.marker), self.box, self.text, self.level)
@@ -61,7 +66,8 @@ class Outline:
             if each.strip() and (parts := _LINE.match(each)):
                 indent, marker, box, words = parts.groups("")
                 is_label = words == each and (words in titles or _LABEL.fullmatch(words))
-                level = _LABEL_LEVEL if is_label else marker.count("#") or is_org * _STAR_LEVEL * marker.count("*")
+                stars = marker.count("*") if is_org else 0
+                level = _LABEL_LEVEL if is_label else marker.count("#") or _STAR_LEVEL * stars
                 self.lines.append(Line(indent, marker, box, words, 0 if indent else level))
                 self.gaps.append("".join(f"{line}\n" for line in blank) if blank else "")
                 blank.clear()

@@ -52,9 +52,9 @@ class Side:
                 self._pair_between(range(old_start + 1, old_end), range(start + 1, end))
         self.ids = [self._pairs.get(at, first_id + at) for at in range(len(new.lines))]
         self.index = {line_id: at for at, line_id in enumerate(self.ids)}
-        self._heirs = defaultdict[int, set[int]](set)  # the present parents of each line's former children
+        self._new_parents = defaultdict[int, set[int]](set)  # by former parent, its children's present ones
         for line_id in self._pairs.values():
-            self._heirs[old.parents[line_id]].add(self.parent(line_id))
+            self._new_parents[old.parents[line_id]].add(self.parent(line_id))
 
     def parent(self, line_id: int) -> int:
         at = self.new.parents[self.index[line_id]]
@@ -102,11 +102,11 @@ class Side:
 
     def is_same_parent(self, line_id: int) -> bool:
         """Return whether the other side's new children still belong under a line."""
-        return line_id in self._heirs[line_id] or (line_id in self.index and self.is_certain(line_id))
+        return line_id in self._new_parents[line_id] or (line_id in self.index and self.is_certain(line_id))
 
     def has_replaced_parent(self, former: int, present: int) -> bool:
         """Return whether this side has put a line of its own above all the children of one that it lacks."""
-        return former not in self.index and present >= len(self.old.lines) and self._heirs[former] == {present}
+        return former not in self.index and present >= len(self.old.lines) and self._new_parents[former] == {present}
 
     def successors(self, line_id: int) -> list[str]:
         """Return the texts that a line may have become, although it seems deleted: rewritten, moved or joined."""
