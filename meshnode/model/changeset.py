@@ -18,7 +18,7 @@ import zlib
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from meshnode.model.hlc import Hlc
+from meshnode.model.hlc import Hlc, Rank, split_clock
 
 MAX_EVENTS: Final = 1 << 22
 _NONCES: Final = 1 << 14
@@ -47,6 +47,11 @@ def mark_of(site: bytes, hlc: Hlc) -> Mark | None:
 def _changeset_id(site: bytes, tag: int) -> bytes | None:
     """Return the id for a mark's nonce and check fields, or None if they were inherited from another site."""
     return site + tag.to_bytes(3, "big") if tag == _tag(site, tag >> _CHECK_BITS) else None
+
+
+def mark_of_rank(rank: Rank) -> Mark | None:
+    physical, logical, site = split_clock(rank)
+    return mark_of(site, Hlc(physical, logical))
 
 
 def state_mark(sender: bytes) -> Mark:

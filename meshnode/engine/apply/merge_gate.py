@@ -24,7 +24,7 @@ from meshnode.engine.core.context import Context
 from meshnode.limits import WAITING_EVENTS
 from meshnode.merge.rows import merge_events
 from meshnode.model.blobs import LargeValue
-from meshnode.model.changeset import mark_of, state_mark
+from meshnode.model.changeset import mark_of_rank, state_mark
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
 from meshnode.model.hlc import CLOCK_BYTES, Rank, hlc_of_rank
@@ -125,7 +125,7 @@ class MergeGate:
     def _note_changesets(self) -> None:
         for row in self._rows.values():
             for index, rank in enumerate(row.blobs):
-                mark = None if self._is_exempt(row, rank) else mark_of(rank[SITE_OF_RANK], hlc_of_rank(rank))
+                mark = None if self._is_exempt(row, rank) else mark_of_rank(rank)
                 row.changesets.append(mark.changeset if mark else None)
                 if mark:
                     self._members.setdefault(mark.changeset, []).append((row, index))

@@ -19,10 +19,10 @@ from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.views import FileView
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.blobs import LargeValue
-from meshnode.model.changeset import mark_of
+from meshnode.model.changeset import mark_of_rank
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
-from meshnode.model.hlc import U64_MAX, Rank, hlc_of_rank
+from meshnode.model.hlc import U64_MAX, Rank
 from meshnode.model.tokens import lost_name
 from meshnode.store.log import event_log
 from meshnode.store.tables import file_rows, row_states, whole_rows
@@ -129,7 +129,7 @@ def _is_bulk_update(workspace: Workspace, table: BoundTable, column: str, firsts
 
 
 def _changeset(rank: Rank) -> bytes:
-    mark = mark_of(rank[SITE_OF_RANK], hlc_of_rank(rank))
+    mark = mark_of_rank(rank)
     return rank if mark is None else mark.changeset
 
 

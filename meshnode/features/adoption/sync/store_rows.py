@@ -11,7 +11,7 @@ from meshnode.codec import cbor
 from meshnode.features.adoption.file.tables import Values
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.merge.rows import RowState
-from meshnode.model.changeset import mark_of
+from meshnode.model.changeset import mark_of, mark_of_rank
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.hlc import CLOCK_BYTES, Rank, hlc_of_rank
 from meshnode.store.log import event_log
@@ -116,7 +116,7 @@ def _has_moved(tx: Tx, row: RowId, state: RowState) -> bool:
 
     A key change is three adjacent events of a changeset: delete the old key, write the new one, delete the old again.
     """
-    if state.tombstone is None or not (last := mark_of(state.tombstone[SITE_OF_RANK], hlc_of_rank(state.tombstone))):
+    if state.tombstone is None or not (last := mark_of_rank(state.tombstone)):
         return False
     marks = (mark_of(each.site, each.hlc) for _, each in event_log.of_row(tx, *row) if each.columns is None)
     return any(each and each.changeset == last.changeset and each.place == last.place - 2 for each in marks)
