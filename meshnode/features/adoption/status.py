@@ -37,6 +37,8 @@ def suspect_views(state: FileState) -> list[SuspectView]:
 
 def schema_gaps(tx: Tx, home: Path) -> list[tuple[str, str]]:
     """Return what is wrong with the set of tables that each file syncs, and what to do. This opens the files."""
+    from meshnode.features.adoption.profiles import catalog  # loads the engine
+
     gaps = []
     for file in adopted_files.read_all(tx):
         path, options = home / file.path, file.options
@@ -54,6 +56,8 @@ def schema_gaps(tx: Tx, home: Path) -> list[tuple[str, str]]:
             for each in missing_parents(db, synced, set(local).difference(usable), options.profile):
                 problem = f"in {path}, {each.text}, which stays local, so other devices get rows without their parents"
                 gaps.append((problem, "run `meshnode release`, and then `meshnode adopt`, which lists the choices"))
+            if untested := catalog.untested_tables(db, options):
+                gaps.append((f"in {path}, {untested}", catalog.UNTESTED_ADVICE))
     return gaps
 
 

@@ -12,15 +12,19 @@ from typing import Final
 from msgspec.structs import replace
 
 from meshnode.errors import NotFoundError, UsageError
+from meshnode.features.adoption.file import ledgers, schema
 from meshnode.features.adoption.profiles import fit, toml_format
 from meshnode.features.adoption.profiles.mistakes import suggestion
 from meshnode.limits import KIB, PROFILE_BYTES
 from meshnode.model.formatting import quoted
-from meshnode.model.profiles import Profile
+from meshnode.model.profiles import Profile, match
+from meshnode.store.tables.adopted_files import FileOptions
 from meshnode.util.paths import path_of
 from meshnode.util.private_files import open_file
+from meshnode.util.toml_text import load_toml
 
 NONE: Final = "none"
+UNTESTED_ADVICE: Final = "upgrade meshnode, or sync the file with `--whole`, or check that those tables arrive intact"
 
 
 @cache
@@ -32,6 +36,23 @@ def shipped() -> dict[str, Profile]:
 def recognize(db: sqlite3.Connection) -> Profile | None:
     """Return the shipped profile for a file, or None."""
     return next((each for each in shipped().values() if not fit.missing_sign(db, each.recognize)), None)
+
+
+def untested_tables(db: sqlite3.Connection, options: FileOptions) -> str:
+    """Return a warning if the file has tables that its shipped profile was not tested with, or an empty string."""
+    profile = options.profile
+    if not (tested := load_toml(_shipped_texts().get(profile.name, "")).get(toml_format.TESTED)):
+        return ""
+    names = [
+        quoted(name)
+        for name in schema.application_tables(db)
+        if isinstance(name, str) and not (profile.is_local(name) or ledgers.has_tool_name(name))
+        # A user's copy of the profile may have a section for the table, and `table add` creates tables too.
+        if name not in (*options.chosen.profile.tables, *options.created)
+        if all(match(pattern, name) is None for pattern in (*tested, *profile.create))
+    ]
+    text = f"the profile {profile.name} was not tested with this version's tables {', '.join(names)}"
+    return f"{text}, so merging rows may break rules that only the application knows" if names else ""
 
 
 def is_name(choice: str | Path) -> bool:

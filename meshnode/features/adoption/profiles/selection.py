@@ -6,6 +6,8 @@ import sqlite3
 from collections.abc import Collection
 from typing import Final
 
+from msgspec.structs import replace
+
 from meshnode.engine.core.ancestry_periods import old_members
 from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError
@@ -63,6 +65,8 @@ def select(
             f"the file does not use this release's profile for it: add `--profile {shipped.name}` to use that on "
             "every device"
         )
+    if untested := catalog.untested_tables(db, replace(options, chosen=chosen)):
+        warnings.append(f"{untested}: {catalog.UNTESTED_ADVICE}")
     return chosen, warnings
 
 

@@ -12,6 +12,8 @@ from meshnode.features.adoption.profiles.mistakes import KeyPath, ProfileError, 
 from meshnode.model.profiles import Profile
 from meshnode.util.toml_text import load_toml
 
+TESTED: Final = "tested_tables"
+"""A shipped profile's record of its tests. It is no part of `Profile`, since 0.2.0 refuses one with an unknown key."""
 _ENDINGS: Final = ("", "]", "]}", "]}]")  # what may still be open at the end of a line
 
 
@@ -21,6 +23,7 @@ def parse(text: str, source: str = "the profile") -> Profile:
         data = load_toml(text + "\n")  # without a line break, an error in the last line has no line number
     except ValueError as error:
         raise UsageError(f"{source} is not valid TOML: {error}") from error
+    data.pop(TESTED, None)
     with naming_lines(text, source):
         return checked(data)
 
