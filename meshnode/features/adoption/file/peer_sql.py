@@ -21,7 +21,6 @@ from meshnode.store.tables.definition import quote
 
 _START: Final = re.compile("CREATE (TABLE|INDEX|UNIQUE INDEX|TRIGGER|VIEW) ")  # as SQLite stores every statement
 _RESERVED: Final = ("sqlite_", "meshnode_", "pragma_")
-_BYTE_ORDER_MARK: Final = "\ufeff"  # SQLite may read it as a space, and `sql_text` does not
 
 
 class RefusedError(Exception):
@@ -67,8 +66,8 @@ def create(
     try:
         for each in objects:
             if not _exists(db, each.name):
-                _check_words(each, patterns, private)
                 _run(db, table, each)
+                _check_body(db, each.name, patterns, private)
     except RefusedError:
         db.execute("ROLLBACK TO meshnode_create")
         raise
@@ -103,26 +102,21 @@ def _exists(db: sqlite3.Connection, name: str) -> bool:
     return bool(db.execute("SELECT 1 FROM main.sqlite_master WHERE name = ? COLLATE NOCASE", (name,)).fetchall())
 
 
-def _check_words(statement: SchemaObject, patterns: Collection[str], private: set[str]) -> None:
-    """Raise RefusedError unless the statement creates a plain table, index, trigger or view.
-
-    A trigger or view must not name a `private` (unsynced) table, or write to one outside the accepted `patterns`.
-    """
-    name, sql = statement.name, statement.sql
-    start = _START.match(sql)
-    # SQLite and `sql_text` would read a NUL or a byte order mark differently.
-    if start is None or "\0" in sql or _BYTE_ORDER_MARK in sql or fold_case(name).startswith(_RESERVED):
-        raise RefusedError(f"{name!r} is not a plain table, index, trigger or view")
-    if start[1] not in ("TRIGGER", "VIEW"):  # only these have a body, which the authorizer does not check
-        return
-    if hidden := [word for word in sql_text.names_in(sql) if word in private or word.startswith(_RESERVED)]:
-        raise RefusedError(f"{name!r} names {min(hidden)!r}, which stays on this device")
-    if others := [each for each in sql_text.written_tables(sql) if not matches(map(fold_case, patterns), each)]:
-        raise RefusedError(f"trigger {name!r} writes to {min(others)!r}, which matches no accepted pattern")
+def _check_body(db: sqlite3.Connection, name: str, patterns: Collection[str], private: set[str]) -> None:
+    """Raise RefusedError if a new trigger or view names a `private` table, or writes one outside the `patterns`."""
+    stored = "SELECT type, sql FROM main.sqlite_master WHERE name = ? AND type IN ('trigger', 'view')"
+    for kind, sql in db.execute(stored, (name,)).fetchall():
+        if hidden := [word for word in sql_text.names_in(sql) if word in private or word.startswith(_RESERVED)]:
+            raise RefusedError(f"{name!r} names {min(hidden)!r}, which stays on this device")
+        steps = sql_text.split_trigger(sql).steps if kind == "trigger" else ()
+        if others := [each for each, _ in steps if each is not None and not matches(map(fold_case, patterns), each)]:
+            raise RefusedError(f"trigger {name!r} writes to {min(others)!r}, which matches no accepted pattern")
 
 
 def _run(db: sqlite3.Connection, table: str, statement: SchemaObject) -> None:
     """Run a peer's statement, allowing it to create only the object that it names. Raises RefusedError."""
+    if not _START.match(statement.sql) or "\0" in statement.sql or fold_case(statement.name).startswith(_RESERVED):
+        raise RefusedError(f"{statement.name!r} is not a plain table, index, trigger or view")
     db.set_authorizer(partial(_authorize, table, statement.name))
     try:
         db.execute(statement.sql)  # this refuses a second statement

@@ -118,8 +118,9 @@ def _describe(db: sqlite3.Connection, name: str, profile: Profile) -> AppTable:
 
     # Find the columns that constraints read, since a peer's change to one can break them. SQLite does not say, so look
     # at the words in the expressions of generated columns, CHECK constraints and unique indexes.
-    generated = sql_text.computed_names(sql, "AS")
-    checked = sql_text.computed_names(sql, "CHECK")
+    generated = set[str]().union(*sql_text.expression_names(sql, "AS"))
+    checks = sql_text.expression_names(sql, "CHECK")
+    checked = set[str]().union(*checks)
     in_uniques = sql_text.names_in(
         " ".join(part or "" for each in other_uniques for part in (*each.terms, each.condition))
     )
@@ -131,8 +132,7 @@ def _describe(db: sqlite3.Connection, name: str, profile: Profile) -> AppTable:
         return frozenset(column for column in stored if fold_case(column) in words)
 
     local = {column: stored[column] for column in stated.local_columns if column in stored}
-    checks = map(read_by, sql_text.expression_names(sql, "CHECK"))
-    _check_local(local.keys(), {*key.columns, *read_by(in_uniques)}, checks)
+    _check_local(local.keys(), {*key.columns, *read_by(in_uniques)}, map(read_by, checks))
     if rowid and fold_case(rowid) in in_uniques:
         raise RegistrationError(f"the profile's `key` cannot replace its id {rowid}, which a UNIQUE index reads")
     table = AppTable(
@@ -267,17 +267,11 @@ def _check_names(table: AppTable) -> None:
 def _check_writable(db: sqlite3.Connection, table: AppTable) -> None:
     """Raise RegistrationError if an index needs code that only the application has."""
     try:
-        indexes = "SELECT name, sql FROM sqlite_master WHERE type = 'index' AND tbl_name = ?"
-        for name, sql in db.execute(indexes, (table.name,)).fetchall():
-            if isinstance(sql, UnreadableText):
-                continue
-            # A constraint's automatic index has no SQL. EXPLAIN looks up functions and collations without running them.
-            terms, condition = sql_text.index_parts(sql) if sql else ([], None)
-            db.execute(f"EXPLAIN SELECT {', '.join([*terms, condition or '1'])} FROM {table.quoted}")  # noqa: S608
-            for (collation,) in db.execute("SELECT coll FROM pragma_index_xinfo(?, 'main')", (name,)).fetchall():
-                db.execute(f"EXPLAIN SELECT '' = '' COLLATE {quote(collation)}")
+        db.execute(f"EXPLAIN REINDEX main.{quote(table.name)}")  # looks up functions and collations, and runs nothing
     except sqlite3.OperationalError as error:
-        needed = newer_sqlite.needed_for(str(error).rpartition(" ")[2]) or "the application's own code"
+        needed = (
+            newer_sqlite.needed_for(str(error).rpartition(" ")[2].removesuffix("()")) or "the application's own code"
+        )
         raise RegistrationError(f"one of its indexes needs {needed} ({error})") from error
 
 

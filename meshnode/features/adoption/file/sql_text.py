@@ -1,23 +1,26 @@
 """The few parts of CREATE statements that SQLite's pragmas do not report.
 
-SQLite has already accepted every statement seen here, so a tokenizer that tracks parentheses is enough.
+SQLite has already accepted every statement seen here, so a tokenizer that tracks parentheses is enough. Many keywords,
+such as DESC, BEGIN and RAISE, can also be names, so only a reserved word means the same everywhere.
 """
 
 from __future__ import annotations
 
 import re
+import sqlite3
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import closing
 from functools import lru_cache
-from itertools import dropwhile, pairwise, takewhile
+from itertools import takewhile
 from typing import Final, NamedTuple
 
 from meshnode.model.collations import fold_case
 
 _TOKEN: Final = re.compile(
-    r"""(?P<skip>\s+|--[^\n]*|/\*.*?(?:\*/|\Z))
+    r"""(?P<skip>[\s\ufeff]+|--[^\n]*|/\*.*?(?:\*/|\Z))
     |'(?:[^']|'')*'|"(?:[^"]|"")*"|`(?:[^`]|``)*`|\[[^]]*\]
     |[\w$\x80-\U0010ffff]+|.""",
-    re.DOTALL | re.VERBOSE,
+    re.ASCII | re.DOTALL | re.VERBOSE,  # to SQLite, all other characters are letters, even spaces
 )
 _CACHED: Final = 1024  # statements, which every checkout reads again
 _CONFLICT_CLAUSE: Final = 3  # tokens in `ON CONFLICT IGNORE`
@@ -55,11 +58,6 @@ def strings_in(sql: str) -> list[str]:
     return [_unquoted(sql[token.start : token.end]) for token in _tokens(sql) if token.word[0] == "'"]
 
 
-def computed_names(create_table: str, keyword: str) -> set[str]:
-    """Return all the words of `expression_names`."""
-    return set().union(*expression_names(create_table, keyword))
-
-
 def expression_names(create_table: str, keyword: str) -> list[set[str]]:
     """Return the folded words in the parentheses after each `keyword`, which is CHECK or AS."""
     tokens = _tokens(create_table)
@@ -67,16 +65,21 @@ def expression_names(create_table: str, keyword: str) -> list[set[str]]:
     return [{token.name for token in tokens[start : _closing(tokens, start)]} for start in starts]
 
 
-def index_parts(create_index: str) -> tuple[list[str], str | None]:
+@lru_cache(maxsize=_CACHED)
+def index_parts(create_index: str) -> tuple[tuple[str, ...], str | None]:
     """Return an index's expressions without their sort orders, and its WHERE condition."""
+    # After a parenthesis, WITH would begin a subquery. An index has none, so there it is a name.
+    for token in (each for each in reversed(_tokens(create_index)) if each.word == "WITH"):
+        create_index = f"{create_index[: token.start]}[with]{create_index[token.end :]}"
     tokens = _tokens(create_index)
     start = next(at for at, token in enumerate(tokens) if token.word == "(")
     end = _closing(tokens, start)
-    terms = [
-        term[:-1] if term[-1].word in ("ASC", "DESC") else term for term in _split(tokens[start + 1 : end], ",", 1)
-    ]
+    terms = (
+        term[:-1] if term[-1].word in ("ASC", "DESC") and not _is_expression(_text(create_index, term)) else term
+        for term in _split(tokens[start + 1 : end], ",", 1)
+    )
     condition = tokens[end + 2 :]  # after `) WHERE`
-    return [_text(create_index, term) for term in terms], _text(create_index, condition) if condition else None
+    return tuple(_text(create_index, term) for term in terms), _text(create_index, condition) if condition else None
 
 
 @lru_cache(maxsize=_CACHED)
@@ -84,25 +87,14 @@ def split_trigger(create_trigger: str) -> Trigger:
     """Split a trigger as `sqlite_master` stores it, which always begins with CREATE TRIGGER."""
     tokens = _tokens(create_trigger)
     first_words = ("INSERT", "REPLACE", "UPDATE", "DELETE", "SELECT", "WITH", "VALUES")
+    on = next(at for at, token in enumerate(tokens) if token.word == "ON")
     # BEGIN may also be a name, so look for the one that a statement follows.
-    begin = next(at for at, token in enumerate(tokens) if token.word == "BEGIN" and tokens[at + 1].word in first_words)
+    begins = (at for at in range(on, len(tokens)) if tokens[at].word == "BEGIN" and not tokens[at].depth)
+    begin = next(at for at in begins if tokens[at + 1].word in first_words)
     body = tokens[begin + 1 : max(at for at, token in enumerate(tokens) if token.word == "END")]
     steps = [(_written_table(step), _text(create_trigger, step)) for step in _split(body, ";", 0)]
-    on = next(at for at, token in enumerate(tokens) if token.word == "ON")
     table = tokens[on + 3 if tokens[on + 2].word == "." else on + 1].name  # `ON schema.table` or `ON table`
     return Trigger(_text(create_trigger, tokens[2 : begin + 1]), table, tokens[3].word == "AFTER", steps)
-
-
-def written_tables(create_trigger: str) -> set[str]:
-    """Return the folded names of the tables that a trigger writes. Only reserved words count, as it is untrusted."""
-    tokens = list(dropwhile(lambda token: token.word != "ON", _tokens(create_trigger)))
-    names = set[str]()
-    for at, (token, following) in enumerate(pairwise(tokens)):
-        # How far ahead the name is: `INTO name`, `DELETE FROM name`, `UPDATE OR IGNORE name` or `UPDATE name`.
-        distance = {"INTO": 1, "DELETE": 2, "UPDATE": 3 if following.word == "OR" else 1}.get(token.word)
-        if distance is not None and following.word != "SET":  # DO UPDATE SET has no table of its own
-            names.update(each.name for each in tokens[at + distance : at + distance + 1])
-    return names
 
 
 def updated_columns(create_trigger: str) -> list[str]:
@@ -217,8 +209,9 @@ def _tokens(sql: str) -> list[_Token]:
     for match in _TOKEN.finditer(sql):
         if match["skip"] is None:  # not whitespace or a comment
             text = match[0]
+            word = text.upper() if text.isascii() else text
             depth -= text == ")"
-            tokens.append(_Token(text.upper(), fold_case(_unquoted(text)), match.start(), match.end(), depth))
+            tokens.append(_Token(word, fold_case(_unquoted(text)), match.start(), match.end(), depth))
             depth += text == "("
     return tokens
 
@@ -229,8 +222,18 @@ def _raises(sql: str) -> list[tuple[str, int, int]]:
     return [
         (tokens[at + 2].word, token.start, tokens[_closing(tokens, at + 1)].end)
         for at, token in enumerate(tokens[:-2])
-        if (token.word, tokens[at + 1].word) == ("RAISE", "(")
+        if (token.word, tokens[at + 1].word) == ("RAISE", "(") and tokens[at - 1].word != "INTO"
     ]
+
+
+def _is_expression(sql: str) -> bool:
+    """Ask SQLite whether a text has the syntax of one expression, whatever its names mean."""
+    with closing(sqlite3.connect(":memory:")) as db:
+        try:
+            db.execute(f"CREATE VIEW v AS SELECT ({sql})")
+        except sqlite3.OperationalError:
+            return False
+    return True
 
 
 def _unquoted(text: str) -> str:
