@@ -1,7 +1,7 @@
 """Draft a profile from a file's schema and a sample of its rows.
 
-Every line is a guess, and has its evidence beside it. Those that would merge rows, or keep data from syncing, are
-commented out, so that a draft is harmless if it is used unread.
+Every setting is a guess, so each is commented out and has its evidence beside it: a draft that is used unread changes
+nothing. Nothing is guessed about a table without rows.
 """
 
 from __future__ import annotations
@@ -15,12 +15,11 @@ from itertools import combinations
 from pathlib import Path, PurePosixPath
 from typing import Any, Final
 
-from meshnode.features.adoption.file import app_file, foreign_keys, ledgers, nearby_files, schema, sql_text
+from meshnode.features.adoption.file import app_file, foreign_keys, ledgers, nearby_files, schema
 from meshnode.features.adoption.file.naming import split_words
 from meshnode.features.adoption.file.tables import AppTable
 from meshnode.features.adoption.file.undeclared import Suspect, Suspects
 from meshnode.features.adoption.profiles import catalog
-from meshnode.model.collations import fold_case
 from meshnode.model.formatting import pluralize
 from meshnode.model.profiles import Profile, literal
 from meshnode.store.tables.definition import quote
@@ -32,15 +31,12 @@ _KEY_CANDIDATES: Final = 6  # the first columns of a table without a key
 
 # These match a name's words, joined by spaces.
 _IDENTIFYING: Final = re.compile(r"\b(guid|uuid|ur[il]|slug|isbn|e?mail|hash|checksum|(file ?)?path)$|^(name|tag|key)$")
-_SERIAL: Final = re.compile(r"\b(number|num|no|nr|seq|sequence|version|revision|serial)$")
 _MODIFIED: Final = re.compile(
     r"(modif|updat|chang|edit)\w* ?(at|on|time|date|ts)\b|(modified|updated)$|\b(mod|mtime)\b"
 )
 _LAST_USED: Final = re.compile(
     r"\blast ?(update|change|edit|access|seen|visit|play|open|used|sync|fetch|retriev|check|login)"
 )
-_CREATED: Final = re.compile(r"\b(created|added)( ?(at|on|time|date))?$")
-_MARK: Final = re.compile(r"^(is ?)?(read|seen|played|starred|favou?rite|done|archived)$")
 _COUNTER: Final = re.compile(r"\b(play|skip|visit|view|use|hit)( ?count|s)$")
 _DEVICE_STATE: Final = re.compile(
     r"\b(caches?|cached|dirty|dirtied|locks?|windows?|geometry|thumbnails?|temp|tmp|recent|undo|pid|hostname)\b"
@@ -57,12 +53,11 @@ def draft_profile(path: Path) -> str:
         tables, unfit = schema.describe(db, names, Profile())
         described = {table.name: table for table in tables}
         suspects = Suspects(db, Profile()).plausible
-        logs = _delete_logs(db)
-        drafts = [_TableDraft(db, name, described.get(name), suspects, logs) for name in names]
+        drafts = [_TableDraft(db, name, described.get(name), suspects) for name in names]
         lines = [*_file_lines(db, path, drafts), *_folder_lines(db, path, tables), *_collation_lines(db, names)]
         for draft in drafts:
             reason = [_comment(f"This table cannot sync yet: {unfit[draft.name]}.")] if draft.name in unfit else []
-            if body := [*reason, *draft.lines()]:
+            if body := [*reason, *(draft.lines() if draft.rows else ())]:
                 lines += ["", f"[tables.{_key(literal(draft.name))}]", *body]
     return "\n".join(lines) + "\n"
 
@@ -74,33 +69,24 @@ def _file_lines(db: sqlite3.Connection, path: Path, drafts: Sequence[_TableDraft
     if shipped := catalog.recognize(db):
         yield f"# The shipped profile {_text(shipped.name)} recognizes this file, so you may not need one of your own."
     yield f"name = {_text(path.stem)}"
-    # The widest tables are taken to be the application's main ones.
     main = [each.name for each in sorted(drafts, key=lambda each: -len(each.columns))]
     ((application_id,),) = db.execute("PRAGMA main.application_id").fetchall()
     signs = f"application_id = {application_id}, " if application_id else ""
-    yield f"recognize = {{ {signs}tables = {_list(main[:_SIGNS])} }}"
-    yield _commented_out('access = "when-closed"', "if the application locks the file, or keeps its rows in memory")
-    # Suggest the widest table, and those that have no parent and seem worth syncing.
-    used = [each.name for each in drafts if each.name in main[:1] or not (each.references or each.local_evidence)]
-    yield _commented_out(
-        f"new_if_empty = {_list(used)}", "name every table that is empty in a new database, and no other"
+    yield _guess(f"recognize = {{ {signs}tables = {_list(main[:_SIGNS])} }}", "the widest tables")
+    yield _guess('access = "when-closed"', "if the application locks the file, or keeps its rows in memory")
+    yield _guess(
+        f"new_if_empty = {_list([each.name for each in drafts])}",
+        "a file is replaced if these are empty, so remove only the tables that have rows in a new database",
     )
-
-
-def _delete_logs(db: sqlite3.Connection) -> set[str]:
-    """Return the folded names of the tables in which triggers record rows that have been deleted."""
-    found = db.execute("SELECT sql FROM main.sqlite_master WHERE type = 'trigger'")
-    triggers = (sql_text.split_trigger(sql) for (sql,) in found if isinstance(sql, str))
-    steps = (step for each in triggers if sql_text.has_keyword(each.header, "DELETE") for step in each.steps)
-    # Each step is a trigger's statement, with the table that it writes. INTO marks an INSERT or REPLACE.
-    return {table for table, sql in steps if table and sql_text.has_keyword(sql, "INTO")}
+    if empty := [each.name for each in drafts if not each.rows]:
+        yield _comment(f"No rows, so no guesses: {', '.join(empty)}. Use them in the application, and draft again.")
 
 
 def _folder_lines(db: sqlite3.Connection, path: Path, tables: Sequence[AppTable]) -> Iterator[str]:
     """Yield a `folders` setting if some columns name files that lie beside the database."""
     if examples := nearby_files.named_files(db, path, tables):
         folders = {PurePosixPath(each).parts[0] if "/" in each else "." for each in examples.values()}
-        yield _line(f"folders = {_list(sorted(folders))}", f"files there are named in {', '.join(examples)}")
+        yield _guess(f"folders = {_list(sorted(folders))}", f"files there are named in {', '.join(examples)}")
 
 
 def _collation_lines(db: sqlite3.Connection, tables: Sequence[str]) -> Iterator[str]:
@@ -108,148 +94,97 @@ def _collation_lines(db: sqlite3.Connection, tables: Sequence[str]) -> Iterator[
     sql = "SELECT lower(coll) FROM pragma_index_list(?, 'main') AS i, pragma_index_xinfo(i.name, 'main')"
     used = {str(name) for table in tables for (name,) in db.execute(sql, (table,))}
     for name in sorted(used - {"binary", "nocase", "rtrim"}):
-        yield _commented_out(
-            f'collations.{_key(name)} = "casefold"', "if the application's collation only ignores case"
-        )
+        yield _guess(f'collations.{_key(name)} = "casefold"', "if the application's collation only ignores case")
 
 
 class _TableDraft:
     """The guesses about one table. `table` is None if it cannot sync without a profile.
 
-    `_rows` is a sample of its rows, `_plain` has the columns that are neither key nor reference, and `_suspects` those
-    that may be undeclared references. `logs` names the tables in which triggers record deletes.
+    `rows` is a sample of its rows, `_plain` has the columns that are neither key nor reference, and `_suspects` those
+    that may be undeclared references.
     """
 
-    def __init__(
-        self, db: sqlite3.Connection, name: str, table: AppTable | None, suspects: Sequence[Suspect], logs: set[str]
-    ) -> None:
-        self._is_log = fold_case(name) in logs
-        self.name, self._db, self._table = name, db, table
+    def __init__(self, db: sqlite3.Connection, name: str, table: AppTable | None, suspects: Sequence[Suspect]) -> None:
+        self.name, self._table = name, table
         table_info = db.execute("SELECT name, pk FROM pragma_table_info(?, 'main')", (name,)).fetchall()
         self.columns = [column for column, _ in table_info if isinstance(column, str)]
         self._key = table.key_names if table else tuple(column for column, in_key in table_info if in_key)
         self._suspects = [each for each in suspects if each.table == name]
-        self.references = [key.columns[0] for key in foreign_keys.declared(db, name) if key.columns[0] in self.columns]
-        self.references += [each.column for each in self._suspects if each.likely]
-        self._plain = [each for each in self.columns if each not in (*self._key, *self.references)]
-        self._rows: list[dict[str, Any]] = []
+        self._references = [key.columns[0] for key in foreign_keys.declared(db, name) if key.columns[0] in self.columns]
+        self._references += [each.column for each in self._suspects if each.likely]
+        self._plain = [each for each in self.columns if each not in (*self._key, *self._references)]
+        self.rows: list[dict[str, Any]] = []
         # Long values are sampled as null, to bound the memory used.
         short = (f"CASE WHEN length({each}) <= {_SAMPLE_LENGTH} THEN {each} END" for each in map(quote, self.columns))
         with suppress(sqlite3.OperationalError):  # reading it needs the application's own collation
             rows = db.execute(f"SELECT {', '.join(short)} FROM main.{quote(name)} LIMIT {_SAMPLE_ROWS}")  # noqa: S608
-            self._rows = [dict(zip(self.columns, row, strict=True)) for row in rows]
-
-    @property
-    def local_evidence(self) -> str:
-        """Why the table probably should not sync, or an empty string."""
-        if self._is_log:
-            return "triggers record changes in it, and would do so on every device"
-        return "its name suggests the state of one device" if _is_named(self.name, _DEVICE_STATE) else ""
+            self.rows = [dict(zip(self.columns, row, strict=True)) for row in rows]
 
     def lines(self) -> Iterator[str]:
-        """Yield the settings for the table's section of the draft."""
-        if self.local_evidence:
-            yield _commented_out("local = true", self.local_evidence)
+        """Yield the settings for the table's section of the draft. The table must have rows."""
+        if _is_named(self.name, _DEVICE_STATE):
+            yield _guess("local = true", "its name suggests the state of one device")
         elif state := [name for name in self._plain if _is_named(name, _DEVICE_STATE)]:
-            yield _commented_out(f"local_columns = {_list(state)}", "the name suggests the state of one device")
+            yield _guess(f"local_columns = {_list(state)}", "the name suggests the state of one device")
         if not self._key:
             yield self._key_line()
-        for each in self._suspects:
-            setting = f"references.{_key(each.column)} = {_text(literal(each.likely or each.parents[0]))}"
-            doubt = f'{each.evidence}; write "" if it is no reference'
-            yield _line(setting, each.evidence) if each.likely and not self._is_log else _commented_out(setting, doubt)
+        for each in (each for each in self._suspects if self._values(each.column)):
+            setting = f"references.{_key(each.column)} = {_text(literal(each.parents[0]))}"
+            yield _guess(setting, f'{each.evidence}; write "" if it is no reference')
         if rules := list(self._unique_rules()):
             yield from ("unique = [", *(f"    {each}" for each in rules), "]")
-        if pairs := [*map(_list, self._dated_values())]:
-            yield _commented_out(f"together = [{', '.join(pairs)}]", "the names suggest a value and when it was set")
-        for name in self.columns:
+        for name in filter(self._values, self.columns):
             yield from self._column_lines(name)
 
-    def _dated_values(self) -> Iterator[list[str]]:
-        """Yield each column together with those that seem to date it, as `rating_modified` does `rating`."""
-        times = [name for name in self._plain if _is_named(name, _MODIFIED)]
-        for name in (each for each in self._plain if each not in times):
-            if dates := [each for each in times if split_words(each)[:-1] == split_words(name)]:
-                yield [name, *dates]
+    def _values(self, column: str) -> list[Any]:
+        return [row[column] for row in self.rows if row[column] not in (None, "", b"")]
 
     def _key_line(self) -> str:
-        """Suggest a key for a table without one: the first index or few columns whose sampled values never repeat."""
+        """Suggest a key for a table without one: the first few columns whose sampled values never repeat."""
         first = self.columns[:_KEY_CANDIDATES]
-        choices = [*self._indexes(), *(each for size in (1, 2, 3) for each in combinations(first, size))]
-        if len(self.references) == len(self.columns):  # it only links other rows
+        choices = [each for size in (1, 2, 3) for each in combinations(first, size)]
+        if len(self._references) == len(self.columns):  # it only links other rows
             choices.insert(0, tuple(self.columns))
         key = next(filter(self._is_distinct, choices), self.columns)
         evidence = self._distinct_text if self._is_distinct(key) else "but some rows seem to be equal"
-        return _commented_out(f"key = {_list(key)}", f"the columns that identify a row; {evidence}")
+        return _guess(f"key = {_list(key)}", f"the columns that identify a row; {evidence}")
 
     def _unique_rules(self) -> Iterator[str]:
-        """Yield a rule for each UNIQUE index, and for the columns that seem unique by name or index and by sample."""
+        """Yield a rule for each UNIQUE index, and for the columns that seem unique by name and by sample."""
         # The first of `uniques` is the table's key, and a partial or expression index has no `columns`.
         declared = [each.columns for each in self._table.uniques[1:] if each.columns] if self._table else []
-        for columns in declared:
-            yield self._rule(columns, "declared UNIQUE; without a rule, the later row is hidden")
-        guesses = dict.fromkeys((each for each in self._indexes() if each[-1] in self._plain), "it has an index")
-        for name in self._plain:
-            if _is_named(name, _IDENTIFYING):
-                # A name may be unique in the whole table, or only among the children of one parent.
-                scopes = ((name,), *((parent, name) for parent in self.references))
-                guesses[next(filter(self._is_distinct, scopes), (name,))] = "the name suggests an identity"
-            elif self._is_serial(name):
-                guesses[(*self.references[:1], name)] = "the name suggests a serial number"
-        for columns, clue in guesses.items():
-            # A guess adds nothing if some of its columns are unique already, and is doubtful if an index needs more.
-            is_implied = any(set(each) <= set(columns) for each in (*declared, self._key))
-            may_repeat = any(set(columns) < set(each) for each in declared)
-            if not (is_implied or may_repeat) and len(self._rows) > 1 and self._is_distinct(columns):
-                yield self._rule(columns, f"{clue}, and {self._distinct_text}")
-
-    def _rule(self, columns: Sequence[str], evidence: str) -> str:
-        """Return a commented-out `unique` rule: rows with the same serial number are renumbered, and others merged."""
-        on_clash = "renumber" if self._is_serial(columns[-1]) else "merge"
-        return _commented_out(f'{{ columns = {_list(columns)}, on_clash = "{on_clash}" }},', evidence)
-
-    def _is_serial(self, name: str) -> bool:
-        """Return whether a column is named like a serial number, and has only integers or nulls in the sample."""
-        return _is_named(name, _SERIAL) and all(isinstance(row.get(name), int | None) for row in self._rows)
+        rules = dict.fromkeys(declared, "declared UNIQUE; without a rule, the later row is hidden")
+        for name in (each for each in self._plain if len(self.rows) > 1 and _is_named(each, _IDENTIFYING)):
+            # A name may be unique in the whole table, or only among the children of one parent.
+            columns = next(filter(self._is_distinct, ((name,), *((each, name) for each in self._references))), None)
+            if columns and not any(name in each for each in declared):
+                rules[columns] = f"the name suggests an identity, and {self._distinct_text}"
+        for columns, evidence in rules.items():
+            yield _guess(f'{{ columns = {_list(columns)}, on_clash = "merge" }},', evidence)
 
     def _column_lines(self, name: str) -> Iterator[str]:
         """Yield the settings that a column's name or sampled values suggest."""
-        values = [row[name] for row in self._rows if row[name] not in (None, "", b"")]
+        values = self._values(name)
         texts = [each.decode(errors="replace") if isinstance(each, bytes) else str(each) for each in values]
-        if texts and all(map(_ABSOLUTE_PATH.fullmatch, texts)):
-            yield _commented_out(
-                f'paths.{_key(name)} = "files"', "absolute paths; adopt with --root files=DIR on each device"
-            )
+        if all(map(_ABSOLUTE_PATH.fullmatch, texts)):
+            yield _guess(f'paths.{_key(name)} = "files"', "absolute paths; adopt with --root files=DIR on each device")
         if name not in self._plain:
             return
-        if values and all(map(_is_json_object, values)):
-            yield _line(f'merge.{_key(name)} = "json"', f"JSON objects in {pluralize(len(values), 'row')}")
+        if all(map(_is_json_object, values)):
+            yield _guess(f'merge.{_key(name)} = "json"', f"JSON objects in {pluralize(len(values), 'row')}")
         elif _is_named(name, _MODIFIED) or _is_named(name, _LAST_USED):
-            yield _line(f'merge.{_key(name)} = "latest"', "the name suggests the time of the last change or use")
+            yield _guess(f'merge.{_key(name)} = "latest"', "the name suggests the time of the last change or use")
         elif _is_named(name, _COUNTER):
-            yield _commented_out(f'merge.{_key(name)} = "sum"', "the name suggests a counter")
-        elif _is_named(name, _CREATED):
-            yield _commented_out(
-                f'merge.{_key(name)} = "latest"', "a creation time conflicts if two devices add one row"
-            )
-        elif _is_named(name, _MARK) and set(values) <= {0, 1}:
-            yield _commented_out(f"defaults.{_key(name)} = 0", "the name suggests a mark that a new row lacks")
-
-    def _indexes(self) -> Iterator[tuple[str, ...]]:
-        """Yield the columns of each of the table's indexes, except those on expressions or generated columns."""
-        for (index,) in self._db.execute("SELECT name FROM pragma_index_list(?, 'main')", (self.name,)).fetchall():
-            found = self._db.execute("SELECT name FROM pragma_index_info(?, 'main')", (str(index),))
-            if (columns := tuple(name for (name,) in found)) and set(columns) <= set(self.columns):
-                yield columns
+            yield _guess(f'merge.{_key(name)} = "sum"', "the name suggests a counter")
 
     def _is_distinct(self, columns: Sequence[str]) -> bool:
         """Return whether these columns identify each sampled row: no value is null, and no combination repeats."""
-        values = {tuple(row[name] for name in columns) for row in self._rows}
-        return len(values) == len(self._rows) and not any(None in each for each in values)
+        values = {tuple(row[name] for name in columns) for row in self.rows}
+        return len(values) == len(self.rows) and not any(None in each for each in values)
 
     @property
     def _distinct_text(self) -> str:
-        return f"no value repeats in a sample of {pluralize(len(self._rows), 'row')}"
+        return f"no value repeats in a sample of {pluralize(len(self.rows), 'row')}"
 
 
 def _is_named(name: str, pattern: re.Pattern[str]) -> bool:
@@ -266,12 +201,8 @@ def _is_json_object(value: object) -> bool:
 # --- TOML. Names come from the file, so they are escaped in comments too.
 
 
-def _line(setting: str, evidence: str) -> str:
-    return f"{setting}  {_comment(evidence)}"
-
-
-def _commented_out(setting: str, evidence: str) -> str:
-    return f"# {_line(setting, evidence)}"
+def _guess(setting: str, evidence: str) -> str:
+    return f"# {setting}  {_comment(evidence)}"
 
 
 def _comment(text: str) -> str:
