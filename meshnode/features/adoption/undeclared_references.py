@@ -1,7 +1,8 @@
 """Ask before a row loses its key while a column without a foreign key may refer to it.
 
 Matching may give a row another key, and a checkout may hide it. Only declared references follow, so any other would be
-left pointing to nothing, or to another row. A column that looks like such a reference is a *suspect*.
+left pointing to nothing, or to another row. A column that looks like such a reference is a *suspect*, and so is
+one that has the key inside its text or blobs.
 """
 
 from __future__ import annotations
@@ -14,9 +15,11 @@ from typing import Any
 from msgspec.structs import replace
 
 from meshnode.features.adoption import file_conflicts, questions
+from meshnode.features.adoption.file.embedded_keys import KeyFinder
 from meshnode.features.adoption.file.tables import AppTable, Values, differing
 from meshnode.features.adoption.file.undeclared import Suspects, ValueSets
 from meshnode.features.adoption.file.writer import Edit
+from meshnode.features.adoption.profiles import catalog
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync import base_rows
 from meshnode.features.adoption.sync.base_rows import Hidden
@@ -31,14 +34,20 @@ def check_references(session: Session, suspects: Suspects, keys: ValueSets) -> N
     """Raise QuestionError if a suspect holds one of these keys, which are given by table."""
     # A profile with merge or renumber rules for a table lists the references to it, so ask only about likely ones.
     ruled = {table.app.name for table in session.tables if table.app.rules}
-    if not any(keys.values()) or not (affected := suspects.referring_to(keys, only_if_likely=ruled)):
+    synced = {table.app.name for table in session.tables if len(table.app.key) == 1}
+    affected = suspects.referring_to(keys, only_if_likely=ruled) if any(keys.values()) else []
+    # A shipped profile's merges are tested with the application, and the manual says what they leave behind.
+    if session.options.profile.name not in catalog.shipped():
+        inside = suspects.containing({table: keys[table] for table in keys if table in synced})
+        affected += [each for each in inside if each.name not in {one.name for one in affected}]
+    if not affected:
         return
     # Ask about the other suspects too, so that the file pauses only once.
-    synced = {table.app.name for table in session.tables if len(table.app.key) == 1}
     others = (each for each in suspects.plausible if each.parents[0] in synced)
     table = next(parent for parent in affected[0].parents if parent in keys)
     # `likely` is the suggested answer, so clear it unless it is a synced table with a one-column key.
-    answerable = (each if each.likely in synced else each._replace(likely="") for each in {*affected, *others})
+    asked = {each.name: each for each in (*others, *affected)}.values()
+    answerable = (each if each.likely in synced else each._replace(likely="") for each in asked)
     raise questions.about_references(table, sorted(answerable))
 
 
@@ -56,9 +65,10 @@ def hidden_keys(workspace: Workspace, plan: Plan) -> dict[str, set[Any]]:
     if plan.edits and (conflict_rows := file_conflicts.active_rows(workspace.tx)):
         written = {value for values in _incoming(plan.edits).values() for value in values}
         # Skip the rows of other files, and provisional ones, whose parents may arrive in the next batch.
-        for row in (each for each in conflict_rows if each[0] in workspace.tables and each not in plan.provisional):
-            if not written.isdisjoint(_referable_key(workspace.tables[row[0]].app, key_of(row[1]))):
-                rows.add(row)
+        own = (each for each in conflict_rows if each[0] in workspace.tables and each not in plan.provisional)
+        hidden = {row: _referable_key(workspace.tables[row[0]].app, key_of(row[1])) for row in own}
+        written |= {*KeyFinder(key for each in hidden.values() for key in each).inside(written)}
+        rows.update(row for row, key in hidden.items() if not written.isdisjoint(key))
     keys: dict[str, set[Any]] = defaultdict(set)
     for row in rows:
         table, base = workspace.tables[row[0]].app, base_rows.get(workspace.tx, row)

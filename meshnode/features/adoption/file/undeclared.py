@@ -20,17 +20,19 @@ import re
 import sqlite3
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from functools import cached_property
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from meshnode.features.adoption.file import foreign_keys, ledgers, sql_text
+from meshnode.features.adoption.file.embedded_keys import LONG, KeyFinder
 from meshnode.features.adoption.file.naming import ColumnName, Match, TableName, split_words
 from meshnode.features.adoption.file.schema import application_tables
 from meshnode.features.adoption.file.tables import as_integer
 from meshnode.model.collations import fold_case
+from meshnode.model.formatting import quoted
 from meshnode.model.profiles import Profile
 from meshnode.store.tables.affinity import Affinity, affinity_of
 from meshnode.store.tables.definition import quote
@@ -134,6 +136,21 @@ class Suspects:
                 if parent in keys and (parent == suspect.likely or parent not in only_if_likely)
             )
         ]
+
+    def containing(self, keys: ValueSets) -> Iterator[Suspect]:
+        """Yield the columns whose text or blobs contain one of these keys, if it is long. This reads every row."""
+        parents = {key: parent for parent, values in keys.items() for key in values}
+        finder = KeyFinder(parents)
+        for table, name, _, _ in self._undeclared_columns() if finder.keys else ():
+            incoming = finder.inside(self._incoming.get(f"{table.name}.{name}", ()))
+            # A row that loses its key may well contain it.
+            stored = finder.inside(_long_values(self._db, table, name, skip=keys.get(table.name, ())))
+            if (key := next(chain(incoming, stored), None)) is not None:
+                evidence = (
+                    f"it has the key {quoted(str(key))} of {parents[key]} inside a value, which sync cannot update; to "
+                    "keep that link, change the row in the application so that it no longer clashes, and do not answer"
+                )
+                yield Suspect(table.name, name, (parents[key],), "", evidence, ())
 
     @cached_property
     def _tables(self) -> dict[str, _Table]:
@@ -314,6 +331,14 @@ def _present(db: sqlite3.Connection, table: str, column: str, values: Collection
         while page := list(islice(remaining, _PARAMETERS)):
             sql = f"SELECT DISTINCT {name} FROM main.{quote(table)} WHERE {name} IN ({', '.join('?' * len(page))})"  # noqa: S608
             yield from (value for (value,) in db.execute(sql, page).fetchall())
+
+
+def _long_values(db: sqlite3.Connection, table: _Table, column: str, skip: Collection[Any]) -> Iterator[Any]:
+    """Yield the values of a column that have room for a long key, except in the rows whose keys are in `skip`."""
+    key, name = quote(table.key) if table.key else "NULL", quote(column)
+    sql = f"SELECT {key}, {name} FROM main.{quote(table.name)} WHERE length(CAST({name} AS BLOB)) >= {LONG}"  # noqa: S608
+    with suppress(sqlite3.OperationalError), closing(db.execute(sql)) as rows:  # it may need the application's code
+        yield from (value for own_key, value in rows if own_key not in skip)
 
 
 def _read_table(db: sqlite3.Connection, name: str) -> _Table:
