@@ -150,7 +150,7 @@ LINK_ANSWER_S = 1.0  # probe timeout when another path is discovered; that path 
 LINK_SILENT_S = 3.0  # time without acknowledgements after which a connection is probed anyway
 LINK_MOVE_S = 1.0  # minimum time between reported address changes of a connection; damps a hopping peer
 LINK_PROBE_S = 1.0  # minimum time between probes; damps a flood of announcements
-HANDSHAKE_BYTES = 64 * KIB  # received before authentication; a TLS message can claim up to 16 MiB
+HANDSHAKE_BYTES = 64 * KIB  # received before authentication
 INTRODUCE_S = 3.0  # time for an unknown site to introduce itself (profile §7)
 PAIRING_S = 30.0  # lifetime of a pairing connection; a joiner still awaiting approval reconnects
 LINK_WINDOW_BYTES = 2 * MIB  # receive window per peer, including gaps; bounds buffer memory
@@ -158,15 +158,8 @@ PEER_STREAMS = 8  # streams of each kind that a peer may have open; the dialer's
 SIDE_STREAM_WINDOW_BYTES = 512 * KIB  # receive window per side stream; bounds buffer memory
 CONTROL_UNACKNOWLEDGED_BYTES = 8 * MIB  # control data that a peer may leave unread before it is disconnected
 DATAGRAM_BYTES = 1200  # UDP payload that every path must carry (RFC 9000 §14)
-DATAGRAM_SIZES = (  # larger payloads to probe: common MTUs minus the IPv6 and UDP headers
-    1232,  # 1,280: the IPv6 minimum
-    1372,  # 1,420: WireGuard
-    1444,  # 1,492: PPPoE
-    1452,  # 1,500: Ethernet
-    8952,  # 9,000: jumbo frames, and loopback
-)
+LARGEST_DATAGRAM_BYTES = 8952  # largest UDP payload to probe for: jumbo frames and loopback, minus IPv6 and UDP headers
 ANSWERED_ADDRESSES = 1024  # peers whose local source address is remembered; the kernel picks it for the rest
-KEPT_PACKETS = 16_384  # sent packets tracked per peer, in case it never acknowledges
 NOTICE_INTERVAL_S = 60.0  # time between notices of one kind about one peer
 NOTICE_SUBJECTS = 256  # distinct peers in the endpoint's notices; the rest share one entry
 

@@ -69,11 +69,14 @@ class Flood(asyncio.DatagramProtocol):
             is_client=True,
             max_datagram_size=1200,
         )
-        builder.start_packet(QuicPacketType.INITIAL, crypto)
-        frame = builder.start_frame(QuicFrameType.CRYPTO)
-        frame.push_uint_var(0)
-        frame.push_uint_var(len(self._hello))
-        frame.push_bytes(self._hello)
+        for offset in range(0, len(self._hello), 900):  # a post-quantum key share needs two datagrams
+            part = self._hello[offset : offset + 900]
+            builder.start_packet(QuicPacketType.INITIAL, crypto)
+            frame = builder.start_frame(QuicFrameType.CRYPTO)
+            frame.push_uint_var(offset)
+            frame.push_uint_var(len(part))
+            frame.push_bytes(part)
+            frame.push_bytes(bytes(builder.remaining_buffer_space))
         for datagram in builder.flush()[0]:
             self._transport.sendto(datagram, self._target)
 

@@ -16,7 +16,9 @@ from aioquic.quic import events
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.connection import QuicConnection, QuicConnectionState
 from aioquic.quic.stream import QuicStreamSender
-from aioquic.tls import Epoch, SessionTicket, load_pem_private_key, load_pem_x509_certificates
+from aioquic.tls import Epoch, SessionTicket
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from cryptography.x509 import load_pem_x509_certificates
 
 from meshnode.errors import CloseCode
 from meshnode.model.site import SiteKey
@@ -196,7 +198,7 @@ def present(configuration: QuicConfiguration, pem: bytes) -> None:
     """Load the certificates and key from a PEM fixture into a configuration."""
     certificates, _, secret = pem.partition(b"-----BEGIN PRIVATE KEY-----")
     configuration.certificate, *configuration.certificate_chain = load_pem_x509_certificates(certificates)
-    configuration.private_key = load_pem_private_key(b"-----BEGIN PRIVATE KEY-----" + secret)
+    configuration.private_key = load_pem_private_key(b"-----BEGIN PRIVATE KEY-----" + secret, None)
 
 
 class Bare(QuicConnectionProtocol, Recorder):

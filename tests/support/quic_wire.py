@@ -8,7 +8,6 @@ from itertools import count
 
 from aioquic.quic.events import QuicEvent, StreamDataReceived
 
-from meshnode.limits import DATAGRAM_SIZES
 from meshnode.net.quic.aioquic_private import MutualConnection, configuration
 from support.quic import ALICE, BOB, identity
 
@@ -29,7 +28,7 @@ class Side:
 class Wire:
     """A path with a default delay of 10 ms each way.
 
-    `carries(size, time)` decides whether a datagram arrives, and `takes(size)` whether the interface can send it.
+    `carries(size, time)` decides whether a datagram arrives.
     """
 
     def __init__(
@@ -37,7 +36,6 @@ class Wire:
     ) -> None:
         self.now = 1000.0
         self.carries = carries
-        self.takes: Callable[[int], bool] = lambda size: True
         self.sent: list[int] = []  # datagram sizes, in both directions
         self.handshake: list[int] = []  # sizes of long-header datagrams
         self._delay_s = delay_s
@@ -54,10 +52,10 @@ class Wire:
     def _connection(self, *, is_client: bool, original: bytes | None = None) -> MutualConnection:
         key = ALICE if is_client else BOB
         alpns = ["ssp/1"]
-        settings = configuration(identity(key), is_client=is_client, alpns=alpns, idle_s=30, window=2**21)
-        return MutualConnection(
-            configuration=settings, datagram_sizes=DATAGRAM_SIZES, original_destination_connection_id=original
+        settings = configuration(
+            identity(key), is_client=is_client, alpns=alpns, idle_s=30, window=2**21, probe_mtu=True
         )
+        return MutualConnection(configuration=settings, original_destination_connection_id=original)
 
     # --- Test interface
 
@@ -115,7 +113,5 @@ class Wire:
             self.sent.append(len(data))
             if data[0] & 0x80:
                 self.handshake.append(len(data))
-            if not self.takes(len(data)):
-                side.quic.refused(len(data), self.now)
-            elif self.carries(len(data), self.now) and address == other.address:
+            if self.carries(len(data), self.now) and address == other.address:
                 heapq.heappush(self._flying, (self.now + self._delay_s, next(self._numbers), other, data))

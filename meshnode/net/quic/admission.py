@@ -19,6 +19,7 @@ from aioquic.quic.packet import (
 )
 from aioquic.quic.retry import QuicRetryTokenHandler
 
+from meshnode.net.udp.segmentation import Datagram
 from meshnode.net.udp.source_address import Address
 
 CONNECTION_ID_BYTES = 8
@@ -35,7 +36,7 @@ class AdmittedIds(msgspec.Struct, frozen=True):
 class HandshakeAdmission:
     """Screens the first datagram of each connection. `send` transmits the stateless replies."""
 
-    def __init__(self, send: Callable[[bytes, Address], object], now: Callable[[], float], retry_from: int) -> None:
+    def __init__(self, send: Callable[[list[Datagram]], None], now: Callable[[], float], retry_from: int) -> None:
         self._send = send
         self._now = now
         self._retry_from = retry_from
@@ -50,14 +51,10 @@ class HandshakeAdmission:
         if size < SMALLEST_MAX_DATAGRAM_SIZE or header.packet_type == QuicPacketType.VERSION_NEGOTIATION:
             return None
         if header.version not in _VERSIONS:
-            self._send(
-                encode_quic_version_negotiation(
-                    source_cid=header.destination_cid,
-                    destination_cid=header.source_cid,
-                    supported_versions=_VERSIONS,
-                ),
-                address,
+            reply = encode_quic_version_negotiation(
+                source_cid=header.destination_cid, destination_cid=header.source_cid, supported_versions=_VERSIONS
             )
+            self._send([(reply, address)])
             return None
         # Only an Initial packet starts a connection, and its id must have at least 8 bytes (RFC 9000 §7.2).
         if header.packet_type != QuicPacketType.INITIAL or len(header.destination_cid) < CONNECTION_ID_BYTES:
@@ -77,16 +74,14 @@ class HandshakeAdmission:
             retry_source_connection_id=source,
             now=self._now(),
         )
-        self._send(
-            encode_quic_retry(
-                version=_VERSIONS[0],
-                source_cid=source,
-                destination_cid=header.source_cid,
-                original_destination_cid=header.destination_cid,
-                retry_token=token,
-            ),
-            address,
+        reply = encode_quic_retry(
+            version=_VERSIONS[0],
+            source_cid=source,
+            destination_cid=header.source_cid,
+            original_destination_cid=header.destination_cid,
+            retry_token=token,
         )
+        self._send([(reply, address)])
 
     def _validate_token_untrusted(self, header: QuicHeader, address: Address) -> AdmittedIds | None:
         """Validate a Retry token. It proves the address even if a Retry is no longer required."""

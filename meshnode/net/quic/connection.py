@@ -28,6 +28,7 @@ import asyncio
 from typing import Protocol
 
 from aioquic.quic import events
+from aioquic.quic.exceptions import QuicError
 from cryptography import x509
 
 from meshnode.errors import CloseCode
@@ -48,8 +49,8 @@ _CONFIRM_S = 1.0  # how long a refusing dialer waits for handshake confirmation 
 
 
 class Owner(Protocol):
-    def send_all(self, flight: list[tuple[bytes, Address]]) -> list[int]:
-        """Send datagrams in order. Return the sizes of those too large for the interface."""
+    def send_all(self, flight: list[tuple[bytes, Address]]) -> None:
+        """Send datagrams in order."""
 
     def schedule(self, connection: Connection) -> None:
         """Schedule the connection's `process` for this wake-up."""
@@ -100,7 +101,6 @@ class Connection:
         self._deadline = Deadline()
         self._next_move_report_at = 0.0  # earliest time to report another address change
         self._handshake_bytes = 0
-        self._asked_for_ack = False
         self._handshaken = False
         self._deferred_close: tuple[CloseCode, str] | None = None
         self._received_by_stream: dict[int, list[bytes]] = {}
@@ -123,7 +123,6 @@ class Connection:
     def process(self) -> None:
         """Process pending events, then transmit."""
         self._process_events_untrusted()
-        self._enforce_buffer_limits()
         if self.ending is None and self.quic.ending is not None:
             self._end_from_event(self.quic.ending)  # without waiting for aioquic's closing period
         if self.ending is None and self._control_backlog and self.quic.has_stream(_CONTROL):
@@ -137,7 +136,7 @@ class Connection:
         self._driver.transmit()
 
     def rerouted(self) -> None:
-        self.quic.rerouted(self._loop.time())
+        self.quic.rerouted()
         self._wake()
 
     def abandon_after(self, seconds: float, reason: str) -> None:
@@ -295,7 +294,7 @@ class Connection:
                 if event.session_resumed or event.early_data_accepted:
                     self.close(CloseCode.NOT_AUTHENTICATED, "a resumed TLS session has no certificate")
                 else:
-                    self._owner.on_handshake_untrusted(self, self.quic.peer_certificates, event.alpn_protocol or "")
+                    self._owner.on_handshake_untrusted(self, event.peer_certificates, event.alpn_protocol or "")
             case events.PingAcknowledged():
                 self.keepalive.answered(event.uid)
             case events.ConnectionIdIssued():
@@ -332,28 +331,13 @@ class Connection:
             if self.ending is None and self.sink is not None:
                 self.sink.moved()
 
-    def _enforce_buffer_limits(self) -> None:
-        """Close the connection if the peer makes it buffer too much: a huge TLS message, or unacknowledged packets."""
-        if self.ending is not None or not self._handshaken:
-            return
-        if self.quic.kept_handshake_bytes > self._config.handshake_bytes:
-            self.close(CloseCode.LIMIT, "a TLS message exceeds the size limit")
-        unacknowledged = self.quic.kept_packets
-        if unacknowledged > self._config.kept_packets:
-            self.close(CloseCode.LIMIT, "too many packets are unacknowledged")
-        elif unacknowledged <= self._config.kept_packets // 4:
-            self._asked_for_ack = False
-        elif not self._asked_for_ack:  # ack-only packets are not acknowledged unless a PING is added
-            self._asked_for_ack = True
-            self.keepalive.send_keepalive()
-
     def _write(self, stream_id: int, data: bytes) -> None:
         """Queue bytes on a stream and schedule their transmission. Does nothing once the connection is closing."""
         if self.ending is not None or self.quic.ending is not None:
             return
         try:
             self.quic.send_stream_data(stream_id, data)
-        except (ValueError, RuntimeError):  # the peer stopped the stream during this wake-up
+        except QuicError:  # the peer stopped the stream during this wake-up
             self.close(CloseCode.PROTOCOL_ERROR, "a required stream was closed")
         self._wake()
 

@@ -27,7 +27,7 @@ class Driver:
         self,
         quic: MutualConnection,
         *,
-        send: Callable[[list[Datagram]], list[int]],
+        send: Callable[[list[Datagram]], None],
         wake: Callable[[], None],
         broken: Callable[[str], None],
     ) -> None:
@@ -49,7 +49,7 @@ class Driver:
         try:
             self._quic.receive_datagram(data, address, now=self._loop.time())
         except Exception:
-            # aioquic lets some parser errors escape, for example on an X.509 version 4 certificate.
+            # A parser error that aioquic lets escape must not stop the listener.
             log_event(logger, logging.DEBUG, LogEvent.DATAGRAM_UNREADABLE, trace=True)
             self._quic.close(
                 error_code=QuicErrorCode.PROTOCOL_VIOLATION,
@@ -67,11 +67,10 @@ class Driver:
             log_event(logger, logging.WARNING, LogEvent.TRANSPORT_FAULT, trace=True, work="transmitting")
             self._on_fatal_error("internal error in the transport")
             return
-        for size in self._send(flight) if flight else ():  # too large for the interface
-            # Path MTU discovery then ends its probe, or lowers the datagram size.
-            self._quic.refused(size, self._loop.time())
-        if flight and self._quic.closing_locally:  # kept for a peer that misses the close
-            self._close_flight = flight
+        if flight:
+            self._send(flight)
+            if self._quic.closing_locally:  # kept for a peer that misses the close
+                self._close_flight = flight
         self._set_timer()
 
     def stop(self) -> None:

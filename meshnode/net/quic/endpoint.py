@@ -18,7 +18,7 @@ import errno
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 
-from aioquic.buffer import Buffer  # type: ignore[attr-defined]
+from aioquic.buffer import Buffer
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.packet import pull_quic_header
 from cryptography import x509
@@ -82,8 +82,7 @@ class Endpoint:
         self._socket: DatagramSocket
         self._closed = False
         self._resolver = HostResolver()
-        self._admission = HandshakeAdmission(self.send, self._loop.time, self._config.retry_from)
-        self._server_configuration = self._configuration(list(self._config.alpns), is_client=False)
+        self._admission = HandshakeAdmission(self.send_all, self._loop.time, self._config.retry_from)
 
     @classmethod
     async def create(
@@ -177,16 +176,10 @@ class Endpoint:
 
     # --- The `Owner` protocol, called by connections.
 
-    def send(self, data: bytes, address: Address) -> bool:
-        """Send one datagram. Return False if it is too large for the interface."""
-        self.counts.datagrams_sent += 1
-        self.counts.bytes_sent += len(data)
-        return self._socket.send(data, address)
-
-    def send_all(self, flight: Sequence[Datagram]) -> list[int]:
+    def send_all(self, flight: Sequence[Datagram]) -> None:
         self.counts.datagrams_sent += len(flight)
         self.counts.bytes_sent += sum(len(data) for data, _ in flight)
-        return self._socket.send_all(flight)
+        self._socket.send_all(flight)
 
     def schedule(self, connection: Connection) -> None:
         """Have a connection processed once in the next turn, however often it is scheduled until then."""
@@ -285,8 +278,7 @@ class Endpoint:
         if admitted is None:
             return None
         quic = MutualConnection(
-            configuration=self._server_configuration,
-            datagram_sizes=self._datagram_sizes(address),
+            configuration=self._configuration(list(self._config.alpns), is_client=False),
             original_destination_connection_id=admitted.original_destination,
             retry_source_connection_id=admitted.retry_source,
         )
@@ -311,9 +303,7 @@ class Endpoint:
         """
         if self._closed:
             raise TransportError("the endpoint is closed", CloseCode.SHUTTING_DOWN)
-        quic = MutualConnection(
-            configuration=self._configuration([alpn], is_client=True), datagram_sizes=self._datagram_sizes(address)
-        )
+        quic = MutualConnection(configuration=self._configuration([alpn], is_client=True))
         connection = self._add_connection(quic, address, opened_by_us=True)
         opened = self.authenticator.track_dial(connection, expect_site, on_proven)
         self._socket.send_errors.pop(address, None)  # a timeout must not cite an earlier attempt's error
@@ -332,10 +322,6 @@ class Endpoint:
             if not opened.done() or opened.cancelled():
                 connection.close_now(CloseCode.DONE, "the connection attempt was cancelled")
 
-    def _datagram_sizes(self, address: Address) -> tuple[int, ...]:
-        """Return the datagram sizes to probe, or none if oversized datagrams would be fragmented."""
-        return self._config.datagram_sizes if self._socket.is_unfragmented(address) else ()
-
     def _configuration(self, alpns: list[str], *, is_client: bool) -> QuicConfiguration:
         return configuration(
             self.identity,
@@ -343,6 +329,7 @@ class Endpoint:
             alpns=alpns,
             idle_s=self._config.idle_s,
             window=self._config.window_bytes,
+            probe_mtu=self._socket.unfragmented,
         )
 
     def _add_connection(self, quic: MutualConnection, address: Address, *, opened_by_us: bool) -> Connection:

@@ -46,11 +46,6 @@ class Keepalive:
         if answer is not None and not answer.done():
             answer.set_result(True)
 
-    def send_keepalive(self) -> None:
-        """Send a PING without waiting for its acknowledgement."""
-        self._quic.send_ping(_KEEPALIVE_ID)
-        self._wake()
-
     @property
     def unanswered_s(self) -> float:
         since = self._quic.unanswered_since
@@ -77,6 +72,7 @@ class Keepalive:
         """Send a keep-alive if nothing has arrived for a whole interval, and set the next timer."""
         wait = self._interval_s - (self._loop.time() - self._received_at)
         if wait <= 0:
-            self.send_keepalive()
+            self._quic.send_ping(_KEEPALIVE_ID)
+            self._wake()
             wait = self._interval_s
         self._timer = self._loop.call_later(wait, self._on_timer)

@@ -29,6 +29,7 @@ class QuicSideStream:
         self._quic = quic
         self._id = stream_id
         self._stream: QuicStream = quic.stream(stream_id)
+        quic.set_stream_limit(self._stream, SIDE_STREAM_WINDOW_BYTES)
         self._wake = wake
         self._changed = ChangeNotifier()
         self._unread = bytearray()
@@ -54,7 +55,7 @@ class QuicSideStream:
         limit = self._read_bytes + SIDE_STREAM_WINDOW_BYTES
         # In large steps, to save frames.
         if limit - self._stream.max_stream_data_local >= SIDE_STREAM_WINDOW_BYTES // 4:
-            self._stream.max_stream_data_local = limit
+            self._quic.set_stream_limit(self._stream, limit)
             self._wake()
         return data
 
@@ -75,7 +76,7 @@ class QuicSideStream:
         """End the outgoing direction, unless it has already ended or failed. Later writes raise TransportError."""
         if self._write_error is None:
             self._write_error = TransportError(STREAM_CLOSED)
-            self._stream.sender.write(b"", end_stream=True)
+            self._quic.send_stream_data(self._id, b"", end_stream=True)
             self._changed.notify()
             self._wake()
 
@@ -86,7 +87,7 @@ class QuicSideStream:
         self._closed = True
         self.write_eof()
         if not self._stream.receiver.is_finished:
-            self._stream.receiver.stop()
+            self._quic.stop_stream(self._id, 0)
         self._unread.clear()
         self._read_error = TransportError(STREAM_CLOSED)
         self._changed.notify()
@@ -96,7 +97,7 @@ class QuicSideStream:
         """Close the stream without delivering the buffered data. Setting the error keeps `close` from sending EOF."""
         if not self._closed:
             self._write_error = TransportError(STREAM_CLOSED)
-            self._stream.sender.reset(0)
+            self._quic.reset_stream(self._id, 0)
             self.close()
 
     # --- Called by `SideStreams`.
@@ -128,7 +129,7 @@ class QuicSideStream:
         # `_unsent` is the rest of the data that a `write` call is waiting to hand over.
         room = _UNACKNOWLEDGED_BYTES - self._quic.unacknowledged(self._id) if self._unsent else 0
         if room > 0 and self._write_error is None:
-            self._stream.sender.write(self._unsent[:room])  # type: ignore[arg-type]  # it copies any buffer
+            self._quic.send_stream_data(self._id, self._unsent[:room])  # type: ignore[arg-type]  # copies any buffer
             self._unsent = self._unsent[room:]
             if not self._unsent:
                 self._changed.notify()

@@ -46,9 +46,7 @@ class EndpointConfig:
     duplicate_ping_s: float = limits.DUPLICATE_PING_S
     window_bytes: int = limits.LINK_WINDOW_BYTES
     control_bytes: int = limits.CONTROL_UNACKNOWLEDGED_BYTES
-    kept_packets: int = limits.KEPT_PACKETS
     notice_interval_s: float = limits.NOTICE_INTERVAL_S
-    datagram_sizes: tuple[int, ...] = limits.DATAGRAM_SIZES  # sizes for path MTU discovery to probe
 
     @property
     def idle_s(self) -> float:

@@ -6,14 +6,14 @@ import asyncio
 import contextlib
 import errno
 import ipaddress
-import platform
 import select
 import socket
 import sys
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final
+
+from aioquic.asyncio.fragmentation import prevent_fragmentation
 
 from meshnode.errors import TransportError
 from meshnode.limits import HANDSHAKE_S
@@ -29,15 +29,6 @@ _BUFFER_BYTES = 4 * 1024 * 1024  # requested; the kernel may grant less
 _ERRORS_KEPT = 256
 _MAPPED = "::ffff:"
 _ANY = ("", "::", "0.0.0.0")  # noqa: S104
-
-# IP_PMTUDISC_PROBE rather than IP_PMTUDISC_DO, to ignore the kernel's path MTU estimate, which can be spoofed.
-_PROBE: Final = 3
-_DONT_FRAGMENT: Final = {  # the name and value of the option, by platform and IP version
-    "linux": {4: (10, _PROBE), 6: (23, _PROBE)},  # IP_MTU_DISCOVER, IPV6_MTU_DISCOVER
-    "darwin": {4: (28, 1), 6: (62, 1)},  # IP_DONTFRAG, IPV6_DONTFRAG
-    "win32": {4: (14, 1), 6: (14, 1)},  # IP_DONTFRAGMENT, IPV6_DONTFRAG
-}
-_MACOS_15: Final = 24  # as a Darwin release
 
 
 def open_socket(host: str, port: int) -> socket.socket:
@@ -116,7 +107,8 @@ class DatagramSocket:
         self._stop_reading: Callable[[], object] = lambda: None
         self._sources: SourceAddresses | None = None
         self._segmentation = Segmentation(sock)
-        self._unfragmented = forbid_fragments(sock)
+        # Whether oversized datagrams are dropped rather than fragmented, which path MTU discovery requires.
+        self.unfragmented = prevent_fragmentation(asyncio.BaseTransport({"socket": sock}))
         self.send_errors: dict[Address, OSError] = {}  # the latest for each address; callers remove what they handle
         self._closed = False
 
@@ -128,10 +120,6 @@ class DatagramSocket:
         self._segmentation.listen(self._sock)
         self._stop_reading = watch_readable(self._sock, self._drain)
 
-    def is_unfragmented(self, address: Address) -> bool:
-        """Return whether oversized datagrams to this address are dropped rather than fragmented."""
-        return (6 if ":" in address[0].removeprefix(_MAPPED) else 4) in self._unfragmented
-
     @property
     def port(self) -> int:
         return int(self._sock.getsockname()[1])
@@ -140,13 +128,10 @@ class DatagramSocket:
     def raw(self) -> socket.socket:
         return self._sock
 
-    def send(self, data: bytes, address: Address) -> bool:
-        """Send one datagram. Return False only if it is too large for the interface.
-
-        A full buffer or an unreachable host is treated as ordinary packet loss.
-        """
+    def send(self, data: bytes, address: Address) -> None:
+        """Send one datagram. A full buffer, an unreachable host or an excessive size counts as packet loss."""
         if self._closed:
-            return True
+            return
         try:
             if self._sources is not None:  # a wildcard socket replies from the address that the peer dialed
                 self._sources.send(data, address)
@@ -156,20 +141,19 @@ class DatagramSocket:
             pass
         except OSError as error:
             if error.errno == errno.EMSGSIZE:
-                return False
+                return
             if len(self.send_errors) >= _ERRORS_KEPT:
                 self.send_errors.clear()
             self.send_errors[address] = error.with_traceback(None)  # to explain a dial that times out
-        return True
 
-    def send_all(self, flight: Sequence[Datagram]) -> list[int]:
-        """Send datagrams in as few system calls as possible. Return the sizes of those that were too large."""
-        refused = []
+    def send_all(self, flight: Sequence[Datagram]) -> None:
+        """Send datagrams in as few system calls as possible."""
         for burst in bursts(flight):
-            # A burst that cannot go in one call is sent a datagram at a time.
-            if len(burst) == 1 or not self._send_burst(burst):
-                refused += [len(data) for data, address in burst if not self.send(data, address)]
-        return refused
+            # A larger first datagram may be an MTU probe, whose rejection must not count as a failure of GSO.
+            is_uniform = len(burst) > 1 and len(burst[0][0]) == len(burst[1][0])
+            if not (is_uniform and self._send_burst(burst)):
+                for data, address in burst:
+                    self.send(data, address)
 
     def _send_burst(self, burst: Sequence[Datagram]) -> bool:
         """Send datagrams for one address in one GSO call. Return False if nothing was sent, as where GSO is off."""
@@ -233,35 +217,6 @@ class DatagramSocket:
             if self._sources is not None:
                 self._sources.note(address, ancillary)
             batch.extend((each, address) for each in split_datagrams_untrusted(data, ancillary, flags))
-
-
-def forbid_fragments(sock: socket.socket) -> set[int]:
-    """Disable fragmentation, and return the IP versions for which that succeeded.
-
-    The option numbers come from each platform's headers, because the socket module lacks them.
-    """
-    if sock.family == socket.AF_INET:
-        return _set_option(sock, 4)
-    versions = _set_option(sock, 6)
-    if sock.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY):
-        return versions
-    # macOS refuses IPv4 options on a dual-stack socket. From version 15, the IPv6 option covers both.
-    return {4, 6} if versions and _darwin_release() >= _MACOS_15 else versions | _set_option(sock, 4)
-
-
-def _set_option(sock: socket.socket, version: int) -> set[int]:
-    """Forbid fragmentation for one IP version. Return a set with that version, or an empty one on failure."""
-    try:
-        sock.setsockopt(
-            socket.IPPROTO_IP if version == 4 else socket.IPPROTO_IPV6, *_DONT_FRAGMENT[sys.platform][version]
-        )
-    except (OSError, KeyError):
-        return set()
-    return {version}
-
-
-def _darwin_release() -> int:
-    return int(platform.release().partition(".")[0]) if sys.platform == "darwin" else 0
 
 
 def watch_readable(sock: socket.socket, on_readable: Callable[[], None]) -> Callable[[], object]:

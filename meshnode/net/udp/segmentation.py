@@ -23,6 +23,7 @@ _SOL_UDP, _UDP_SEGMENT, _UDP_GRO = 17, 103, 104
 SEGMENTS = 64  # the lowest UDP_MAX_SEGMENTS of any kernel
 SEGMENTED_BYTES = 65_000  # per call: the maximum UDP size, less IPv4 or IPv6 headers
 _UNSUPPORTED = frozenset({errno.EIO, errno.ENOPROTOOPT, errno.EOPNOTSUPP})  # unsupported by the card or kernel
+_NO_ROUTE = frozenset({errno.ENETUNREACH, errno.EHOSTUNREACH})  # says nothing about GSO; a dial is a burst too
 _FAILURES = 8  # consecutive other errors after which GSO is disabled
 _TRUNCATED = getattr(socket, "MSG_TRUNC", 0x20) | getattr(socket, "MSG_CTRUNC", 0x08)
 
@@ -49,7 +50,7 @@ class Segmentation:
 
     def failed(self, number: int | None) -> None:
         """Record a failed segmented send by errno, and disable GSO if the error is permanent or repeated."""
-        self._failures += 1
+        self._failures += number not in _NO_ROUTE
         if number in _UNSUPPORTED or self._failures >= _FAILURES:
             self.sends = False
 

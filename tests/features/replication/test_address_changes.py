@@ -120,9 +120,10 @@ async def test_sync_works_with_an_mtu_of_1280(tmp_path: Path, monkeypatch: pytes
             await until(other, partial(has, other, written[-1] + ROWS))
             await until(one, partial(sized, one, 1200))
             assert [link.live for link in (*links(one), *links(other))] == [True, True]
+            lan.narrow(0, 1420)
             for link in (*links(one), *links(other)):  # like the search a minute later, or on a new path
                 link.connection.rerouted()
-            await until(one, partial(sized, one, 1232))
+            await until(one, partial(sized, one, 1300))
             await until(other, partial(has, other, written[-1] + ROWS))
 
 

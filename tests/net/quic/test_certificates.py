@@ -8,10 +8,10 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
-from aioquic.tls import load_pem_x509_certificates
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 from cryptography.hazmat.primitives.serialization import Encoding
+from cryptography.x509 import load_pem_x509_certificates
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from support.quic import ALICE, BOB, CERTS, MESH, STRANGER, identity

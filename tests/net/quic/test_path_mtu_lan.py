@@ -43,13 +43,13 @@ async def settled(link: Link, size: int) -> None:
     """Wait until the MTU search ends without finding a larger size."""
     quic = link.connection.quic
     async with asyncio.timeout(PATIENCE_S):
-        while quic._path_size._next_probe_at < asyncio.get_running_loop().time():
+        while quic._loss.path_mtu_discovery is None or quic._loss.path_mtu_discovery._probe_sizes:
             await link.ping(PATIENCE_S)
             await asyncio.sleep(0.01)
     assert quic.datagram_bytes == size
 
 
-@pytest.mark.parametrize(("mtu", "size", "version"), [(1280, 1232, 6), (1500, 1452, 4)])
+@pytest.mark.parametrize(("mtu", "size", "version"), [(1280, 1200, 6), (1420, 1300, 6), (1500, 1452, 4)])
 async def test_datagrams_grow_to_the_interface_mtu(lan: Lan, mtu: int, size: int, version: int) -> None:
     for host in (0, 1):
         lan.mtu(host, mtu)
@@ -60,6 +60,8 @@ async def test_datagrams_grow_to_the_interface_mtu(lan: Lan, mtu: int, size: int
         link.send_events(bytes(POURED))
         await bob.until(lambda: bool(bob.links) and len(bob.links[0].events) == POURED)
         assert bob.links[0].closed is None
+        segmentation = alice.endpoint._socket._segmentation
+        assert segmentation.sends is segmentation._has_segments, "rejected probes leave GSO on"
 
 
 def index_of(lan: Lan, host: int) -> int:

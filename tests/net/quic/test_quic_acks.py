@@ -14,7 +14,7 @@ DELAY_S = 0.002  # one-way delay, shorter than the ack delay
 
 def quiet() -> Wire:
     """Return an idle connection with an open stream."""
-    wire = Wire(delay_s=DELAY_S)
+    wire = Wire(lambda size, now: size <= 1452, delay_s=DELAY_S)  # pacing counts any packet as a full-sized one
     wire.send(wire.client, 1)
     wire.run(5.0)
     wire.sent.clear()

@@ -10,7 +10,7 @@ import pytest
 from aioquic.quic import events
 from aioquic.quic.connection import QuicConnection
 from aioquic.quic.packet import QuicErrorCode
-from aioquic.tls import Epoch
+from aioquic.tls import AlertDescription, Epoch
 from cryptography.hazmat.primitives.serialization import Encoding
 from support.quic import ALICE, BOB, PATIENCE_S, Bare, Station, bare_client, bare_configuration, station
 
@@ -107,7 +107,7 @@ async def test_an_unparsable_certificate() -> None:
     configuration.certificate = Damaged()
     async with station() as here:
         async with bare_client(here.endpoint.port, None, configuration=configuration) as peer:
-            assert (await ending(peer)).error_code == QuicErrorCode.PROTOCOL_VIOLATION
+            assert (await ending(peer)).error_code == QuicErrorCode.CRYPTO_ERROR + AlertDescription.bad_certificate
         await still_listens(here)
 
 
@@ -170,6 +170,7 @@ async def test_datagram_frames() -> None:
     async with station() as here:
         async with bare_client(here.endpoint.port, "alice", max_datagram_frame_size=1000) as peer:
             await peer.completed()
+            peer.quic._remote_max_datagram_frame_size = 1000  # which the listener never offered
             peer.quic.send_datagram_frame(b"no such thing here")
             peer.transmit()
             assert (await ending(peer)).error_code == QuicErrorCode.PROTOCOL_VIOLATION
@@ -212,7 +213,7 @@ async def test_an_endless_tls_message_after_the_handshake() -> None:
         async with bare_client(here.endpoint.port, "alice") as peer:
             await peer.completed()
             peer.write_crypto(Epoch.ONE_RTT, b"\x04\xff\xff\xff" + bytes(200_000))
-            assert await peer.close_code() == CloseCode.LIMIT
+            assert (await ending(peer)).reason_phrase == "TLS message is too large"
         await still_listens(here)
 
 

@@ -7,6 +7,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 from aioquic.quic import events
+from aioquic.tls import Epoch
 from support.quic import ALICE, BOB, CAROL, PATIENCE_S, STRANGER, Bare, Station, bare_client, station
 
 from meshnode import limits
@@ -23,7 +24,7 @@ def test_the_defaults_match_the_protocol() -> None:
     assert (config.live_links, config.handshakes) == (64, 64)
     assert (config.handshake_s, config.keep_alive_s, config.silence_s, config.duplicate_ping_s) == (10, 15, 45, 2)
     assert config.idle_s + config.keep_alive_s == config.silence_s
-    assert (limits.DATAGRAM_BYTES, min(config.datagram_sizes)) == (1200, 1232)
+    assert (limits.DATAGRAM_BYTES, limits.LARGEST_DATAGRAM_BYTES) == (1200, 8952)
 
 
 async def begin(stack: AsyncExitStack, here: Station, *, proven: bool = False) -> Bare:
@@ -211,33 +212,16 @@ async def test_the_farthest_link_is_evicted_for_a_neighbour() -> None:
 
 
 async def test_packets_that_are_never_acknowledged_are_bounded() -> None:
-    async with station(kept_packets=20) as here, bare_client(here.endpoint.port, "alice") as peer:
-        await here.first()
+    async with station() as here, bare_client(here.endpoint.port, "alice") as peer:
+        quic = (await here.first()).link.connection.quic
         peer.quic._write_ack_frame = lambda *args, **kwargs: None
-        for number in range(200):
+        quic._spaces[Epoch.ONE_RTT].largest_received_packet += 10_000  # so that each ping is acknowledged at once
+        for number in range(600):
             peer.quic.send_ping(number)
             peer.transmit()
             # Force one reply per packet. Pings that arrive together share a reply, so fewer packets are retained.
-            await peer.until(lambda number=number: answered(peer) > number or terminated(peer))
-            if terminated(peer):
-                break
-        assert await peer.close_code() == CloseCode.LIMIT
-
-
-def terminated(peer: Bare) -> bool:
-    """Return whether the connection has closed."""
-    return peer.find(events.ConnectionTerminated) is not None
-
-
-async def test_a_peer_that_only_pings_is_periodically_asked_to_acknowledge() -> None:
-    async with station(kept_packets=40) as here, bare_client(here.endpoint.port, "alice") as peer:
-        link = (await here.first()).link
-        for number in range(200):
-            peer.quic.send_ping(number)
-            peer.transmit()
             await peer.until(lambda number=number: answered(peer) > number)
-            assert link.connection.quic.kept_packets <= 40
-        assert not link.closed
+        assert len(quic._spaces[Epoch.ONE_RTT].sent_packets) < 550
 
 
 def answered(peer: Bare) -> int:

@@ -14,7 +14,7 @@ import pytest
 from support.quic import ALICE, CAROL, FAST, PATIENCE_S, Station, identity, station
 
 from meshnode.errors import TransportError
-from meshnode.limits import ANSWERED_ADDRESSES, DATAGRAM_SIZES
+from meshnode.limits import ANSWERED_ADDRESSES, LARGEST_DATAGRAM_BYTES
 from meshnode.net.host import socket_errors
 from meshnode.net.quic.endpoint import Endpoint
 from meshnode.net.udp import datagram_socket, source_address
@@ -162,7 +162,8 @@ async def test_receiving_continues_after_a_connection_reset(monkeypatch):
         for data in (b"first", b"second"):
             receiver.send(data, plain.getsockname())
             assert await asyncio.wait_for(batches.get(), PATIENCE_S) == [(data, plain.getsockname())]
-        assert not receiver.send(bytes(65_530), plain.getsockname())  # path MTU discovery needs this answer
+        receiver.send(bytes(65_530), plain.getsockname())
+        assert not receiver.send_errors  # a rejected MTU probe is only lost
         receiver.close()
     assert plain.resets < 0
     assert "meshnode-udp" not in [thread.name for thread in threading.enumerate()]
@@ -182,24 +183,11 @@ async def test_a_dial_that_cannot_be_sent_names_the_cause_and_not_a_firewall(sys
     async with station(ALICE) as alice:
         unreachable = Mock(send=Mock(side_effect=OSError(errno.EHOSTUNREACH, "No route to host")), pin=lambda _: [])
         monkeypatch.setattr(alice.endpoint._socket, "_sources", unreachable)
+        alice.endpoint._socket._segmentation.sends = False
         monkeypatch.setattr(socket_errors, "sys", SimpleNamespace(platform=system))
         with pytest.raises(TransportError, match="sending failed: No route to host") as failure:
             await alice.endpoint._dial_one(("127.0.0.1", 9), "x", None, 0.05, lambda: None)
     assert ("firewall" in str(failure.value), "Local Network" in str(failure.value)) == (False, advice)
-
-
-@pytest.mark.parametrize(("darwin", "ipv4"), [("23.6.0", False), ("24.0.0", True)])
-def test_macos_forbids_fragments_on_a_dual_stack_socket_as_far_as_it_can(darwin, ipv4, monkeypatch):
-    def refuse_ipv4_options(level, name, value):
-        if level == socket.IPPROTO_IP:
-            raise OSError(errno.EINVAL, "Invalid argument")
-
-    dual = Mock(family=socket.AF_INET6, setsockopt=Mock(side_effect=refuse_ipv4_options), getsockopt=lambda *_: 0)
-    monkeypatch.setattr(datagram_socket, "sys", SimpleNamespace(platform="darwin"))
-    monkeypatch.setattr(datagram_socket, "platform", SimpleNamespace(release=lambda: darwin))
-    own = DatagramSocket(dual, lambda batch: None)
-    dual.setsockopt.assert_any_call(socket.IPPROTO_IPV6, 62, 1)
-    assert [own.is_unfragmented((host, 1, 0, 0)) for host in ("fd00::1", "::ffff:10.0.0.1")] == [True, ipv4]
 
 
 async def test_a_loop_without_readiness_callbacks_works_as_well(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -266,9 +254,8 @@ async def test_datagrams_on_loopback_grow() -> None:
         await alice.endpoint.dial("127.0.0.1", carol.endpoint.port)
         link = (await carol.first()).link
         async with asyncio.timeout(PATIENCE_S):
-            while link.connection.quic.datagram_bytes < max(DATAGRAM_SIZES):
+            while link.connection.quic.datagram_bytes < LARGEST_DATAGRAM_BYTES:
                 await link.ping(PATIENCE_S)
-        assert set(sizes) >= set(DATAGRAM_SIZES[1:])  # the first probe may precede the end of the dial
         sizes.clear()
         link.send_events(bytes(100_000))
         await alice.until(lambda: bool(alice.links) and len(alice.links[0].events) == 100_000)
@@ -276,13 +263,13 @@ async def test_datagrams_on_loopback_grow() -> None:
 
 
 @pytest.mark.parametrize("host", HOSTS[::2])
-async def test_an_oversized_datagram_is_reported_and_never_fragmented(host: str) -> None:
+async def test_an_oversized_datagram_is_dropped_and_never_fragmented(host: str) -> None:
     with open_socket(host, 0) as plain:
         sender = DatagramSocket(plain, lambda batch: None)
         here = plain.getsockname()
-        assert sender.is_unfragmented(here)
-        assert sender.send(bytes(1200), here)
-        assert not sender.send(bytes(65_530), here)
+        assert sender.unfragmented
+        sender.send(bytes(65_530), here)
+        assert not sender.send_errors
         if sys.platform == "linux":
             level, name = (socket.IPPROTO_IPV6, 23) if ":" in host else (socket.IPPROTO_IP, 10)
             assert plain.getsockopt(level, name) == 3
@@ -299,7 +286,7 @@ async def test_an_oversized_datagram_keeps_the_source_address() -> None:
             ((_, address),) = await received
         assert server._sources is not None
         assert address in server._sources._packet_info
-        assert not server.send(bytes(65_530), address)
+        server.send(bytes(65_530), address)
         assert address in server._sources._packet_info
         server.rerouted()
         assert not server._sources._packet_info

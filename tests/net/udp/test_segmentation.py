@@ -102,7 +102,7 @@ class Pair:
         self.got.clear()
         self.done.clear()
         self.wanted = len(flight)
-        assert self.sender.send_all(flight) == []
+        self.sender.send_all(flight)
         async with asyncio.timeout(PATIENCE_S):
             await self.done.wait()
         assert self.got == [data for data, _ in flight]
@@ -130,7 +130,7 @@ async def test_flights_arrive_unchanged(host: str) -> None:
     await pair.carry(8952, 8952, 60, 60, 60, 1452, 1, 8952)
     await pair.carry(*[100] * 150)
     pair.close()
-    assert pair.sender.send_all(of_sizes(1200, 1200, address=pair.address)) == []
+    pair.sender.send_all(of_sizes(1200, 1200, address=pair.address))
 
 
 async def test_reads_per_wake_up_stay_bounded_with_gro() -> None:
@@ -189,12 +189,22 @@ async def test_refused_segments_are_sent_individually(number: int, asked: int) -
     pair.sender._sock.close()
 
 
-async def test_an_oversized_burst_reports_the_rejected_sizes() -> None:
+async def test_a_rejected_mtu_probe_loses_no_other_datagram_and_leaves_gso_on() -> None:
     with open_socket("127.0.0.1", 0) as plain:
         sender = DatagramSocket(plain, lambda batch: None)
-        here = plain.getsockname()
-        assert sender.send_all(of_sizes(65_530, 65_530, address=here)) == [65_530, 65_530]
-        assert sender.send_all(of_sizes(1200, 1200, 65_530, address=here)) == [65_530]
+        sender._send_burst = lambda burst: pytest.fail("a probe was sent in a burst")
+        sender.send_all(of_sizes(9000, 1200, address=plain.getsockname()))
+        sender.send_all(of_sizes(65_530, 1100, address=plain.getsockname()))
+        plain.settimeout(5)
+        assert [len(plain.recv(65_535)) for _ in range(3)] == [9000, 1200, 1100]
+
+
+def test_dials_to_unreachable_addresses_leave_gso_on() -> None:
+    with open_socket("127.0.0.1", 0) as plain:
+        state = DatagramSocket(plain, lambda batch: None)._segmentation
+        for _ in range(100):
+            state.failed(errno.ENETUNREACH)
+        assert state.sends is state._has_segments
 
 
 async def test_a_kernel_without_either_option(monkeypatch: pytest.MonkeyPatch) -> None:

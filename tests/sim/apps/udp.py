@@ -45,6 +45,7 @@ class Socket:
     """Replaces `DatagramSocket`, and the socket inside it."""
 
     family = socket.AF_INET
+    unfragmented = False  # no probes for larger datagrams
 
     def __init__(self, network: Network, port: int, on_datagrams: Callable[[list[Datagram]], None]) -> None:
         self.port, self.on_datagrams, self.raw = port, on_datagrams, self
@@ -54,18 +55,10 @@ class Socket:
     async def start(self) -> None:
         self._network.sockets[self.port] = self
 
-    def is_unfragmented(self, _address: Address) -> bool:
-        return False  # no probes for larger datagrams
-
-    def send(self, data: bytes, address: Address) -> bool:
+    def send_all(self, flight: Sequence[Datagram]) -> None:
         if self._network.sockets.get(self.port) is self:
-            self._network.send(self.port, address[1], data)
-        return True
-
-    def send_all(self, flight: Sequence[Datagram]) -> list[int]:
-        for data, address in flight:
-            self.send(data, address)
-        return []
+            for data, address in flight:
+                self._network.send(self.port, address[1], data)
 
     def rerouted(self) -> None:
         pass
