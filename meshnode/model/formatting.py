@@ -36,6 +36,12 @@ def quoted(named: object) -> str:
     return text if len(text) <= KEY_CHARACTERS + 2 else f"{text[:KEY_CHARACTERS]}…"  # 2 for the quotes
 
 
+def first_names(names: list[str], most: int = 5) -> str:
+    """Join names as `a, b and c`, or as `a, b and 3 more` if there are more than `most`."""
+    *first, last = names if len(names) <= most else [*names[:most], f"{len(names) - most} more"]
+    return f"{', '.join(first)} and {last}" if first else last
+
+
 def clock_text(clock: tuple[int, int]) -> str:
     """Format an HLC as its time, followed by its logical counter unless that is zero."""
     physical, logical = clock

@@ -29,6 +29,7 @@ class AdoptedView(Struct, frozen=True, kw_only=True):
     ignore: list[str] = []  # the lines that keep such a tool off the database
     whole: bool = False  # the file syncs as a unit, so no tables are listed
     mesh_file_name: str = ""  # the name of the whole file that the mesh already has under this schema
+    whole_recommended: bool = False  # the file is new, has no profile, and no other device is known to sync its rows
 
 
 class ReleasedView(Struct, frozen=True, kw_only=True):

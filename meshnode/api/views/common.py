@@ -14,7 +14,7 @@ from meshnode.api.views.pairing import CandidateView
 from meshnode.api.views.schema import MismatchView
 from meshnode.errors import UsageError
 from meshnode.limits import NAME_BYTES
-from meshnode.model.formatting import quoted
+from meshnode.model.formatting import first_names, quoted
 from meshnode.model.policy import TableClass
 from meshnode.model.tokens import plain_name
 
@@ -189,18 +189,12 @@ class AvailableDatabaseView(View, frozen=True, kw_only=True):
     @property
     def description(self) -> str:
         """Which devices sync what, as a sentence without its full stop."""
-        devices = f"{_first_names(self.devices)} {'syncs' if len(self.devices) == 1 else 'sync'}"
+        devices = f"{first_names(self.devices)} {'syncs' if len(self.devices) == 1 else 'sync'}"
         if self.whole:
             database = f"the whole database {self.file_name!r}" if self.file_name else "a whole database"
             return f"{devices} {database} under the name {self.schema}"
         database = f"the {self.profile} database" if self.profile else "a database"
-        return f"{devices} {database} with the table{'s' if len(self.tables) > 1 else ''} {_first_names(self.tables)}"
-
-
-def _first_names(names: list[str], most: int = 5) -> str:
-    """Join names as `a, b and c`, or as `a, b and 3 more` if there are more than `most`."""
-    *first, last = names if len(names) <= most else [*names[:most], f"{len(names) - most} more"]
-    return f"{', '.join(first)} and {last}" if first else last
+        return f"{devices} {database} with the table{'s' if len(self.tables) > 1 else ''} {first_names(self.tables)}"
 
 
 class BlobsView(View, frozen=True, kw_only=True):

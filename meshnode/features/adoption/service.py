@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import os
-import stat
 import time
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
@@ -21,13 +19,11 @@ from meshnode.api.views.common import AdoptedFileView, parse_class, parse_table,
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.policy import PolicyChange, set_class
 from meshnode.errors import BusyError, NotFoundError, StoreError, UsageError
-from meshnode.features.adoption import backups, lifecycle, status, store_move
-from meshnode.features.adoption.file.nearby_files import ignore_lines
+from meshnode.features.adoption import backups, lifecycle, preview, status, store_move
 from meshnode.features.adoption.file.row_checks import RowChecks
 from meshnode.features.adoption.follower import Follower, LoopHost
 from meshnode.features.adoption.lifecycle import Request
 from meshnode.features.adoption.profiles import catalog, toml_format
-from meshnode.features.adoption.profiles.selection import root_names
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.home.database_file import DatabaseFile, adopted_database, database_of
@@ -37,7 +33,7 @@ from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
-from meshnode.store.tables.adopted_files import AdoptedFile, Existing, Missing, Question
+from meshnode.store.tables.adopted_files import AdoptedFile, Existing, Missing
 from meshnode.util.paths import absolute_as_written, path_of
 from meshnode.util.tasks import cancel_and_wait
 
@@ -300,24 +296,9 @@ class AdoptionService:
         if in_store:
             await self._runtime.storage.read(store_move.check_movable)
         proposal = await host.run(lambda: lifecycle.propose(host, path, known, request, is_store=in_store))
-        profile = proposal.options.profile
-        view = AdoptedView(
-            database=str(path),
-            tables=proposal.tables,
-            signed=0,
-            readable_by_others=os.name == "posix" and bool(path.stat().st_mode & (stat.S_IRGRP | stat.S_IROTH)),  # noqa: ASYNC240
-            local=proposal.state.local,
-            changes=proposal.changes,
-            warnings=proposal.warnings,
-            dry_run=dry_run,
-            profile=profile.name,
-            roots={root: proposal.options.roots.get(root, "") for root in root_names(profile)},
-            creates=list(profile.create),
-            folders=[os.path.normpath(path.parent / each) for each in profile.folders],  # noqa: ASYNC240
-            ignore=ignore_lines(path) if profile.folders else [],
-        )
+        view = await host.run(lambda: preview.describe(host, path, proposal, dry_run=dry_run))
         if dry_run:
-            return replace(view, question=Question.EXISTING.value if proposal.is_undecided else "")
+            return view
         if proposal.is_new:
             backup = await host.run(lambda: backups.back_up(host, path, host.home, wall_ms()))
             view = replace(view, backup=str(backup))

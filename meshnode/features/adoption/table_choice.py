@@ -26,8 +26,8 @@ from meshnode.store.tables.adopted_files import FileOptions
 
 BY_PROFILE: Final = "the profile says so"
 _PROFILE_ADVICE: Final = (
-    "A profile can supply a missing key or collation: see `--draft-profile`. If another device has chosen one, let "
-    "this node connect to it first"
+    "`--whole` syncs any file. A profile can supply a missing key or collation: see `--draft-profile`. If another "
+    "device has chosen one, let this device connect to it first"
 )
 
 
@@ -63,7 +63,7 @@ def choose(
     local.update(reasons)
     # Fail if a table that the user has named cannot sync, or if none can.
     if refused := [f"table {name!r}: {why}" for name, why in local.items() if name in named or not tables]:
-        raise RegistrationError(f"nothing was adopted; {'; '.join(refused)}")
+        raise RegistrationError(f"nothing was adopted; {'; '.join(refused)}. {_PROFILE_ADVICE}")
     # Also fail if a stand-in collation sorts an index differently, or if a virtual table needs a newer SQLite.
     index_order.check(db, options.profile.collations)
     newer_sqlite.check_virtual_tables(db, path, (table.name for table in tables))

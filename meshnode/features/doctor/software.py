@@ -16,13 +16,10 @@ from meshnode.errors import MeshError
 from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.findings import failed, or_passed, warned
 from meshnode.home.database_file import adopted_paths
-from meshnode.store.sqlite.connection import UPGRADE_SQLITE, version_problem
+from meshnode.store.sqlite.connection import UPGRADE_SQLITE, WAL_RESET_ADVICE, has_wal_reset_fix, version_problem
 from meshnode.store.sqlite.id_maps import TableNumbers
 
 TESTED = ((3, 11), (3, 14))  # oldest and newest tested Python
-# The WAL-reset bug (sqlite.org/wal.html): a write concurrent with a checkpoint can corrupt the database.
-WAL_RESET_FIXED = ((3, 44, 6), (3, 50, 7))  # first fixed release of each older series
-WAL_RESET_FIXED_FROM = (3, 51, 3)
 PACKAGES = ("aioquic", "zeroconf", "PyNaCl", "cryptography", "cbor2", "blake3", "pycose", "starlette", "uvicorn")
 _OTHER_TABLES = (
     "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT GLOB 'meshnode_*' AND name NOT GLOB 'sqlite_*'"
@@ -76,7 +73,7 @@ def _version(name: str) -> str:
 
 def evaluate_versions(facts: VersionFacts) -> list[FindingView]:
     packages = ", ".join(f"{name} {version}" for name, version in facts.packages if version)
-    bug_note = "" if _has_wal_reset_fix(facts.sqlite) else " (has the WAL-reset bug, harmless with a single writer)"
+    bug_note = "" if has_wal_reset_fix(facts.sqlite) else " (has the WAL-reset bug, harmless with a single writer)"
     summary = f"Python {_text(facts.python)}, SQLite {_text(facts.sqlite)}{bug_note}, {packages}"
     return or_passed("versions", _versions(facts), f"meshnode {facts.meshnode}, {summary}")
 
@@ -91,13 +88,12 @@ def _versions(facts: VersionFacts) -> Iterator[FindingView]:
         yield warned("versions", found, f"use Python {first} to {last}")
     if problem := version_problem(facts.sqlite):
         yield failed("versions", problem, UPGRADE_SQLITE)
-    elif facts.shared and not _has_wal_reset_fix(facts.sqlite):
+    elif facts.shared and not has_wal_reset_fix(facts.sqlite):
         found = (
             f"an application shares a database, and the WAL-reset bug in SQLite {_text(facts.sqlite)} can corrupt "
             "it when two programs write at once"
         )
-        todo = f"use a Python with SQLite {_text(WAL_RESET_FIXED_FROM)} or later, in the application too"
-        yield warned("versions", found, todo)
+        yield warned("versions", found, WAL_RESET_ADVICE)
 
 
 def evaluate_program(node: str, program: str) -> list[FindingView]:
@@ -105,12 +101,6 @@ def evaluate_program(node: str, program: str) -> list[FindingView]:
     if node in ("", program):
         return []
     return [warned("versions", f"the node runs {node}, but this program is {program}", "restart the node")]
-
-
-def _has_wal_reset_fix(version: tuple[int, int, int]) -> bool:
-    """Return whether a SQLite version has the fix, which was also backported to some earlier release series."""
-    in_series = any(version[:2] == fixed[:2] and version >= fixed for fixed in WAL_RESET_FIXED)
-    return in_series or version >= WAL_RESET_FIXED_FROM
 
 
 def _text(version: tuple[int, ...]) -> str:

@@ -23,6 +23,7 @@ from meshnode.util.sqlite_uri import sqlite_uri
 KEY_BYTES: Final = 32
 NO_DATABASE: Final = "SQLITE_NOTADB"
 UPGRADE_SQLITE: Final = "use a newer Python build, such as one from python.org, uv or conda-forge"
+WAL_RESET_ADVICE: Final = "use a Python with SQLite 3.51.3 or later, in the application too"
 MEMORY_COPY_BYTES: Final = 256 * MIB
 _SIZE_PRAGMAS: Final = ("page_count", "freelist_count", "page_size")
 _OLDEST_SQLITE: Final = (3, 37)  # for STRICT tables and `PRAGMA table_list`
@@ -108,6 +109,11 @@ def version_problem(version: tuple[int, ...]) -> str:
     """Return why a version of SQLite cannot be used, or an empty string."""
     found, needed = (".".join(map(str, each)) for each in (version, _OLDEST_SQLITE))
     return f"this Python has SQLite {found}, and meshnode needs {needed} or later" if version < _OLDEST_SQLITE else ""
+
+
+def has_wal_reset_fix(version: tuple[int, ...]) -> bool:
+    """Return whether a SQLite has the fix for the WAL-reset bug (sqlite.org/wal.html), or a backport of it."""
+    return version >= (3, 51, 3) or (3, 44, 6) <= version < (3, 45) or (3, 50, 7) <= version < (3, 51)
 
 
 def allow_schema_edits(sqlite: ModuleType, connection: Any) -> None:

@@ -74,7 +74,7 @@ async def test_a_terminal_asks_a_device_that_joined_about_its_file(typed, songs,
         ControlServer(a, a.home),
         ControlServer(b, b.home),
     ):
-        code, shown = await asyncio.to_thread(at_terminal, "adopt", str(paths[0]), home=a.home.path, typed=[])
+        code, shown = await asyncio.to_thread(at_terminal, "adopt", str(paths[0]), "--rows", home=a.home.path, typed=[])
         assert (code, "Choose" in shown) == (0, False), shown
         await b.join(await invite(a))
         await synced(a, b)
@@ -83,3 +83,38 @@ async def test_a_terminal_asks_a_device_that_joined_about_its_file(typed, songs,
         assert (code, "Syncing 2 tables" in shown, "Backup:" in shown) == (0, True, True), shown
         await synced(b, a, b)
     assert [select(path, SONGS) for path in paths] == [songs, songs]
+
+
+async def new_file(tmp_path, script):
+    home, path = tmp_path / "n", tmp_path / "app.db"
+    with closing(sqlite3.connect(path)) as db:
+        db.executescript(script)
+    await meshnode("init", "--name", "desk", home=home)
+    return home, str(path)
+
+
+CARDS = "CREATE TABLE cards (id INTEGER PRIMARY KEY, grade); CREATE TABLE sides (text)"
+
+
+@pytest.mark.parametrize(("answer", "result"), [(b"1\n", "as a whole file"), (b"rows\n", "Syncing 1 table")])
+async def test_a_terminal_offers_the_whole_file_or_rows(answer, result, tmp_path):
+    home, path = await new_file(tmp_path, CARDS)
+    code, shown = await asyncio.to_thread(at_terminal, "adopt", path, home=home, typed=[("Choose 1 to 2:", answer)])
+    before, _, after = shown.partition("Choose 1 to 2:")
+    assert all(each in before for each in ("'sides' stays on this device", "32 bits", "Whole file, recommended"))
+    assert (code, result in after, "--whole" in after) == (0, True, False), shown
+
+
+async def test_a_terminal_offers_the_whole_file_if_no_rows_can_sync(tmp_path):
+    home, path = await new_file(tmp_path, "CREATE TABLE sides (text)")
+    code, shown = await asyncio.to_thread(at_terminal, "adopt", path, home=home, typed=[("instead? [y/N]", b"y\n")])
+    assert (code, "no primary key" in shown, "as a whole file" in shown) == (0, True, True), shown
+
+
+async def test_a_script_syncs_rows_and_is_warned_once(tmp_path):
+    home, path = await new_file(tmp_path, CARDS)
+    runs = [
+        await meshnode("adopt", path, *flags, home=home) for flags in (["--dry-run", "--rows"], ["--dry-run"], [], [])
+    ]
+    assert [(each.code, "`--whole`" in each.err) for each in runs] == [(0, False), (0, True), (0, True), (0, False)]
+    assert "Syncing 1 table" in runs[2].out

@@ -1,6 +1,7 @@
 """Adopting a file, answering its questions and releasing it, with two real nodes and a real browser."""
 
 import os
+import re
 import sqlite3
 from contextlib import closing
 
@@ -201,3 +202,35 @@ def test_a_whole_file_is_adopted_decided_and_brought_back(desk, lap, page, tmp_p
     check_layout(page)
     page.get_by_role("button", name="Continue").click()
     expect(page.get_by_text("You may open it here")).to_be_visible()
+
+
+@pytest.mark.parametrize(("mode", "result"), [("The whole file", "as a whole file"), ("Rows", "Syncing 2 tables")])
+def test_a_file_without_a_profile_offers_the_choice(browser, desk, tmp_path, mode, result):
+    path = write(
+        tmp_path / "app.db", f"{MUSIC} CREATE TABLE '<i>log' (line); CREATE VIRTUAL TABLE words USING fts5 (a)"
+    )
+    with visiting(browser, desk, viewport={"width": 360, "height": 800}) as (page, _):
+        page.goto(desk.origin + "/databases")
+        preview(page, path)
+        expect(page.get_by_label("The whole file (recommended)")).to_be_checked()
+        for text in ("<i>log stays on this device", "'words' does not sync", "choose Keep ids small"):
+            expect(page.locator("#mode")).to_contain_text(text)
+        check_layout(page)
+        page.get_by_role("radio", name=re.compile(f"^{mode}")).check()
+        page.get_by_role("button", name="Continue").click()
+        page.get_by_role("button", name="Adopt").click()
+        expect(page.locator("#said")).to_contain_text(result)
+
+
+def test_small_ids_are_an_option(browser, desk, tmp_path):
+    with visiting(browser, desk) as (page, _):
+        page.goto(desk.origin + "/databases")
+        page.get_by_text("Options").click()
+        page.get_by_label("Keep ids small").check()
+        preview(page, write(tmp_path / "app.db", MUSIC))
+        expect(page.locator("#preview")).not_to_contain_text("32 bits")
+        page.get_by_role("button", name="Adopt").click()
+        expect(page.locator("#said")).to_contain_text("Syncing 2 tables")
+    desk.do(desk.node.put("albums", {"id": 1500}, {"title": "In another block"}))
+    desk.do(desk.node.wait_synced())
+    assert read(tmp_path / "app.db", "SELECT seq + 1 FROM sqlite_sequence WHERE name = 'albums'") == [(256 * 1024,)]

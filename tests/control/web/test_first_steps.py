@@ -129,6 +129,10 @@ def add_database(desk, lap):
         each.press("Preview")
         if each is lap:
             each.page.get_by_label("New: the application has just created it").check()
+        else:
+            each.look("choice")
+            each.page.get_by_role("radio", name="Rows").check()
+            each.press("Continue")
         each.look("preview")
         each.press("Adopt")
         each.shows("up to date", ".database .badge")

@@ -114,7 +114,7 @@ def test_a_file_does_not_undo_newer_edits_after_its_store_is_lost(tmp_path):
 
 
 def test_doctor_warns_of_the_wal_reset_bug_once_a_file_is_adopted(tmp_path, monkeypatch):
-    monkeypatch.setattr("meshnode.features.doctor.software._has_wal_reset_fix", lambda _version: False)
+    monkeypatch.setattr("meshnode.features.doctor.software.has_wal_reset_fix", lambda _version: False)
     home, app = adopted_home(tmp_path)
     assert "can corrupt" in call(home, "doctor", "versions").out
     done(home, "release", str(app))

@@ -1,11 +1,13 @@
 """Sync an application's SQLite database as it is, including writes that any program makes with SQL.
 
-The file is backed up in the node's home, and then gets capture triggers, two small tables and WAL mode. Tables that
-cannot sync stay local and are listed with the reason. The node and the application may both keep running. Run the
-command again to add tables that were left out, or to answer a question that `status` shows.
+With --whole, the file syncs as a unit, for use on one device at a time. That is safe for any application, and nothing
+is added to the file. Changes on two devices are one conflict, and do not merge. Only --schema and --existing apply.
 
-With --whole, the file syncs as a unit instead, for use on one device at a time. Nothing is added to it, and it needs
-no profile. Changes on two devices are one conflict, and do not merge. Only --schema and --existing apply.
+With --rows, changes merge. That is right only if the schema or a profile states the application's rules. For a file
+without a profile, a terminal asks which you want, and a script gets rows with a warning.
+
+To sync rows, the file is backed up, and gets capture triggers, two small tables and WAL mode. Tables that cannot sync
+are listed with the reason. Run the command again to add tables, or to answer a question that `status` shows.
 
 A profile states what an application assumes beyond its schema. Known applications get a shipped one, and a further
 device gets the one that the others use. For another application, start from `--draft-profile`.
@@ -33,10 +35,19 @@ from meshnode.cli import connect
 from meshnode.cli.output import cell, print_one, print_warnings, printable
 from meshnode.cli.progress import progress
 from meshnode.cli.prompts import ask, choose, read_answer
-from meshnode.errors import UsageError
+from meshnode.errors import RegistrationError, UsageError
 from meshnode.model.formatting import pluralize, quoted
 
 _POLL_S = 0.2
+_FOR_ROWS = ("profile", "table", "local", "root", "reference", "rename", "id_block", "own_numbers", "table_class")
+_MODES = {
+    "whole": "Whole file, recommended. Safe for any application, if you use one device at a time",
+    "rows": "Rows. Changes merge, but that is right only if the schema states the application's rules",
+}
+_NO_PROFILE = (
+    "without a profile, merging rows is right only if the schema states the application's rules: `--whole` is safe "
+    "for any application, and `--rows` turns this warning off"
+)
 _ORIGINS = {
     "replace": "New: the application has just created it. Back it up, and give it the mesh's rows",
     "copy": "Copy of another device's file. Where they differ, the mesh wins",
@@ -51,9 +62,9 @@ _WHOLE_ORIGINS = {
 
 def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("database", metavar="FILE", help="the application's SQLite database")
-    parser.add_argument(
-        "--whole", action="store_true", default=None, help="sync the file as a unit, and never merge its rows"
-    )
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--whole", action="store_true", default=None, help="sync the file as a unit, and never merge")
+    mode.add_argument("--rows", action="store_false", dest="whole", default=None, help="merge rows, without asking")
     parser.add_argument("--dry-run", action="store_true", help="list what would sync and change, and change nothing")
     parser.add_argument(
         "--profile",
@@ -131,14 +142,17 @@ def run(options: argparse.Namespace) -> int:
         print_one(view, options.output)
     else:
         (_print_whole if view.whole else _print)(view)
-    permission_warning = f"other users of this device can read {view.database}: use chmod 600 to prevent that"
     # A root is a named folder under which the paths stored in the database lie. Each device sets its own.
-    root_warnings = [
+    warnings = [
         f"the root {quoted(root)} has no folder here: if it differs between devices, add `--root {root}=DIR` on each"
         for root, folder in view.roots.items()
         if not folder
     ]
-    print_warnings([*view.warnings, *root_warnings, *([permission_warning] if view.readable_by_others else [])])
+    if view.readable_by_others:
+        warnings.append(f"other users of this device can read {view.database}: use chmod 600 to prevent that")
+    if view.whole_recommended and options.whole is None:
+        warnings.append(_NO_PROFILE)
+    print_warnings([*view.warnings, *warnings])
     if view.waiting:
         print(f"meshnode: the file does not sync yet: {printable(view.waiting)}", file=sys.stderr)
     return 0
@@ -174,8 +188,31 @@ def _parse_root(text: str) -> tuple[str, str]:
     return name, os.path.abspath(os.path.expanduser(folder))  # a shell leaves the ~ in NAME=~/DIR
 
 
-def _adopt_once(options: argparse.Namespace, references: dict[str, str]) -> AdoptedView:
+def _adopt_once(options: argparse.Namespace, references: dict[str, str], **changed: bool) -> AdoptedView:
+    options = argparse.Namespace(**{**vars(options), **changed})
     return connect.write(options, "adopt", lambda node: _adopt(node, options, references))
+
+
+def _preview_asking(options: argparse.Namespace, references: dict[str, str]) -> AdoptedView:
+    """Show the warnings of a dry run, and set `options.whole` to the user's choice if there is one to make."""
+    has_row_option = options.existing == "merge" or options.version_check is False
+    may_choose = options.whole is None and not (has_row_option or any(getattr(options, each) for each in _FOR_ROWS))
+    try:
+        preview = _adopt_once(options, references, dry_run=True)
+    except RegistrationError as error:
+        if not (may_choose and ask(f"{printable(str(error))}.\nSync the whole file instead?")):
+            raise
+        options.whole = True
+    else:
+        if not (may_choose and preview.whole_recommended):
+            print_warnings(preview.warnings)
+            return preview
+        print("This file has no profile. If you sync its rows:", file=sys.stderr)
+        local = (f"table {quoted(name)} stays on this device: {why}" for name, why in preview.local.items())
+        for each in (*local, *preview.warnings, "rules that exist only in the application's code are not kept"):
+            print(f"- {printable(each)}", file=sys.stderr)
+        options.whole = choose("How should it sync? Choose the same on every device.", _MODES) == "whole"
+    return _preview_asking(options, references) if options.whole else preview
 
 
 def _adopt_asking(options: argparse.Namespace, references: dict[str, str]) -> AdoptedView:
@@ -184,8 +221,8 @@ def _adopt_asking(options: argparse.Namespace, references: dict[str, str]) -> Ad
     The question `existing` asks where the file's rows came from. A dry run finds it before the file is changed.
     `references` asks which columns are undeclared foreign keys.
     """
-    preview = argparse.Namespace(**{**vars(options), "dry_run": True})
-    if options.existing is None and _adopt_once(preview, references).question == "existing":
+    preview = _preview_asking(options, references)
+    if options.existing is None and preview.question == "existing":
         options.existing = (
             choose("The other devices have a version of this database. What is this one?", _WHOLE_ORIGINS)
             if options.whole
@@ -198,10 +235,11 @@ def _adopt_asking(options: argparse.Namespace, references: dict[str, str]) -> Ad
         elif view.question == "references":
             references.update(_ask_references(view.suspects))
         else:
-            # The first call changed the file. The later ones only passed on answers.
-            return replace(view, changes=first.changes, backup=view.backup or first.backup)
+            break
         view = _adopt_once(options, references)
-    return view
+    # The first call changed the file. The later ones only passed on answers.
+    unseen = [each for each in view.warnings if each not in preview.warnings]
+    return replace(view, changes=first.changes, backup=view.backup or first.backup, warnings=unseen)
 
 
 def _ask_origin(reason: str, *, may_be_edited: bool) -> str:

@@ -40,6 +40,9 @@ _PHRASES: Final = (  # whole phrases, because a single word such as "events" may
     (r"\brun `meshnode adopt`( again)? with `--local ", "add it with `meshnode adopt`, and under Options keep local `"),
     (r"\brun `meshnode adopt` with `--root [^`]+`", "choose Review setup with `meshnode adopt`"),
     (r"\brun `meshnode adopt FILE --schema [^`]+ --whole [^`]+`", "add it as a whole file with `meshnode adopt`"),
+    (r"\badd `--id-block 1024`", "choose Keep ids small under Options"),
+    (r"`--whole` syncs any file", "You can sync the whole file instead"),
+    (r"sync the file with `--whole`", "sync the whole file"),
     (r"\brun `meshnode nearby --open` on it", "choose Add a device there, and start pairing"),
 )
 _CODE: Final = re.compile(r"(?P<verb>\b(?:[Rr]un|with) )?`(?P<code>[^`]*)`")

@@ -22,7 +22,7 @@ from meshnode.control.web.page_context import OVERVIEW, Context, Form, Fragment,
 from meshnode.errors import MeshError, UsageError
 
 PATH: Final = "/databases"
-_CHOICES: Final = ("file", "profile", "schema", "local", "whole")  # the fields of the preview form
+_CHOICES: Final = ("file", "schema", "profile", "local", "whole", "small-ids")  # the fields of the preview form
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +84,8 @@ async def _preview(web: Web, query: Query) -> Context:
     return {
         "chosen": {name: query.get(name, "") for name in _CHOICES},
         "preview": preview,
-        "warnings": preview.warnings if preview else [],
+        # The other options apply only to rows, so whoever gives one has chosen.
+        "must_choose": preview and preview.whole_recommended and not any(map(query.get, _CHOICES[2:])),
         "problem": problem,
     }
 
@@ -116,7 +117,8 @@ def _options(fields: Query) -> dict[str, Any]:
     return {
         "profile": typed_path(profile) if is_path else profile or None,
         "schema": fields.get("schema", "").strip() or None,
-        "whole": True if fields.get("whole") else None,
+        "whole": {"yes": True, "no": False}.get(fields.get("whole", "")),
+        "id_block": 1024 if fields.get("small-ids") else None,
         "local": [name for name in local if name],
     }
 

@@ -21,7 +21,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.adopted_files import FileOptions
 
 _OLD_MEMBER: Final = (
-    "a member runs a release without profiles, and may not sync every table of a file that has one: upgrade it first"
+    "another device runs a release without profiles, and may not sync every table of this file: upgrade it first"
 )
 
 
