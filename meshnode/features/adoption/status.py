@@ -56,6 +56,11 @@ def schema_gaps(tx: Tx, home: Path) -> list[tuple[str, str]]:
             for each in missing_parents(db, synced, set(local).difference(usable), options.profile):
                 problem = f"in {path}, {each.text}, which stays local, so other devices get rows without their parents"
                 gaps.append((problem, "run `meshnode release`, and then `meshnode adopt`, which lists the choices"))
+            # The list of tested tables describes this release's version of the profile.
+            name, chosen = options.profile.name, options.chosen
+            if not chosen.by_user and catalog.shipped().get(name, chosen.profile) != chosen.profile:
+                todo = f"once all devices are upgraded, run `meshnode adopt` again with `--profile {name}`"
+                gaps.append((f"{path} uses another release's version of the profile {name}", todo))
             if untested := catalog.untested_tables(db, options):
                 gaps.append((f"in {path}, {untested}", catalog.UNTESTED_ADVICE))
     return gaps

@@ -47,6 +47,13 @@ def test_a_users_copy_may_cover_a_new_table(device):
     assert device.adopt(profile=PROFILE + 'tables.pages.ids = "blocks"').warnings == []
 
 
+def test_doctor_names_a_profile_that_this_release_has_updated(device, monkeypatch):
+    device.adopt()
+    monkeypatch.setattr(catalog, "shipped", lambda: {"notes": toml_format.parse(PROFILE + 'tables.tags.ids = "dense"')})
+    (warning,) = doctor(device)
+    assert "another release's version of the profile notes" in warning
+
+
 def test_the_list_is_not_published_because_0_2_0_would_refuse_the_profile(device):
     chosen = device.adopt().options.chosen
     assert chosen.profile == toml_format.parse(RULES)
