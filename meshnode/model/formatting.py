@@ -87,6 +87,14 @@ def pluralize(number: int, noun: str) -> str:
     return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
+def size_text(number: float) -> str:
+    """Format a byte count: `12 KiB`, `1.5 GiB`."""
+    units = ["B", "KiB", "MiB", "GiB", "TiB"]
+    while number >= 1024 and len(units) > 1:
+        number, units = number / 1024, units[1:]
+    return f"{number:.{0 if units[0] == 'B' or number >= 10 else 1}f} {units[0]}"
+
+
 def did_you_mean(name: str, known: Iterable[str]) -> str:
     """Return `, did you mean …?` with the closest known name, or "" if none is close."""
     names = {each.casefold(): each for each in known}

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Final
+
+from msgspec.structs import replace
 
 from meshnode.api.interface import Operations
 from meshnode.api.views.pairing import InvitedView, InviteView
@@ -12,30 +13,21 @@ KEPT: Final = 12  # most recent invites tracked
 WAITING: Final = ("open", "asks")
 
 
-@dataclass(frozen=True, slots=True)
-class TrackedInvite:
-    """An invite's id and options. Only the page that created it has the secret."""
-
-    id: str
-    expires_ms: int
-    confirm: bool
-
-
 class Invites:
     """Recent invites. Final states are cached because the store eventually deletes finished invites."""
 
     def __init__(self) -> None:
-        self._made: dict[str, TrackedInvite] = {}
+        self._made: dict[str, InviteView] = {}
         self._finished: dict[str, InvitedView] = {}
 
     def add(self, view: InviteView) -> None:
-        self._made[view.id] = TrackedInvite(view.id, view.expires_ms, view.confirm)
+        self._made[view.id] = replace(view, invite="")  # only the page that created it has the secret
         while len(self._made) > KEPT:
             oldest = next(iter(self._made))
             del self._made[oldest]
             self._finished.pop(oldest, None)
 
-    async def look(self, operations: Operations) -> list[tuple[TrackedInvite, InvitedView]]:
+    async def look(self, operations: Operations) -> list[tuple[InviteView, InvitedView]]:
         """Return each invite with its state, newest first."""
         states = []
         for invite in reversed(tuple(self._made.values())):

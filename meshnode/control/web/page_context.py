@@ -82,10 +82,8 @@ class SharedReads:
 
     def invalidate(self) -> None:
         """Discard the cached results after an action."""
-        self.status.invalidate()
-        self.tables.invalidate()
-        self.files.invalidate()
-        self.members.invalidate()
+        for query in self.status, self.tables, self.files, self.members:
+            query.invalidate()
 
     async def throughput(self) -> Throughput:
         """Return each connection's traffic rate between the last two samples."""
@@ -170,3 +168,12 @@ def action_response(
     context = {"text": text, "kind": kind, "back": back or "/"}
     template = "fragments/result.html" if is_htmx_request(request) else "result.html"
     return HTMLResponse(web.render(template, context), status)
+
+
+def changed_response(
+    web: Web, request: Request, text: str, *, trigger: RefreshTrigger, back: str, kind: str = "good"
+) -> Response:
+    """Return the result of an action that has changed something, and refresh the open pages at once."""
+    web.reads.invalidate()
+    web.hub.wake(trigger)
+    return action_response(web, request, text, kind=kind, back=back)

@@ -11,7 +11,7 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 from meshnode.control.web.assets import Assets
 from meshnode.control.web.display import texts
 from meshnode.control.web.display.messages import format_message
-from meshnode.model.formatting import transport_text
+from meshnode.model.formatting import pluralize, size_text, transport_text
 
 
 class Renderer:
@@ -27,23 +27,9 @@ class Renderer:
             auto_reload=False,
             cache_size=-1,
         )
-        for filter_ in (
-            texts.shown,
-            texts.whole,
-            texts.sentence,
-            texts.hue,
-            texts.size,
-            texts.rate,
-            texts.span,
-            texts.ago,
-            texts.left,
-            texts.iso,
-            texts.absolute,
-            texts.count,
-        ):
-            # Jinja already has a filter named `count`.
-            self._templates.filters[filter_.__name__ if filter_ is not texts.count else "counted"] = filter_
-        self._templates.filters["transport_text"] = transport_text
+        for name in ("shown", "whole", "sentence", "hue", "rate", "span", "ago", "left", "iso", "absolute"):
+            self._templates.filters[name] = getattr(texts, name)
+        self._templates.filters.update(size=size_text, counted=pluralize, transport_text=transport_text)
         self._templates.filters["message"] = partial(format_message, home=home)
         self._templates.globals["static"] = assets.url
 

@@ -39,15 +39,9 @@ class Throughput:
         readings = readings_of(metrics)
         apart_s = now_s - self._at_s
         if self._last:
-            peers = {peer for peer, _ in readings}
+            rates = {key: _increase(self._last, readings, key) / apart_s for key in readings}
             self._rates = {
-                peer: Rate(
-                    *(
-                        _increase(self._last, readings, (peer, direction)) / apart_s
-                        for direction in ("sent", "received")
-                    )
-                )
-                for peer in peers
+                peer: Rate(rates.get((peer, "sent"), 0.0), rates.get((peer, "received"), 0.0)) for peer, _ in rates
             }
         self._at_s, self._last = now_s, readings
 
@@ -66,7 +60,7 @@ def readings_of(metrics: Sequence[MetricView]) -> Readings:
 
 def _increase(before: Readings, now: Readings, key: tuple[str, str]) -> float:
     """Return the increase of the byte counter for (peer, direction), allowing for its reset on a new connection."""
-    value = now.get(key, 0.0)
+    value = now[key]
     last = before.get(key, value)
     return value - last if value >= last else value
 

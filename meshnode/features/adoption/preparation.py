@@ -57,9 +57,7 @@ class Preparation:
         self._problem = self._token_problem = self._lost_problem = ""
         self._session = session
         self._prepared: tuple[Catalog, FileOptions] | None = None  # the schema and options that need no more work
-        self._just_raised_sequences = (
-            False  # the sequences were just raised, even if the application has since chosen other ids
-        )
+        self._just_raised_sequences = False  # even if the application has since chosen other ids
         self._mismatched: set[int] = set()  # the tables whose differing `--own-numbers` has been reported
         self._unknown_rows = UnknownRows(session)
         self._in_file: set[RowId] = set()  # waiting rows that the file has too

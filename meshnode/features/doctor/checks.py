@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import difflib
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
@@ -15,7 +14,7 @@ from meshnode.features.doctor import adopted, database, home, iroh, keys, mesh, 
 from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext
 from meshnode.features.doctor.findings import failed, warned
 from meshnode.features.status.overview import SOFTWARE
-from meshnode.model.formatting import quoted
+from meshnode.model.formatting import did_you_mean, quoted
 from meshnode.util.log_events import LogEvent, log_event
 
 LOG = logging.getLogger("meshnode.doctor")
@@ -69,8 +68,7 @@ def select_checks(names: Sequence[str]) -> list[Check]:
     known = [check.name for check in CHECKS]
     for name in names:
         if name not in known:
-            near = difflib.get_close_matches(name, known, n=1)
-            hint = f", did you mean {near[0]!r}?" if near else f"; choose from {', '.join(known)}"
+            hint = did_you_mean(name, known) or f"; choose from {', '.join(known)}"
             raise UsageError(f"unknown check {quoted(name)}{hint}")
     return [check for check in CHECKS if not names or check.name in names]
 
@@ -107,7 +105,7 @@ def _with_damage(findings: list[FindingView], error: DamagedError) -> list[Findi
         return findings
     place = next((index for index, each in enumerate(findings) if each.check == "database"), 0)
     others = [each for each in findings if each.check != "database"]
-    return [*others[:place], database.evaluate_damage(str(error)), *others[place:]]
+    return [*others[:place], failed("database", str(error), database.REPAIR), *others[place:]]
 
 
 async def _run(check: Check, context: DiagnosticContext, damage: list[DamagedError]) -> list[FindingView]:

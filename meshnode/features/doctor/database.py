@@ -13,11 +13,11 @@ from pathlib import Path
 from meshnode.api.views.doctor import FindingView
 from meshnode.errors import LockedError, MeshError, NoRoomError, NotAllowedError, reason_of
 from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext
-from meshnode.features.doctor.findings import bytes_text, failed, or_passed, passed, warned
+from meshnode.features.doctor.findings import failed, or_passed, passed, warned
 from meshnode.features.doctor.home import SEE_HOME, UNLOCK_ADVICE, is_unreadable
 from meshnode.home.database_file import is_encrypted
 from meshnode.limits import MIB
-from meshnode.model.formatting import pluralize
+from meshnode.model.formatting import pluralize, size_text
 from meshnode.store.log import event_counts
 from meshnode.store.sqlite import migrations
 from meshnode.store.sqlite.database import Tx
@@ -31,18 +31,13 @@ QUICK_CHECK_S = 5.0  # time limit of the integrity scan
 HISTORY_EVENTS = 20_000  # a shorter log takes too little space to mention
 HISTORY_PER_ROW = 10  # events per row from which history dominates the file
 PROBLEMS = 5  # most integrity errors to report
+REPAIR = "`meshnode check --repair` rebuilds it and keeps the damaged file; `meshnode restore FILE` uses a backup"
 
 
 @dataclass(frozen=True, slots=True)
 class DatabaseFacts:
     path: str
-    exists: bool = True
     encrypted: bool = False
-    locked: bool = False  # its key needs a passphrase that was not given
-    error: str = ""  # why it cannot be opened or read
-    unreadable: bool = False  # this user may not read it
-    disk_full: bool = False  # the error is a full disk
-    write_denied: bool = False  # the error is missing write permission
     format: int = 0
     known_format: int = 0  # the newest that this release supports
     problems: tuple[str, ...] = ()  # from `PRAGMA quick_check`
@@ -56,50 +51,41 @@ class DatabaseFacts:
 
 
 def check_database(context: DiagnosticContext) -> list[FindingView]:
-    return evaluate_database(scan_database(context))
-
-
-def scan_database(context: DiagnosticContext, seconds: float = QUICK_CHECK_S) -> DatabaseFacts:
-    """Scan the database on a separate connection, for at most `seconds`."""
     path = context.home.database_path
     if not path.exists() and not context.settings_readable:
         raise CheckSkippedError("the database's location is unknown while the settings are unreadable (see `config`)")
     if not path.exists():
-        return DatabaseFacts(str(path), exists=False)
-    size, encrypted = path.stat().st_size, False
-    started = time.monotonic()
+        return [failed("database", f"the database {path} is missing", REPAIR)]
+    prefix = ""
     try:
-        encrypted = is_encrypted(path)
-        file = context.database()
-        # A stopped node's database may be on a read-only medium, where SQLite can open it only as immutable.
-        with closing(file.reader(immutable=not context.running and file.is_immutable)) as reader:
-            with reader.snapshot() as tx:
-                db_format = migrations.format_of(tx)
-                lost, events, rows = _counts(tx) if db_format == migrations.FORMAT else (0, 0, 0)
-            problems, finished = reader.quick_check(PROBLEMS, lambda: time.monotonic() - started > seconds)
+        if is_encrypted(path):  # any file without SQLite's header looks encrypted
+            prefix = "the file is encrypted or is not a SQLite database: "
+        return evaluate_database(scan_database(context))
     except LockedError:
-        return DatabaseFacts(str(path), encrypted=True, locked=True, bytes=size)
+        found = f"{path} was not checked: it is encrypted and its key needs a passphrase"
+        return [warned("database", found, UNLOCK_ADVICE)]
     except MeshError as error:
-        # Any file without SQLite's header looks encrypted.
-        prefix = "the file is encrypted or is not a SQLite database: " if encrypted else ""
-        return DatabaseFacts(
-            str(path),
-            encrypted=encrypted,
-            error=f"{prefix}{error}",
-            unreadable=is_unreadable(path),
-            disk_full=isinstance(error, NoRoomError),
-            write_denied=isinstance(error, NotAllowedError),
-            bytes=size,
-        )
+        return [failed("database", f"{prefix}{error}", _advice_for_error(error, path))]
+
+
+def scan_database(context: DiagnosticContext, seconds: float = QUICK_CHECK_S) -> DatabaseFacts:
+    """Scan the database on a separate connection, for at most `seconds`. Raises MeshError if it cannot be read."""
+    path, file, started = context.home.database_path, context.database(), time.monotonic()
+    # A stopped node's database may be on a read-only medium, where SQLite can open it only as immutable.
+    with closing(file.reader(immutable=not context.running and file.is_immutable)) as reader:
+        with reader.snapshot() as tx:
+            db_format = migrations.format_of(tx)
+            lost, events, rows = _counts(tx) if db_format == migrations.FORMAT else (0, 0, 0)
+        problems, finished = reader.quick_check(PROBLEMS, lambda: time.monotonic() - started > seconds)
     return DatabaseFacts(
         str(path),
-        encrypted=encrypted,
+        encrypted=is_encrypted(path),
         format=db_format,
         known_format=migrations.FORMAT,
         problems=tuple(problems),
         finished=finished,
         seconds=time.monotonic() - started,
-        bytes=size,
+        bytes=_file_size(path),
         lost=lost,
         events=events,
         rows=rows,
@@ -114,32 +100,16 @@ def _counts(tx: Tx) -> tuple[int, int, int]:
 
 
 def evaluate_database(facts: DatabaseFacts) -> list[FindingView]:
-    check = "database"
-    if not facts.exists:
-        return [failed(check, f"the database {facts.path} is missing", _REPAIR)]
-    if facts.locked:
-        found = f"{facts.path} was not checked: it is encrypted and its key needs a passphrase"
-        return [warned(check, found, UNLOCK_ADVICE)]
-    if facts.error:
-        return [failed(check, facts.error, _advice_for_error(facts))]
-    return or_passed(check, _content_problems(facts), f"{_summary(facts)}: `PRAGMA quick_check` passed")
+    return or_passed("database", _content_problems(facts), f"{_summary(facts)}: `PRAGMA quick_check` passed")
 
 
-def _advice_for_error(facts: DatabaseFacts) -> str:
+def _advice_for_error(error: MeshError, path: Path) -> str:
     """Advise on a database that cannot be opened. Suggest a repair only if space and permissions are not the cause."""
-    if facts.disk_full:
+    if isinstance(error, NoRoomError):
         return "free some disk space (see the `disk` check); the database needs no repair"
-    if facts.write_denied and not facts.unreadable:
+    if isinstance(error, NotAllowedError) and not is_unreadable(path):
         return "fix the permissions (see the `home` and `disk` checks); the database needs no repair"
-    return SEE_HOME if facts.unreadable else _REPAIR
-
-
-def evaluate_damage(error: str) -> FindingView:
-    """Report corruption that another check found."""
-    return failed("database", error, _REPAIR)
-
-
-_REPAIR = "`meshnode check --repair` rebuilds it and keeps the damaged file; `meshnode restore FILE` uses a backup"
+    return SEE_HOME if is_unreadable(path) else REPAIR
 
 
 def _content_problems(facts: DatabaseFacts) -> Iterator[FindingView]:
@@ -149,12 +119,12 @@ def _content_problems(facts: DatabaseFacts) -> Iterator[FindingView]:
     """
     check = "database"
     if facts.problems:
-        yield failed(check, f"{facts.path} is damaged: {'; '.join(facts.problems)}", _REPAIR)
+        yield failed(check, f"{facts.path} is damaged: {'; '.join(facts.problems)}", REPAIR)
     if facts.format > facts.known_format:
         found = f"the database format is {facts.format}, but this meshnode supports up to {facts.known_format}"
         yield failed(check, found, "upgrade meshnode on this device")
     elif facts.format == 0:
-        yield failed(check, f"{facts.path} contains no meshnode tables", _REPAIR)
+        yield failed(check, f"{facts.path} contains no meshnode tables", REPAIR)
     elif facts.format < facts.known_format:
         found = f"the database format is {facts.format}, older than {facts.known_format}"
         yield warned(check, found, "run `meshnode up`, or any command that writes, to upgrade it")
@@ -176,7 +146,7 @@ def _content_problems(facts: DatabaseFacts) -> Iterator[FindingView]:
 
 def _summary(facts: DatabaseFacts) -> str:
     encryption = "encrypted" if facts.encrypted else "not encrypted"
-    return f"{facts.path}, {bytes_text(facts.bytes)}, format {facts.format}, {encryption}"
+    return f"{facts.path}, {size_text(facts.bytes)}, format {facts.format}, {encryption}"
 
 
 def check_disk(context: DiagnosticContext) -> list[FindingView]:
@@ -189,7 +159,7 @@ def check_disk(context: DiagnosticContext) -> list[FindingView]:
             found = f"cannot access the file system of {folder}: {reason_of(error)}"
             findings.append(failed("disk", found, "is it mounted?"))
             continue
-        room.append(f"{bytes_text(free)} free at {folder}")
+        room.append(f"{size_text(free)} free at {folder}")
         if not os.access(folder, os.W_OK):
             todo = "check its owner and that it is not mounted read-only"
             findings.append(failed("disk", f"{folder} is not writable", todo))
@@ -205,11 +175,11 @@ def check_disk(context: DiagnosticContext) -> list[FindingView]:
 def check_wal(context: DiagnosticContext) -> list[FindingView]:
     wal = Path(f"{context.home.database_path}-wal")
     if (size := _file_size(wal)) <= WAL_LONG_BYTES:
-        return passed("wal", bytes_text(size))
+        return passed("wal", size_text(size))
     todo = "close programs that keep the database open for reading, or have a transaction open in it"
     if not context.running:
         todo = "start the node to checkpoint the WAL, and close other programs that are reading the database"
-    return [warned("wal", f"{wal} has grown to {bytes_text(size)}", todo)]
+    return [warned("wal", f"{wal} has grown to {size_text(size)}", todo)]
 
 
 def _file_size(path: Path) -> int:

@@ -31,15 +31,5 @@ def or_passed(check: str, findings: Iterable[FindingView], summary: str) -> list
     return list(findings) or passed(check, summary)
 
 
-def bytes_text(number: int) -> str:
-    """Format a size, such as `3 KiB` or `1.5 GiB`."""
-    size = float(number)
-    for unit in ("bytes", "KiB", "MiB", "GiB"):
-        if size < 1024:
-            return f"{size:.0f} {unit}" if unit in ("bytes", "KiB") else f"{size:.1f} {unit}"
-        size /= 1024
-    return f"{size:.1f} TiB"
-
-
 def _line(text: str) -> str:
     return " ".join(text.split())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -19,6 +19,10 @@ from meshnode.home.directory import IMPORT, JOINING, Home
 SEE_HOME = "fix the file permissions (see the `home` check)"
 UNLOCK_ADVICE = "run doctor in a terminal, or supply the passphrase with `--passphrase-fd N`"
 OTHERS = 0o077  # permission bits of group and others
+_RESUME_ADVICE = {
+    JOINING: "run `meshnode join INVITE` again, or create a new mesh with `meshnode init`",
+    IMPORT: "run `meshnode identity import FILE` again",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,68 +34,46 @@ class FileFacts:
     key: bool = False  # it holds a private key
 
 
-@dataclass(frozen=True, slots=True)
-class HomeFacts:
-    path: str
-    folder: FileFacts | None  # None if the path does not exist
-    error: str = ""  # why the folder cannot be listed
-    is_folder: bool = True
-    founded: bool = True  # it contains a node
-    unfinished_setup: str = ""  # the interrupted setup step, if any: `joining`, `import` or `founding`
-    user: int = 0  # the effective user id
-    has_modes: bool = True  # whether this system has modes and owners
-    files: tuple[FileFacts, ...] = ()
-    risk: str = ""  # why its location is unsafe
-
-
 def check_home(context: DiagnosticContext) -> list[FindingView]:
-    return evaluate_home(_probe_home(context))
-
-
-def _probe_home(context: DiagnosticContext) -> HomeFacts:
-    home, path = context.home, str(context.home.path)
+    """Check that the home contains a node and that other users cannot read its keys."""
+    home, path = context.home, context.home.path
     try:
-        if not home.path.is_file():
-            os.listdir(home.path)  # only to find out whether that is permitted
+        if path.is_file():
+            return [failed("home", f"{path} is not a folder", "choose another --home, or move that file away")]
+        os.listdir(path)  # only to find out whether that is permitted
     except (FileNotFoundError, NotADirectoryError):
-        pass
+        todo = "create a mesh with `meshnode init`, or join one with `meshnode join INVITE`"
+        return [failed("home", f"there is no node in {path}", todo)]
     except OSError as error:
-        return HomeFacts(path, None, error=error.strerror or str(error))
-    folder = _file_facts(home.path)
-    if folder is None:
-        return HomeFacts(path, None)
-    if not home.path.is_dir():
-        return HomeFacts(path, folder, is_folder=False)
+        todo = "run meshnode as the user who owns the folder, or choose another --home"
+        return [failed("home", f"cannot list {path}: {error.strerror or error}", todo)]
+    findings: list[FindingView] = []
+    if os.name == "posix" and hasattr(os, "geteuid") and (folder := _file_facts(path)):  # Windows has no modes
+        findings += permission_problems(folder, _private_files(home), os.geteuid())
+    if risk := location.location_risk(path):
+        findings.append(warned("home", risk, location.ADVICE))
+    if todo := _unfinished_setup(home):
+        findings.append(failed("home", f"the setup of {path} was not finished", todo))
+    elif not home.founded:
+        todo = "create one with `meshnode init` or `meshnode join INVITE`, or run `meshnode restore FILE`"
+        findings.append(failed("home", f"there is no node in {path}", todo))
+    return or_passed("home", findings, f"{path}, accessible only to its owner" if os.name == "posix" else str(path))
+
+
+def _private_files(home: Home) -> list[FileFacts]:
+    """Describe the home's files, except a database that an application owns and chooses the mode of."""
     keys = (home.site_key_path, home.recovery_key_path, home.renewed_key_path)
-    others = (home.config_path, home.incarnation_path, home.token_path, *_database_files(home))
-    files = [_file_facts(each, key=True) for each in keys] + [_file_facts(each) for each in others]
-    return HomeFacts(
-        path,
-        folder,
-        founded=home.founded,
-        unfinished_setup=_unfinished_setup(home),
-        user=os.geteuid() if hasattr(os, "geteuid") else 0,
-        has_modes=os.name == "posix",
-        files=tuple(file for file in files if file is not None),
-        risk=location.location_risk(home.path),
-    )
-
-
-def _database_files(home: Home) -> tuple[Path, ...]:
-    """Return the database's files, unless an application owns them and chooses their mode."""
-    if home.config.database:
-        return ()
-    path = home.database_path
-    return (path, path.with_name(path.name + "-wal"))
+    database = () if home.config.database else (home.database_path, Path(f"{home.database_path}-wal"))
+    paths = (*keys, home.config_path, home.incarnation_path, home.token_path, *database)
+    return [facts for each in paths if (facts := _file_facts(each, key=each in keys))]
 
 
 def _unfinished_setup(home: Home) -> str:
-    """Return which setup of the home was interrupted, according to its marker file, or "" if none was."""
+    """Return how to resume the setup that the home's marker file says was interrupted, or "" if none was."""
     try:
-        step = home.unfinished_path.read_bytes()
+        return _RESUME_ADVICE.get(home.unfinished_path.read_bytes(), "run `meshnode init` again")
     except OSError:
         return ""
-    return "joining" if step == JOINING else "import" if step == IMPORT else "founding"
 
 
 def _file_facts(path: Path, *, key: bool = False) -> FileFacts | None:
@@ -108,54 +90,20 @@ def is_unreadable(path: Path) -> bool:
     return path.exists() and not os.access(path, os.R_OK)
 
 
-def evaluate_home(facts: HomeFacts) -> list[FindingView]:
-    """Check that the home contains a node and that other users cannot read its keys."""
-    if facts.error:
-        todo = "run meshnode as the user who owns the folder, or choose another --home"
-        return [failed("home", f"cannot list {facts.path}: {facts.error}", todo)]
-    if facts.folder is None:
-        todo = "create a mesh with `meshnode init`, or join one with `meshnode join INVITE`"
-        return [failed("home", f"there is no node in {facts.path}", todo)]
-    if not facts.is_folder:
-        return [failed("home", f"{facts.path} is not a folder", "choose another --home, or move that file away")]
-    findings = list(_permission_problems(facts))
-    # The home's location is unsafe for a database.
-    if facts.risk:
-        findings.append(warned("home", facts.risk, location.ADVICE))
-    if facts.unfinished_setup:
-        findings.append(
-            failed("home", f"the setup of {facts.path} was not finished", _RESUME_ADVICE[facts.unfinished_setup])
-        )
-    elif not facts.founded:
-        todo = "create one with `meshnode init` or `meshnode join INVITE`, or run `meshnode restore FILE`"
-        findings.append(failed("home", f"there is no node in {facts.path}", todo))
-    return or_passed("home", findings, f"{facts.path}, accessible only to its owner" if facts.has_modes else facts.path)
-
-
-_RESUME_ADVICE = {
-    "joining": "run `meshnode join INVITE` again, or create a new mesh with `meshnode init`",
-    "import": "run `meshnode identity import FILE` again",
-    "founding": "run `meshnode init` again",
-}
-
-
-def _permission_problems(facts: HomeFacts) -> Iterator[FindingView]:
-    """Report wrong owners, and access by other users. Windows has no such modes, so nothing is checked there."""
-    folder = facts.folder
-    if folder is None or not facts.has_modes:
-        return
+def permission_problems(folder: FileFacts, files: Iterable[FileFacts], user: int) -> Iterator[FindingView]:
+    """Report wrong owners, and access by other users. `user` is the effective user id."""
     if folder.mode & OTHERS:
         yield failed(
             "home", f"other users can access {folder.path} (mode {folder.mode:04o})", f"`chmod 700 {folder.path}`"
         )
-    if folder.owner != facts.user:
-        who = f"{folder.path} belongs to user {folder.owner}, but meshnode is running as user {facts.user}"
+    if folder.owner != user:
+        who = f"{folder.path} belongs to user {folder.owner}, but meshnode is running as user {user}"
         todo = "run meshnode as that user, who may be unable to read files written by another"
-        if facts.user != 0:  # root can read the files anyway, so it only gets a warning
+        if user != 0:  # root can read the files anyway, so it only gets a warning
             yield failed("home", who, todo)
             return  # further access errors have the same cause
         yield warned("home", who, todo)
-    for file in facts.files:
+    for file in files:
         if file.owner != folder.owner:
             todo = f"`chown {folder.owner} {file.path}`"
             yield failed("home", f"{file.path} belongs to user {file.owner}, and the home to {folder.owner}", todo)

@@ -15,6 +15,7 @@ from meshnode.control.web.navigation import state_of
 from meshnode.control.web.pages.mesh import attention_of
 from meshnode.control.web.throughput import Rate
 from meshnode.errors import CloseCode
+from meshnode.model.formatting import size_text
 from meshnode.model.notice_kinds import NOTICE_KINDS
 
 
@@ -31,7 +32,7 @@ def test_control_characters_are_escaped_and_long_text_is_truncated() -> None:
     [(0, "0 B"), (1023, "1023 B"), (1536, "1.5 KiB"), (45_000, "44 KiB"), (3_200_000, "3.1 MiB"), (2**54, "16384 TiB")],
 )
 def test_sizes(given: int, said: str) -> None:
-    assert texts.size(given) == said
+    assert size_text(given) == said
 
 
 def test_time_formatting_handles_any_timestamp() -> None:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from types import SimpleNamespace as Stub
 from typing import Any
 from unittest.mock import AsyncMock, patch
@@ -18,6 +19,7 @@ from meshnode.api.views.common import ConflictCounts, LaggingView, NoticeView, P
 from meshnode.api.views.doctor import FindingView, worst
 from meshnode.api.views.members import MemberView
 from meshnode.api.views.replication import SyncStateView
+from meshnode.errors import LockedError, NoRoomError, NotAllowedError, StoreError
 from meshnode.features.doctor import database, home, iroh, mesh, network, ports, rows, software
 from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.network import InterfaceFacts, evaluate_interfaces
@@ -91,7 +93,6 @@ RELAY = Config(transports=["iroh"], iroh_relays=["https://relay.example.org"])
 FOLDER = home.FileFacts("/h", 0o700, 1000)
 KEY_FILE = home.FileFacts("/h/site.key", 0o600, 1000, key=True)
 CONFIG_FILE = home.FileFacts("/h/config.toml", 0o600, 1000)
-HOME = home.HomeFacts("/h", FOLDER, user=1000, files=(KEY_FILE, CONFIG_FILE))
 DATABASE = database.DatabaseFacts("/h/meshnode.db", format=3, known_format=3)
 VERSIONS = software.VersionFacts((3, 13, 1), (3, 51, 3), "0.1.0", (("aioquic", "1.7.2"),))
 ETH = network.InterfaceFacts("eth0", mtu=1500)
@@ -115,6 +116,42 @@ def off(offset_ms: int, peer: PeerView = PEER, **otherwise: Any) -> PeerView:
     return changed(peer, clock_offset_ms=offset_ms, **otherwise)
 
 
+def real_home(content: dict[str, bytes] | bytes | None) -> Sequence[FindingView]:
+    """Check a home that has these files, or is a file, or is missing."""
+    with TemporaryDirectory() as folder, patch("meshnode.home.location.location_risk", return_value=""):
+        path = Path(folder, "home")
+        if isinstance(content, bytes):
+            path.write_bytes(content)
+        elif content is not None:
+            path.mkdir(0o700)
+            for name, data in content.items():
+                (path / name).touch(0o600)
+                (path / name).write_bytes(data)
+        return home.check_home(DiagnosticContext(Home(path, Config()), NOW))
+
+
+def unlistable_home(error: OSError) -> Sequence[FindingView]:
+    with patch("os.listdir", side_effect=error):
+        return home.check_home(DiagnosticContext(Home("/nowhere", Config()), NOW))
+
+
+def permissions(changes: dict[str, Any]) -> Sequence[FindingView]:
+    healthy = {"folder": FOLDER, "files": (KEY_FILE, CONFIG_FILE), "user": 1000}
+    return list(home.permission_problems(**healthy | changes))
+
+
+def failing_scan(error: Exception | None, *, unreadable: bool = False) -> Sequence[FindingView]:
+    """Check a database whose scan raises an error. Without one, the file is missing."""
+    with (
+        TemporaryDirectory() as folder,
+        patch.object(database, "scan_database", side_effect=error),
+        patch.object(database, "is_unreadable", return_value=unreadable),
+    ):
+        if error:
+            Path(folder, "meshnode.db").touch()
+        return database.check_database(DiagnosticContext(Home(folder, Config()), NOW))
+
+
 GOOD: dict[str, tuple[Judge, Any]] = {
     "node": (run(ports.check_node), Scene()),
     "port": (run(ports.check_port), Scene()),
@@ -125,8 +162,7 @@ GOOD: dict[str, tuple[Judge, Any]] = {
     "links at rest": (run(mesh.check_links), Scene(running=False, peers=(PEER,))),
     "nobody else": (run(mesh.check_links), Scene()),
     "iroh": (run(iroh.check_iroh), Scene(config=RELAY, iroh_relay="https://relay.example.org")),
-    "home": (home.evaluate_home, HOME),
-    "home without modes": (home.evaluate_home, replace(HOME, has_modes=False, folder=replace(FOLDER, mode=0o777))),
+    "home": (real_home, {"site.key": b"key"}),
     "database": (database.evaluate_database, DATABASE),
     "versions": (software.evaluate_versions, VERSIONS),
     "old SQLite of one program": (software.evaluate_versions, replace(VERSIONS, sqlite=(3, 40, 1))),
@@ -161,8 +197,14 @@ def test_healthy_facts_pass_without_advice(case: str) -> None:
     assert finding.found
 
 
-def files(*given: home.FileFacts) -> home.HomeFacts:
-    return replace(HOME, files=given)
+def test_a_system_without_modes_has_no_permission_problems(tmp_path: Path) -> None:
+    (tmp_path / "site.key").touch(0o666)
+    tmp_path.chmod(0o777)
+    with (
+        patch.object(home, "os", Stub(name="nt", listdir=lambda _: [])),
+        patch.object(home.location, "location_risk", lambda _: ""),
+    ):
+        assert worst(home.check_home(DiagnosticContext(Home(tmp_path, Config()), NOW))) == "pass"
 
 
 BAD: dict[str, tuple[Judge, Any, str, str]] = {  # facts, verdict and expected text
@@ -196,39 +238,24 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # facts, verdict and expected t
         "10.0.0.9:4747: 3 failures",
     ),
     "cut off": (run(mesh.check_links), Scene(online=False), "warn", "offline"),
-    "no home": (home.evaluate_home, replace(HOME, folder=None), "fail", "meshnode init"),
-    "a closed home": (home.evaluate_home, replace(HOME, folder=None, error="Permission denied"), "fail", "as the user"),
-    "a file for a home": (home.evaluate_home, replace(HOME, is_folder=False), "fail", "not a folder"),
-    "an empty home": (home.evaluate_home, replace(HOME, founded=False), "fail", "meshnode init"),
-    "a home begun": (
-        home.evaluate_home,
-        replace(HOME, founded=False, unfinished_setup="joining"),
-        "fail",
-        "meshnode join",
-    ),
-    "an open home": (home.evaluate_home, replace(HOME, folder=replace(FOLDER, mode=0o750)), "fail", "chmod 700 /h"),
-    "another's home": (home.evaluate_home, replace(HOME, user=1001), "fail", "user 1000"),
-    "another's home for root": (home.evaluate_home, replace(HOME, user=0), "warn", "user 1000"),
-    "an open key": (home.evaluate_home, files(replace(KEY_FILE, mode=0o644)), "fail", "chmod 600 /h/site.key"),
-    "an open config": (home.evaluate_home, files(replace(CONFIG_FILE, mode=0o644)), "warn", "chmod 600 /h/config.toml"),
-    "another's file": (home.evaluate_home, files(replace(CONFIG_FILE, owner=0)), "fail", "chown 1000 /h/config.toml"),
-    "an unreadable file": (home.evaluate_home, files(replace(CONFIG_FILE, readable=False)), "fail", "cannot be read"),
-    "a closed database": (database.evaluate_database, replace(DATABASE, error="no", unreadable=True), "fail", "`home`"),
-    "a database on a full disk": (
-        database.evaluate_database,
-        replace(DATABASE, error="no", disk_full=True),
-        "fail",
-        "`disk`",
-    ),
-    "a database of a closed folder": (
-        database.evaluate_database,
-        replace(DATABASE, error="no", write_denied=True),
-        "fail",
-        "`home` and `disk`",
-    ),
-    "no database": (database.evaluate_database, replace(DATABASE, exists=False), "fail", "missing"),
-    "a locked database": (database.evaluate_database, replace(DATABASE, locked=True), "warn", "--passphrase-fd"),
-    "a database that does not open": (database.evaluate_database, replace(DATABASE, error="no"), "fail", "backup"),
+    "no home": (real_home, None, "fail", "meshnode init"),
+    "a closed home": (unlistable_home, PermissionError(13, "Permission denied"), "fail", "as the user"),
+    "a file for a home": (real_home, b"", "fail", "not a folder"),
+    "an empty home": (real_home, {}, "fail", "meshnode init"),
+    "a home begun": (real_home, {"unfinished": b"joining\n"}, "fail", "meshnode join INVITE` again"),
+    "an open home": (permissions, {"folder": replace(FOLDER, mode=0o750)}, "fail", "chmod 700 /h"),
+    "another's home": (permissions, {"user": 1001}, "fail", "user 1000"),
+    "another's home for root": (permissions, {"user": 0}, "warn", "user 1000"),
+    "an open key": (permissions, {"files": [replace(KEY_FILE, mode=0o644)]}, "fail", "chmod 600 /h/site.key"),
+    "an open config": (permissions, {"files": [replace(CONFIG_FILE, mode=0o644)]}, "warn", "chmod 600 /h/config.toml"),
+    "another's file": (permissions, {"files": [replace(CONFIG_FILE, owner=0)]}, "fail", "chown 1000 /h/config.toml"),
+    "an unreadable file": (permissions, {"files": [replace(CONFIG_FILE, readable=False)]}, "fail", "cannot be read"),
+    "a closed database": (partial(failing_scan, unreadable=True), StoreError("no"), "fail", "`home`"),
+    "a database on a full disk": (failing_scan, NoRoomError("no"), "fail", "`disk`"),
+    "a database of a closed folder": (failing_scan, NotAllowedError("no"), "fail", "`home` and `disk`"),
+    "no database": (failing_scan, None, "fail", "missing"),
+    "a locked database": (failing_scan, LockedError("no"), "warn", "--passphrase-fd"),
+    "a database that does not open": (failing_scan, StoreError("no"), "fail", "backup"),
     "a damaged database": (database.evaluate_database, replace(DATABASE, problems=("page 3",)), "fail", "page 3"),
     "a newer database": (database.evaluate_database, replace(DATABASE, format=4), "fail", "upgrade"),
     "an older database": (database.evaluate_database, replace(DATABASE, format=2), "warn", "meshnode up"),

@@ -13,8 +13,9 @@ from typing import Final
 from meshnode.api.states import SYNCING
 from meshnode.api.views.common import PeerView, Status
 from meshnode.control.web.display.badges import State, badge_of
-from meshnode.control.web.display.texts import count, hue, label, shown
+from meshnode.control.web.display.texts import hue, label, shown
 from meshnode.control.web.throughput import Rate
+from meshnode.model.formatting import pluralize
 
 _LABEL_HEIGHT: Final = 76
 
@@ -66,7 +67,7 @@ def summary_of(status: Status) -> str:
     linked = [peer for peer in members if peer.linked]
     behind = sum(peer.state == SYNCING for peer in linked)
     more = f"; {behind} still syncing" if behind else ""
-    return f"{shown(status.name, 40)} is connected to {len(linked)} of {count(len(members), 'other device')}{more}."
+    return f"{shown(status.name, 40)} is connected to {len(linked)} of {pluralize(len(members), 'other device')}{more}."
 
 
 def picture_of(status: Status, rate_of: Callable[[str], Rate], canvas: Canvas) -> Picture:

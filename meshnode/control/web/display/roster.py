@@ -11,6 +11,7 @@ from typing import Final
 from meshnode.api.views.members import MemberView, only_authority
 from meshnode.control.web.display.badges import State
 from meshnode.control.web.display.texts import shown
+from meshnode.model.formatting import first_names
 
 NAMED: Final = 3  # most devices named in one sentence
 ROLE_DESCRIPTIONS: Final = {
@@ -45,12 +46,6 @@ def own_of(members: Sequence[MemberView]) -> MemberView | None:
     return next((each for each in members if each.own), None)
 
 
-def own_site(members: Sequence[MemberView]) -> str:
-    """Return this device's site id, or an empty string if it is not a member."""
-    own = own_of(members)
-    return "" if own is None else own.site
-
-
 def cannot_manage_reason(members: Sequence[MemberView]) -> str:
     """Explain why this device cannot manage members and which devices can. Empty if it can."""
     own = own_of(members)
@@ -65,8 +60,7 @@ def cannot_manage_reason(members: Sequence[MemberView]) -> str:
     authorities = [shown(each.name or each.short, 40) for each in members if each.seniority is not None]
     if not authorities:
         return f"{why} The mesh has no authority; appoint one with `meshnode role SITE authority --recovery FILE`."
-    more = f" and {len(authorities) - NAMED} more" if len(authorities) > NAMED else ""
-    return f"{why} Manage devices on {', '.join(authorities[:NAMED])}{more}."
+    return f"{why} Manage devices on {first_names(authorities, NAMED)}."
 
 
 def cannot_edit_reason(member: MemberView, members: Sequence[MemberView]) -> str:
@@ -87,7 +81,3 @@ def is_only_authority(members: Sequence[MemberView]) -> bool:
     """Return whether this device is the only authority and has a member that it could promote."""
     only = only_authority(members)
     return only is not None and only.own
-
-
-def find_member(members: Sequence[MemberView], site: str) -> MemberView | None:
-    return next((each for each in members if each.site == site), None)

@@ -1,4 +1,4 @@
-"""Formatting of text, times and sizes for the dashboard, and parsing of the times and paths that users type.
+"""Formatting of text, times and rates for the dashboard, and parsing of the times and paths that users type.
 
 Templates always escape markup. These functions also expose control and bidirectional characters, which could still
 mislead a reader. They are pure except for the local time zone and the user's home folder.
@@ -14,12 +14,12 @@ from typing import Final
 
 from meshnode.api.times import parse_time
 from meshnode.errors import UsageError
+from meshnode.model.formatting import pluralize, size_text
 
 SHOWN: Final = 80  # characters of a value in a table or a line
 _CONTROLS: Final = re.compile("[\x00-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff]")
 _KEEPS: Final = frozenset("\n\t")
 _HUES: Final = 12
-_BYTES: Final = ("B", "KiB", "MiB", "GiB", "TiB")
 _SPANS: Final = (("day", 86_400), ("h", 3_600), ("min", 60), ("s", 1))
 _LATEST_MS: Final = 253_402_300_799_999  # the end of year 9999, the limit of `datetime`
 _ZONE: Final = re.compile(r" UTC(?:([+-])([0-9]{1,2})(?::([0-9]{2}))?)?$")  # as `zone` writes it
@@ -63,16 +63,8 @@ def hue(site: str) -> int:
         return 0
 
 
-def size(number: float) -> str:
-    """Format a byte count as the CLI does: `12 KiB`."""
-    unit = 0
-    while number >= 1024 and unit < len(_BYTES) - 1:
-        number, unit = number / 1024, unit + 1
-    return f"{number:.0f} {_BYTES[unit]}" if unit == 0 or number >= 10 else f"{number:.1f} {_BYTES[unit]}"
-
-
 def rate(number: float) -> str:
-    return f"{size(number)}/s"
+    return f"{size_text(number)}/s"
 
 
 def span(ms: float) -> str:
@@ -134,11 +126,6 @@ def zone(offset: datetime.timedelta) -> str:
     return f"UTC{'-' if minutes < 0 else '+'}{hours}" + (f":{rest:02}" if rest else "")
 
 
-def count(number: int, one: str, many: str = "") -> str:
-    """Format a count with its noun: `1 event`, `2 events`."""
-    return f"{number:,} {one if number == 1 else many or one + 's'}"
-
-
 def asked(what: str, members: int, linked: int) -> str:
     """Describe a request for `what` to `members` devices. Only the `linked` (connected) ones receive it at once."""
     if not members:
@@ -146,7 +133,7 @@ def asked(what: str, members: int, linked: int) -> str:
     later = members - linked
     whom = "it" if later == members == 1 else f"{later} of them"
     delayed = f"; {whom} will get the request after reconnecting" if later else ""
-    return f"Asked {count(members, 'device')} for {what}{delayed}."
+    return f"Asked {pluralize(members, 'device')} for {what}{delayed}."
 
 
 def _escape(found: re.Match[str]) -> str:

@@ -12,9 +12,10 @@ from meshnode.api.json_values import parse_json, to_json, validate_values
 from meshnode.api.views.common import ColumnView, TableView, Values
 from meshnode.api.views.history import CellChange
 from meshnode.codec.digest import blake3_256
-from meshnode.control.web.display.texts import count, shown, size, whole
+from meshnode.control.web.display.texts import shown, whole
 from meshnode.errors import UsageError
 from meshnode.model.blobs import Attachment, LargeValue
+from meshnode.model.formatting import pluralize, size_text
 
 CUT: Final = 60  # characters of a value in a table, and half as many bytes
 LINES: Final = 5  # lines of a value in a table
@@ -49,11 +50,11 @@ def display_value(value: Any, inside: int = 0, most: int = CUT) -> DisplayValue:
     if isinstance(value, bytes):
         return _bytes_shown(value, inside, most)
     if isinstance(value, LargeValue):  # an event has only the hash and size of a value that does not fit it
-        return DisplayValue("unmaterialized", f"a large value of {size(value.blob.size)}")
+        return DisplayValue("unmaterialized", f"a large value of {size_text(value.blob.size)}")
     if isinstance(value, str) and (attachment := Attachment.parse(value)):
         href = address("/tables/attachment", attachment=value)
         return DisplayValue(
-            "attachment", shown(attachment.name or "attachment", most), size(attachment.size), href=href
+            "attachment", shown(attachment.name or "attachment", most), size_text(attachment.size), href=href
         )
     if value == "":
         return _EMPTY
@@ -69,12 +70,12 @@ def _text_shown(value: str, inside: int, most: int) -> DisplayValue:
         return DisplayValue("text", whole(value))  # `whole` escapes control characters but keeps line breaks
     more = whole(value, inside) if inside else ""
     text = whole(preview.rstrip("\r\n"))
-    return DisplayValue("text", f"{text}…", count(len(value), "character"), more, len(value) <= inside)
+    return DisplayValue("text", f"{text}…", pluralize(len(value), "character"), more, len(value) <= inside)
 
 
 def _bytes_shown(value: bytes, inside: int, most: int) -> DisplayValue:
     """Format bytes in hex. A byte takes two of the preview's `most` characters, and three of the dump's `inside`."""
-    length = size(len(value)) if len(value) >= 1024 else count(len(value), "byte")
+    length = size_text(len(value)) if len(value) >= 1024 else pluralize(len(value), "byte")
     if 2 * len(value) <= most:
         return DisplayValue("bytes", value.hex(), length)
     more = "\n".join(_hex_dump(value[: inside // 3]))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from msgspec import UNSET
@@ -16,12 +17,13 @@ from meshnode.api.views.common import Value
 from meshnode.api.views.conflicts import ConflictView, SettleReceipt
 from meshnode.control.web.display.pagination import paginate
 from meshnode.control.web.live import RefreshTrigger
-from meshnode.control.web.page_context import Context, Form, Fragment, Page, Query, Web, action_response
+from meshnode.control.web.page_context import Context, Form, Fragment, Page, Query, Web, changed_response
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.model.formatting import pluralize, quoted
 
 CARDS: Final = 10  # on a page
 PATH: Final = "/conflicts"
+_respond: Final = partial(changed_response, trigger=RefreshTrigger.CONFLICTS, back=PATH)
 
 
 async def _cards(web: Web, query: Query) -> Context:
@@ -102,14 +104,7 @@ def _report(web: Web, request: Request, receipts: Sequence[SettleReceipt]) -> Re
     text = f"{pluralize(len(receipts) - len(still_open), 'decision')} made."
     if still_open:
         text += f" {len(still_open):,} left open, such as {still_open[0].title} ({still_open[0].text})."
-    return _respond(web, request, text, "info" if still_open else "good")
-
-
-def _respond(web: Web, request: Request, text: str, kind: str = "good") -> Response:
-    """Show an action's outcome, after dropping the cached counts and making the open pages refresh."""
-    web.reads.invalidate()
-    web.hub.wake(RefreshTrigger.CONFLICTS)
-    return action_response(web, request, text, kind=kind, back=PATH)
+    return _respond(web, request, text, kind="info" if still_open else "good")
 
 
 PAGE: Final = Page(

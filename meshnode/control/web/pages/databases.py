@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from dataclasses import dataclass
+from functools import partial
 from pathlib import PurePath
 from typing import Any, Final
 
@@ -15,13 +16,15 @@ from meshnode.api.views.adoption import AdoptedView
 from meshnode.api.views.common import AdoptedFileView, AvailableDatabaseView, TableView, table_text
 from meshnode.control.web.display.badges import State, badge_of
 from meshnode.control.web.display.messages import without_answers
-from meshnode.control.web.display.texts import count, shown, typed_path
+from meshnode.control.web.display.texts import shown, typed_path
 from meshnode.control.web.display.values import address, element_id
 from meshnode.control.web.live import RefreshTrigger
-from meshnode.control.web.page_context import OVERVIEW, Context, Form, Fragment, Page, Query, Web, action_response
+from meshnode.control.web.page_context import OVERVIEW, Context, Form, Fragment, Page, Query, Web, changed_response
 from meshnode.errors import MeshError, UsageError
+from meshnode.model.formatting import pluralize
 
 PATH: Final = "/databases"
+_respond: Final = partial(changed_response, trigger=RefreshTrigger.TICK, back=PATH, kind="info")
 _CHOICES: Final = ("file", "schema", "profile", "local", "whole", "small-ids")  # the fields of the preview form
 
 
@@ -143,16 +146,9 @@ def _outcome(view: AdoptedView) -> str:
     elif view.whole:
         text = f"Syncing {name} as a whole file."
     else:
-        text = f"Syncing {count(len(view.tables), 'table')} of {name}."
+        text = f"Syncing {pluralize(len(view.tables), 'table')} of {name}."
     backup = [f"Its backup is {view.backup}."] if view.backup else []
     return " ".join([text, *backup, *(f"Warning: {each}." for each in view.warnings)])
-
-
-def _respond(web: Web, request: Request, text: str) -> Response:
-    """Report an action's result, and have open pages show the new state without waiting for their next refresh."""
-    web.reads.invalidate()
-    web.hub.wake(RefreshTrigger.TICK)
-    return action_response(web, request, text, kind="info", back=PATH)
 
 
 PAGE: Final = Page(

@@ -10,10 +10,10 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from meshnode.api.views.doctor import FAIL, PASS, VERDICTS, WARN
-from meshnode.control.web.display.texts import count
 from meshnode.control.web.doctor_runner import NAMES, CheckResult, DoctorRunner
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import ADVANCED, Context, Form, Fragment, Page, Query, Web, action_response
+from meshnode.model.formatting import pluralize
 
 _SEE: Final[Mapping[str, tuple[str, str]]] = {  # the related page for each check
     "node": ("Overview", "/"),
@@ -85,10 +85,10 @@ def rows_of(doctor: DoctorRunner) -> list[CheckRow]:
 def summary_of(doctor: DoctorRunner) -> str:
     """Summarize the run in one sentence, which screen readers announce."""
     if doctor.running:
-        return f"Running {count(len(doctor.wanted), 'check')}."
+        return f"Running {pluralize(len(doctor.wanted), 'check')}."
     verdicts = [each.verdict for each in doctor.results.values()]
     counts = [f"{verdicts.count(verdict)} {verdict}" for verdict in reversed(VERDICTS)]
-    return f"{count(len(verdicts), 'check')}: {', '.join(counts)}."
+    return f"{pluralize(len(verdicts), 'check')}: {', '.join(counts)}."
 
 
 async def _run(web: Web, request: Request, form: Form) -> Response:

@@ -43,13 +43,13 @@ async def _pairing(web: Web, _query: Query) -> Context:
 async def _device(web: Web, query: Query) -> Context:
     """Return the variables of the panel for the device that the URL selects, which are blank if there is none."""
     members = await web.reads.members()
-    device = roster.find_member(members, query.get("device", ""))
+    device = next((each for each in members if each.site == query.get("device")), None)
     return {
         "device": device,
         "retirement": None if device is None else await web.operations.preview_retirement(device.site),
         "device_standing": None if device is None else roster.member_state(device),
         # `by_site` is the authority that added the member.
-        "device_by_own": device is not None and roster.own_site(members) == device.by_site,
+        "device_by_own": device is not None and any(each.own and each.site == device.by_site for each in members),
         "device_rank": "" if device is None else roster.rank_of(device),
         "untouchable": "" if device is None else roster.cannot_edit_reason(device, members),
         "roles": [(role, roster.ROLE_DESCRIPTIONS[role]) for role in _ROLES],

@@ -12,11 +12,12 @@ from starlette.responses import Response
 from meshnode.api.states import STALLED, SYNCING, TABLES_DIFFER, UP_TO_DATE
 from meshnode.api.views.common import LaggingView, Status, TableView, table_text
 from meshnode.control.web.display.badges import State, badge_of
-from meshnode.control.web.display.texts import asked, count, sentence, shown, span
+from meshnode.control.web.display.texts import asked, sentence, shown, span
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import OVERVIEW, Context, Form, Fragment, Page, Query, Web, action_response
 from meshnode.control.web.pages.databases import databases
 from meshnode.features.status.summary import download_text, problems
+from meshnode.model.formatting import pluralize
 
 LINES: Final = 12  # most warnings, and most tables, that are shown
 _WHY: Final = {
@@ -67,7 +68,7 @@ def table_state(table: TableView, status: Status) -> State:
     if any(each.table == table.table for each in status.mismatches):
         return badge_of(TABLES_DIFFER)
     if table.withheld:
-        return State("warn", f"{count(table.withheld, 'row')} rejected")
+        return State("warn", f"{pluralize(table.withheld, 'row')} rejected")
     is_behind = any(each.table == table.table for each in status.lagging)
     return badge_of(SYNCING if is_behind or any(peer.state == SYNCING for peer in status.peers) else UP_TO_DATE)
 
@@ -100,10 +101,12 @@ def _lagging_text(group: LaggingView) -> str:
     return f"Table {shown(group.table)} is behind {name}{gap}: {_WHY.get(group.reason, group.reason)}{reporter}."
 
 
-async def _request_sync(web: Web, request: Request, form: Form) -> Response:
-    receipt = await web.operations.request_sync(form.get("peer") or None)
-    text = asked("everything", len(receipt.asked), sum(each.linked for each in receipt.asked))
-    back = "/doctor" if form.get("back") == "/doctor" else "/connections"  # the Doctor page has this button too
+async def request_sync(web: Web, request: Request, form: Form) -> Response:
+    """Ask one device or all, for one table or for everything."""
+    table = form.get("table") or None
+    receipt = await web.operations.request_sync(form.get("peer") or None, table=table)
+    text = asked(shown(table or "everything"), len(receipt.asked), sum(each.linked for each in receipt.asked))
+    back = "/tables" if table else "/doctor" if form.get("back") == "/doctor" else "/connections"
     return action_response(web, request, text, back=back)
 
 
@@ -113,6 +116,6 @@ PAGE: Final = Page(
     "m",
     path="/",
     fragments=(Fragment("mesh", frozenset({RefreshTrigger.TICK}), _overview),),
-    actions={"request-sync": _request_sync},
+    actions={"request-sync": request_sync},
     tab="Overview",
 )

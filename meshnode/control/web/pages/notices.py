@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Container
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 from urllib.parse import urlencode
 
@@ -15,14 +16,16 @@ from meshnode.api.views.common import NoticeView, Status
 from meshnode.control.web.display import values
 from meshnode.control.web.display.notice_help import NoticeHelp, help_for_notice
 from meshnode.control.web.display.pagination import paginate
-from meshnode.control.web.display.texts import count, shown
+from meshnode.control.web.display.texts import shown
 from meshnode.control.web.live import RefreshTrigger
-from meshnode.control.web.page_context import ADVANCED, Context, Form, Fragment, Page, Query, Web, action_response
+from meshnode.control.web.page_context import ADVANCED, Context, Form, Fragment, Page, Query, Web, changed_response
 from meshnode.errors import UsageError
+from meshnode.model.formatting import pluralize
 
 LINES: Final = 20  # notices on a page
 CHOICES: Final = 12  # most frequent kinds offered as filters
 PATH: Final = "/notices"
+_respond: Final = partial(changed_response, trigger=RefreshTrigger.NOTICES, back=PATH)
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,15 +106,8 @@ async def _acknowledge_all(web: Web, request: Request, form: Form) -> Response:
     seen = [each.id for each in notices if each.last_ms <= until_ms]
     done = (await web.operations.acknowledge(seen)).acknowledged if seen else 0
     newer = len(notices) - len(seen)
-    kept_text = f" Kept {count(newer, 'newer notice')}." if newer else ""
-    return _respond(web, request, f"{count(done, 'notice')} acknowledged.{kept_text}")
-
-
-def _respond(web: Web, request: Request, text: str) -> Response:
-    """Refresh the cached status and all open pages after an acknowledgement, and show `text` as the result."""
-    web.reads.invalidate()
-    web.hub.wake(RefreshTrigger.NOTICES)
-    return action_response(web, request, text, back=PATH)
+    kept_text = f" Kept {pluralize(newer, 'newer notice')}." if newer else ""
+    return _respond(web, request, f"{pluralize(done, 'notice')} acknowledged.{kept_text}")
 
 
 PAGE: Final = Page(

@@ -30,6 +30,11 @@ ROWS: Final = 50  # per page
 COLUMNS: Final = 10  # non-key columns shown; the row's page shows all
 PAGES: Final = 1_000_000  # highest page number of a selection
 PATH: Final = "/tables/rows"
+CLASS_DESCRIPTIONS: Final = {
+    "shared": "it syncs to every device",
+    "raw": "it syncs only while replicate_raw_ingress is on",
+    "private": "it never leaves this device",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,35 +195,34 @@ def _is_current(query: Query) -> bool:
     return not query.get("at")
 
 
-def page(classes: Sequence[tuple[str, str]]) -> Page:
-    """Build the page. `classes` lists each table class with its description."""
+async def _controls(web: Web, query: Query) -> Context:
+    table = await table_named(web, query)
+    # The inputs for jumping to a key, as (field name, label, entered text).
+    typed = [(f"k{at}", shown(column.name, 40), query.get(f"k{at}", "")) for at, column in enumerate(table.key)]
+    return {
+        "title": shown(table.table),
+        "typed": typed,
+        "classes": list(CLASS_DESCRIPTIONS.items()),
+        "retired": (await web.reads.status()).retired,
+        "chosen": {name: query.get(name, "") for name in PARAMETERS},
+        "tests": list(TESTS),
+        "formats": EXPORT_FORMATS,
+    }
 
-    async def static_context(web: Web, query: Query) -> Context:
-        table = await table_named(web, query)
-        # The inputs for jumping to a key, as (field name, label, entered text).
-        typed = [(f"k{at}", shown(column.name, 40), query.get(f"k{at}", "")) for at, column in enumerate(table.key)]
-        return {
-            "title": shown(table.table),
-            "typed": typed,
-            "classes": classes,
-            "retired": (await web.reads.status()).retired,
-            "chosen": {name: query.get(name, "") for name in PARAMETERS},
-            "tests": list(TESTS),
-            "formats": EXPORT_FORMATS,
-        }
 
-    async def about(web: Web, query: Query) -> Context:
-        return {"table": await table_named(web, query)}
+async def _about(web: Web, query: Query) -> Context:
+    return {"table": await table_named(web, query)}
 
-    return Page(
-        "rows",
-        "Rows",
-        "",
-        path=PATH,
-        fragments=(
-            Fragment("about-table", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.TICK}), about),
-            Fragment("rows", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.CONFLICTS}), _rows, _is_current),
-        ),
-        context=static_context,
-        under=OVERVIEW,
-    )
+
+PAGE: Final = Page(
+    "rows",
+    "Rows",
+    "",
+    path=PATH,
+    fragments=(
+        Fragment("about-table", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.TICK}), _about),
+        Fragment("rows", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.CONFLICTS}), _rows, _is_current),
+    ),
+    context=_controls,
+    under=OVERVIEW,
+)
