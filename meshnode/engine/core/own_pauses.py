@@ -41,6 +41,9 @@ def note_signed(context: Context, tx: Tx, clocks: Sequence[Hlc]) -> None:
         previous = period.issued
     # If a wrong clock has been corrected, the restart must not stay in the future.
     context.opened_at = min(context.opened_at, max(context.clock, Hlc(context.env.wall_ms(), 0)))
+    # While the wall clock is behind, events stay in the millisecond of the restart, so its pause has not ended yet.
+    if context.env.wall_ms() < clocks[-1].physical == context.opened_at.physical:
+        context.opened_at = Hlc(clocks[-1].physical + 1, 0)
     # Changes to an adopted file keep their times, so several of these events may date from before the restart.
     between = _between([previous, *(each for each in clocks if each > previous)])
     _publish(context, tx, clocks, [each for each in between if each.after < context.opened_at or _is_long(each)])

@@ -24,6 +24,7 @@ from meshnode.features.retention.erasure import EMPTY_WAL, erasure_due, resume_e
 from meshnode.features.retention.space_queries import vacuum
 from meshnode.features.retention.sweep import Sweep
 from meshnode.limits import ERASURE_RETRY_S, ERASURE_WAIT_MS, MIB, SCHEMA_POLL_S
+from meshnode.model.authorization import site_label
 from meshnode.model.hlc import Hlc
 from meshnode.runtime import row_queries
 from meshnode.runtime.engine import Engine
@@ -233,8 +234,17 @@ async def _shrink(
         events=sum(each.events for each in sweeps),
         bytes=removed,
         freed_bytes=max(size_before - size, 0),
-        warnings=warnings,
+        warnings=[*waiting_warnings(storage, sweeps), *warnings],
     )
+
+
+def waiting_warnings(storage: Storage, sweeps: Sequence[Sweep]) -> list[str]:
+    """Name each member for which these sweeps have kept events, and say how to end the wait."""
+    return [
+        f"some overwritten events were kept until {site_label(storage.engine.context.membership, site)} confirms that "
+        "it still has its writes: sync with that device and try again, or if it is gone, run `meshnode retire`"
+        for site in sorted({site for each in sweeps for site in each.awaited})
+    ]
 
 
 async def collect_blobs(storage: Storage, expired_ms: int) -> None:

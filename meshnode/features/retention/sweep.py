@@ -18,6 +18,7 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.peer_cache import PeerCaches
 from meshnode.engine.members.history_cuts import announce_cut
 from meshnode.features.clock.recovery import doubtful_above
+from meshnode.features.retention.awaited_authors import AwaitedAuthors
 from meshnode.features.retention.needed_events import NeededByRow, RowFilter, UnconfirmedContent
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
@@ -25,7 +26,7 @@ from meshnode.model.ancestry import decode_untrusted
 from meshnode.model.event import Event
 from meshnode.model.hlc import CLOCK_BYTES, ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.model.origin_keys import is_forged
-from meshnode.model.schema_records import AuthorSum, Pause
+from meshnode.model.schema_records import AuthorSum
 from meshnode.store.blobs import references, waiting_rows
 from meshnode.store.delivery import outbound_stream, resend_queue
 from meshnode.store.log import (
@@ -33,7 +34,6 @@ from meshnode.store.log import (
     erased_writes,
     event_log,
     history_gaps,
-    pauses,
     removed_ranges,
     replay_bounds,
 )
@@ -86,6 +86,7 @@ class Sweep:
     ) -> None:
         self.events = 0  # removed so far, like `bytes`
         self.bytes = 0
+        self.awaited: set[bytes] = set()  # the authors for whose confirmation events were kept
         self._context = context
         self._table_no = table_no
         self._should_remove = should_remove
@@ -96,12 +97,11 @@ class Sweep:
         self._until_ms = until_ms  # the horizon of an eviction
         self._before_ms = before_ms
         self._conflicts: ConflictNeeds | None = None
-        self._lost_in: dict[bytes, list[Pause]] | None = None  # by author, the pauses that have lost events
         self._row_index = RowIndex(context.env.random_bytes(_NAME_BYTES).hex())
         self._has_index = False
         self._indexed_to: int | None = 0  # None once grouping is complete
         self._place = FIRST  # the entry of the row index that was examined last
-        self._row_filters: dict[bytes, tuple[RowFilter, set[Rank]]] = {}  # by key, for the rows at `_place`
+        self._row_filters: dict[bytes, tuple[RowFilter, set[Rank], set[bytes]]] = {}  # by key, for the rows at `_place`
         self._in_deleted_row = False  # whether the row at `_place` has a tombstone
         self._future_dated_key: bytes | None = None  # the key of the last row that had a future-dated event
         self._generation = context.generation  # changes with the membership
@@ -154,6 +154,7 @@ class Sweep:
         entry = self._context.tables.numbered(tx, self._table_no)
         conflicts = self._conflicts = self._conflicts.in_transaction(tx) if self._conflicts else ConflictNeeds(tx)
         content = UnconfirmedContent(self._context, tx, entry)
+        authors = AwaitedAuthors(self._context, tx)
         waiting = waiting_rows.keys(tx, self._table_no)
         keeps_values = partial(self._keeps_values, tx, conflicts, content)
         filters = NeededByRow(tx, entry, self._context.site, conflicts, self._unconfirmed, keeps_values)
@@ -179,11 +180,16 @@ class Sweep:
                 unmerged = self._waiting_events(tx, key) if key in waiting else []
                 self._row_filters[key] = (
                     RowFilter(filters, key, state, unmerged),
-                    content.events(key) | self._unmerged_edits(tx, entry, key) | self._forked_events(tx, key),
+                    content.events(key) | self._unmerged_edits(tx, entry, key),
+                    authors.of_row(self._table_no, key),
                 )
-            row_filter, needed_by_members = self._row_filters[key]
+            row_filter, needed_by_members, awaited = self._row_filters[key]
             needed, unneeded_blobs, final_state = row_filter.examine(event, heads)
             if event.rank in in_conflict or event.rank in needed_by_members:
+                continue
+            if awaited:
+                if self._should_remove(event, RowFacts(needed, only_in_log)):
+                    self.awaited |= awaited
                 continue
             # An event that stays for one of its cells can still give up the blobs of its overwritten cells.
             if unneeded_blobs and self._should_remove(event, RowFacts(needed=False, only_in_log=only_in_log)):
@@ -245,20 +251,6 @@ class Sweep:
         claims = (claim for each in edits if each.ancestry for claim in decode_untrusted(each.ancestry).values())
         parents = {clock for claim in claims for clock in claim.parents or ()}
         return {each.rank for each in edits} | {each.rank for each in events if each.rank[:CLOCK_BYTES] in parents}
-
-    def _forked_events(self, tx: Tx, key: bytes) -> set[Rank]:
-        """Return all events of a row if an author has lost one, and may have overwritten it unseen (profile §27.8)."""
-        # A pause is a period in which a site's store says that it wrote nothing, so an event in it is a lost one.
-        if self._lost_in is None:  # read once, because the indexed events arrived after their authors' pauses
-            self._lost_in = {}
-            for site in (each.site for each in self._context.membership.members() if each.cutoff is None):
-                for pause, _ in pauses.with_lost_events(tx, self._context.sites, site):
-                    self._lost_in.setdefault(site, []).append(pause)
-        if not self._lost_in:
-            return set()
-        events = [each for _, each in event_log.of_row(tx, self._table_no, key, annotations=True)]
-        is_forked = any(pauses.containing(self._lost_in.get(each.site, ()), each.hlc) for each in events)
-        return {each.rank for each in events} if is_forked else set()
 
     def _record_if_future_dated(self, event: Event, limit: Hlc) -> None:
         """Remember the row of an event above `limit`, so that it and the row's earlier events stay."""

@@ -12,7 +12,7 @@ from sim.apps.scenarios import TEXT_KEYS, act, play
 pytestmark = pytest.mark.slow
 
 
-async def fork(mesh):
+async def fork(mesh, *, slow_clock=False):
     """Cut all connections. Then let the first device lose 'v2', which only the second has, and write 'v3' and 'v4'."""
     a, b, *_ = mesh.members
     await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v1')")
@@ -29,6 +29,12 @@ async def fork(mesh):
     await a.stop()
     shutil.rmtree(a.folder)
     shutil.copytree(snapshot, a.folder)
+    if slow_clock:
+        mesh.sandbox.clock_errors_ms[a.home] = -600_000
+        await a.start()
+        await mesh.execute(a, "INSERT INTO t0 (id) VALUES ('other')")
+        await a.flush()
+        mesh.sandbox.clock_errors_ms[a.home] = 0
     for value in ("v3", "v4"):
         await mesh.execute(a, f"UPDATE t0 SET a = '{value}'")
         await a.start()
@@ -39,10 +45,11 @@ async def listed_values(device):
     return [{each.ours.value, each.theirs.value} for each in await device.node.conflicts()]
 
 
-def test_a_hidden_value_survives_compaction_on_both_devices():
+@pytest.mark.parametrize("slow_clock", [False, True])
+def test_a_hidden_value_survives_compaction_on_both_devices(slow_clock):
     async def script(mesh):
         a, b = mesh.members
-        await fork(mesh)
+        await fork(mesh, slow_clock=slow_clock)
         await send_bundle(mesh, a, b)
         for device in (a, b):
             await device.node.compact("t0")
@@ -50,6 +57,53 @@ def test_a_hidden_value_survives_compaction_on_both_devices():
         assert await listed_values(b) == [{"v2", "v4"}]
 
     assert play(script, schema=TEXT_KEYS).findings == []
+
+
+@pytest.mark.parametrize("route", ["bundle", "relay"])
+def test_compaction_waits_for_the_author_of_a_value_that_lies_in_no_pause(monkeypatch, route):
+    monkeypatch.setattr(own_pauses, "note_signed", lambda *_: None)
+
+    async def script(mesh):
+        a, b, c = mesh.members
+        await fork(mesh)
+        if route == "relay":
+            await send_bundle(mesh, a, c)
+        await send_bundle(mesh, c if route == "relay" else a, b)
+        (warning,) = (await b.node.compact("t0")).warnings
+        assert "until 'a'" in warning and "meshnode retire" in warning
+        await act(mesh, a, "sync")
+        assert await listed_values(b) == [{"v2", "v4"}]
+        report = await b.node.compact("t0")
+        assert report.events and not report.warnings
+
+    assert play(script, devices=3, schema=TEXT_KEYS).findings == []
+
+
+@pytest.mark.parametrize("end", ["bundles", "relay", "retirement"])
+def test_compaction_does_not_need_a_connection_with_the_author(end):
+    async def script(mesh):
+        a, b, c = mesh.members
+        await act(mesh, a, "sync")
+        for device in mesh.members:
+            mesh.cut(device)
+        for statement in ("INSERT INTO t0 (id) VALUES ('k')", "UPDATE t0 SET a = 'v1'", "UPDATE t0 SET a = 'v2'"):
+            await mesh.execute(c, statement)
+            await c.flush()
+        await send_bundle(mesh, c, a)
+        assert (await a.node.compact("t0")).events == 0
+        if end == "bundles":
+            await send_bundle(mesh, a, c)
+            await send_bundle(mesh, c, a)
+        elif end == "relay":
+            for devices in [(a, b), (b, c)]:
+                await mesh.connect(devices)
+            await asyncio.sleep(150)  # for the dial backoff, and the delay of offers
+        else:
+            await act(mesh, a, "retire")
+        report = await a.node.compact("t0")
+        assert report.events and not report.warnings
+
+    assert play(script, devices=3, schema=TEXT_KEYS).findings == []
 
 
 @pytest.mark.parametrize("compactor", [0, 1], ids=["author", "peer"])
