@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import sqlite3
+from collections import Counter
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -16,6 +18,9 @@ from meshnode.features.adoption.file import access, app_file, ledgers, schema, s
 from meshnode.features.adoption.file.missing_parents import missing_parents
 from meshnode.features.adoption.migrations.report import version_differences
 from meshnode.features.adoption.migrations.versions import Order
+from meshnode.features.adoption.sync import base_rows
+from meshnode.features.adoption.sync.base_rows import Action, Unsigned
+from meshnode.model.formatting import pluralize
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import AdoptedFile, FileState, Queue, Wait
@@ -23,6 +28,14 @@ from meshnode.store.tables.pending_rows import OF_FILE
 
 MAX_COUNTED: Final = 10_000
 UNSIGNED: Final = "some SQL writes are not signed yet: run the node"
+_READER_EDITS: Final = (
+    "{path} has edits to {rows} that cannot sync, because this device is a reader; such rows get no updates either. "
+    "Undo the edits, or give this device the role `member` with `meshnode role` on an authority"
+)
+_READER_MIGRATION: Final = (
+    "{path} has {rows} that a migration changed, which this reader cannot send; such rows get updates again once a "
+    "device that may write has made the same change. Upgrade the application there"
+)
 
 
 def file_views(tx: Tx, home: Path) -> list[AdoptedFileView]:
@@ -96,6 +109,23 @@ def lasting_problems(tx: Tx, home: Path) -> dict[str, str]:
         if problem:
             reasons[str(path)] = problem
     return reasons
+
+
+def reader_changes(tx: Tx, home: Path) -> Iterator[tuple[bool, str]]:
+    """Describe the changes that a reader's files have and cannot send. The flag is set for edits, which stay unsent."""
+    sql = "SELECT row FROM meshnode_unsigned JOIN meshnode_base USING (table_no, key) WHERE file_no = ? AND queue = ?"
+    for file in adopted_files.read_all(tx):
+        is_ahead = Order.OLDER in version_differences(tx, file).values()
+        changes = (base_rows.unpack(row).unsigned for (row,) in tx.execute(sql, (file.no, Queue.DEFERRED.value)))
+        counts = Counter(_is_edit(each, is_ahead=is_ahead) for each in changes if each is not None)
+        for is_edit, count in counts.items():
+            text = _READER_EDITS if is_edit else _READER_MIGRATION
+            yield is_edit, text.format(path=home / file.path, rows=pluralize(count, "row"))
+
+
+def _is_edit(change: Unsigned, *, is_ahead: bool) -> bool:
+    """Return whether no migration explains a change. `is_ahead` says that a member has yet to run one of the file's."""
+    return bool(change.written) or change.action is Action.FOUND or not (change.unproven or is_ahead)
 
 
 def is_captured(path: Path, file: AdoptedFile) -> bool:

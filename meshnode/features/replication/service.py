@@ -170,13 +170,13 @@ class ReplicationService:
         only = (
             None if peer is None else await self._runtime.storage.read(lambda tx: self._mesh.others(tx, peer)[0].site)
         )
-        result = await self._until_complete(timeout_s, only=only, require_contact=True)
+        result = await self._with_schema_report(await self._until_complete(timeout_s, only=only, require_contact=True))
         if not result.complete:
             who = "; ".join(f"{each.name or each.short}: {each.reason}" for each in result.behind)
             raise BehindError(
                 f"sync is incomplete after {timeout_s:g} s: {'; '.join(filter(None, [result.reason, who]))}"
             )
-        return await self._with_schema_report(result)
+        return result
 
     async def _merge_count(self) -> int | None:
         """Return a counter of automatic merges of concurrent edits, or None while one is queued.

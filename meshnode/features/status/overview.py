@@ -11,7 +11,7 @@ from meshnode.api import states
 from meshnode.api.views.common import AdoptedFileView, ConflictCounts, PeerView, Status, WaitResult
 from meshnode.engine.core.publish_guard import may_publish
 from meshnode.features.adoption.available import available_databases
-from meshnode.features.adoption.status import file_views, unfinished_work
+from meshnode.features.adoption.status import file_views, reader_changes, unfinished_work
 from meshnode.features.blobs.wanted import blobs_view
 from meshnode.features.clock.service import clock_warning
 from meshnode.features.conflicts.conflict_queries import count_open
@@ -110,8 +110,17 @@ def read_peers(mesh: MeshSnapshot) -> list[PeerView]:
 
 
 def with_schema_report(mesh: MeshSnapshot, home: Home, result: WaitResult) -> WaitResult:
-    """Add the differences between the devices' tables and application versions to the result of `wait`."""
+    """Add the differences between the devices' tables and application versions to the result of `wait`.
+
+    Edits on a reader make it incomplete. They are left out of the wait itself, because no time would be long enough.
+    """
     mismatches, files = find_mismatches(mesh), _all_files(mesh, home)
+    member = mesh.membership.by_site.get(mesh.own)
+    for is_edit, text in reader_changes(mesh.tx, home.path) if member and member.role == "reader" else ():
+        if is_edit:
+            result = replace(result, complete=False, reason="; ".join(filter(None, [result.reason, text])))
+        else:
+            result = replace(result, warnings=[*result.warnings, text])
     return replace(
         result,
         mismatches=mismatches[:MISMATCHES_SHOWN],

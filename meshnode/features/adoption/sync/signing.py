@@ -141,6 +141,8 @@ def _sign_row(
         page.finish(row, base)
         return []
     unsigned, target = base.unsigned, row
+    if not may_sign and unsigned.action is Action.UPDATE:  # setting a value back withdraws a reader's edit
+        unsigned = replace(unsigned, written=differing(base.mesh_row, base.values, unsigned.written))
     if renumbered := key_changes.load_renumbered(workspace, table, stored):
         # The mesh has given the row a key that the file has yet to show. Sign against that, and keep the base's key.
         target, stored = (table.no, table.encode_key(renumbered.values)), renumbered
