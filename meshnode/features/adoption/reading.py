@@ -155,14 +155,14 @@ class FileReader:
         """Capture the rows named in the notes after number `after`, and link the two halves of each key change."""
         changes = key_notes.key_changes(self._db, table.app, after)
         moved = {key for each in changes for key in (each.key, *each.former)}
-        self._capture_rows(table, app_file.noted_rows(self._db, table.app, after), moved)
+        self.capture_rows(table, app_file.noted_rows(self._db, table.app, after), moved)
         if changes:
             self._session.run(partial(key_changes.record, table=table, changes=changes))
 
     def _scan(self, table: BoundTable, reason: Scan) -> None:
         """Compare every row of a table with its base."""
         self._follow_new_roots(table)
-        self._capture_rows(table, app_file.all_rows(self._db, table.app))
+        self.capture_rows(table, app_file.all_rows(self._db, table.app))
         # A rebuild drops rows without triggers. In any other scan, a missing row without a note is no delete.
         if reason is Scan.REBUILT and self._session.state.missing is not Missing.RESTORE:
             self._delete_missing(table)
@@ -200,7 +200,7 @@ class FileReader:
                 if missing > max(UNCONFIRMED_DELETES, shown // 2):
                     raise questions.about_missing_rows(table.app.name, missing, shown)
 
-    def _capture_rows(self, table: BoundTable, rows: Iterable[FileRow], moved: Collection[Key] = ()) -> None:
+    def capture_rows(self, table: BoundTable, rows: Iterable[FileRow], moved: Collection[Key] = ()) -> None:
         """Capture rows, and then the deletion of those that REPLACE has removed to make room for them.
 
         `moved` has the keys that a row has left or taken in an UPDATE.
@@ -253,7 +253,7 @@ class FileReader:
         return True
 
     def _delete_missing(self, table: BoundTable) -> None:
-        self._capture_rows(table, (FileRow(key, None) for _, key in self._missing(table)))
+        self.capture_rows(table, (FileRow(key, None) for _, key in self._missing(table)))
 
     def _put_back_missing(self, table: BoundTable) -> None:
         """Have the next checkout write the rows that left the file without a note."""

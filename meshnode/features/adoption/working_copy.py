@@ -30,8 +30,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from meshnode.errors import BusyError, MeshError, StoreError
-from meshnode.features.adoption import undeclared_references
+from meshnode.errors import REPAIR_ADVICE, BusyError, MeshError, StoreError
+from meshnode.features.adoption import file_only_values, undeclared_references
 from meshnode.features.adoption.file import (
     app_file,
     checkout_schema,
@@ -43,7 +43,7 @@ from meshnode.features.adoption.file import (
     writer,
 )
 from meshnode.features.adoption.file.access import IN_USE, InUseError
-from meshnode.features.adoption.file.app_file import Stamp
+from meshnode.features.adoption.file.app_file import FileRow, Stamp
 from meshnode.features.adoption.migrations import announce, follow_up, late_versions
 from meshnode.features.adoption.migrations.created_tables import TableWaits, waiting_text
 from meshnode.features.adoption.migrations.migration import RECENT_MS, version_delay_s
@@ -57,7 +57,6 @@ from meshnode.features.adoption.session import FileChangedError, Host, Session
 from meshnode.features.adoption.sync import checkout, signing
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.checkout import Plan
-from meshnode.features.adoption.sync.edits import keep_local_values
 from meshnode.features.adoption.sync.signing import Signed
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.features.retention import erasure
@@ -378,6 +377,10 @@ class WorkingCopy:
                 self._capture(db, newest)
                 self._sign_all()
                 plan, largest = self._plan(db, force=True)
+            captured = set[tuple[int, object]]()
+            while unnoted := list(file_only_values.unnoted_writes(db, plan.edits)):
+                self._capture_unnoted(db, unnoted, captured)
+                plan, largest = self._plan(db, force=True)
             if not self._write(db, plan, largest):
                 db.rollback()
                 return Plan(more=True)
@@ -385,6 +388,21 @@ class WorkingCopy:
         session.resolve_plan(committed=True)
         self._rejected.clear()
         return plan
+
+    def _capture_unnoted(
+        self, db: sqlite3.Connection, rows: list[tuple[int, FileRow]], captured: set[tuple[int, object]]
+    ) -> None:
+        """Undo the plan, and sign rows that were written without a note. `captured` collects them during a checkout."""
+        keys = {(table_no, row.key) for table_no, row in rows}
+        if keys <= captured:
+            raise StoreError(f"a row of {self._path} has changes that cannot be captured: {REPAIR_ADVICE}")
+        captured |= keys
+        self.session.resolve_plan(committed=False)
+        reader = FileReader(self.session, db)
+        for table in self.session.tables:
+            reader.capture_rows(table, (row for table_no, row in rows if table_no == table.no))
+        self._may_have_unsigned = True
+        self._sign_all()
 
     def _plan(self, db: sqlite3.Connection, *, force: bool, only_writes: bool = False) -> tuple[Plan, dict[int, int]]:
         """Sign what is left, and return the plan and the store's largest id in each table. Raises QuestionError.
@@ -440,11 +458,8 @@ class WorkingCopy:
             index_order.check(db, session.options.profile.collations, skip={table.name for table in tables})
             # Turn off capture on this connection, so that the edits are not noted as the application's.
             checkout_schema.load(db, tables)
+        file_only_values.keep(session, db, plan.edits)
         edits = [edit.in_file() for edit in plan.edits]
-        # A row that is being hidden may return, so save its columns that do not sync.
-        hidden = (edit for edit in edits if edit.table.local and not (edit.after or edit.deleted))
-        if local := {edit.row: writer.read_local(db, edit, edit.table.local) for edit in hidden}:
-            session.run(partial(keep_local_values, local))
         # Rows of local tables follow their synced parents. In the `unlinked` tables, a parent's fate is unknown.
         with local_children.following_parents(db, edits, tables, session.options.profile) as unlinked:
             rejected = writer.write_edits(db, edits)

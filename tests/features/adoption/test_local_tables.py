@@ -138,6 +138,38 @@ def test_local_rows_never_move_to_another_row_that_has_their_parents_id(seen, tm
     assert b.query(remarks) == [("younger", "own")]
 
 
+REWRITE = "BEGIN; DELETE FROM tag; INSERT INTO tag VALUES (1, '{}'), (2, NULL); COMMIT"
+
+
+@keys
+@pytest.mark.parametrize("saves", [["red"], ["red", "green"]], ids=["once", "twice"])
+def test_local_rows_stay_when_one_transaction_deletes_and_inserts_their_parent(key, saves, tmp_path):
+    a, b = tagging(tmp_path, key)
+    for colour in saves:
+        a.do(REWRITE.format(colour), foreign_keys=False)
+        a.settle()
+    sync(a, b)
+    assert (b.query(TAGGED), b.conflicts()) == ([(1, "one"), (2, "two")], [])
+    assert b.query("SELECT colour FROM tag ORDER BY name") == [(saves[-1],), (None,)]
+
+
+@pytest.mark.parametrize(
+    "statements",
+    [
+        ["DELETE FROM tag WHERE name = 1", "INSERT INTO tag VALUES (1, 'new')"],
+        [REWRITE, "DELETE FROM tag WHERE name = 1"],
+    ],
+    ids=["id used again later", "rewritten first"],
+)
+def test_a_plain_delete_cascades_to_local_rows(statements, tmp_path):
+    a, b = tagging(tmp_path, "INTEGER")
+    for each in statements:
+        a.do(each)
+        a.settle()
+    sync(a, b)
+    assert (b.query(TAGGED), b.conflicts()) == ([(2, "two")], [])
+
+
 def test_local_rows_are_kept_if_the_author_does_not_mark_key_changes(tmp_path, monkeypatch):
     table = announce.FileTable
     monkeypatch.setattr(announce, "FileTable", lambda *fields, marks_key_changes, **more: table(*fields, **more))

@@ -34,6 +34,7 @@ class Edit(NamedTuple):
     predecessor: Values | None = None  # without `before`: what references to this row have held while it was hidden
     is_remapped: bool = False  # sync has given it another key, which no application asked for
     may_have_moved: bool = False  # it is gone, and whether it was deleted or got another key is unknown
+    is_reinserted: bool = False  # it is gone, but the row that takes its key may be the same one
     local: Values | None = None  # what the row has had in the columns that do not sync
 
     def in_file(self) -> Edit:
@@ -94,6 +95,8 @@ def _replacement(db: sqlite3.Connection, edit: Edit) -> Values | None:
     """Return the row that inherits the unsynced columns of one that an edit deletes from the file, or None."""
     if edit.after:
         return edit.after if edit.moves else None  # it is deleted and inserted again, or else only updated
+    if edit.is_reinserted:
+        return edit.before
     # A table with one row is taken to hold settings. If that row is deleted, as in a new file, the mesh's row with the
     # same key inherits from it. Otherwise the `successor` does, which takes over this row's references.
     second_row = f"SELECT 1 FROM {edit.table.quoted} LIMIT 1 OFFSET 1"  # noqa: S608

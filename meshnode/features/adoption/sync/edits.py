@@ -9,8 +9,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from msgspec.structs import replace
-
 from meshnode.codec import cbor
 from meshnode.features.adoption.file.tables import Values, differing
 from meshnode.features.adoption.file.writer import Edit
@@ -18,6 +16,9 @@ from meshnode.features.adoption.sync import base_rows, key_changes
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.sync.key_changes import Fate
 from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.changeset import mark_of_rank
+from meshnode.store.log import event_log
+from meshnode.store.tables import row_states
 from meshnode.store.tables.pending_rows import RowId
 
 _UNUSED_IDS: Final = 2**61
@@ -44,6 +45,7 @@ class FileEdits:
         displaced = [row for row, base in before.items() if base is not None and self._is_displaced(row, base)]
         self._displaced = {self._identity(row, before[row]) for row in displaced}
         self._inserted_keys = {self._identity(row, after[row]): row[1] for row in self._edited if before[row] is None}
+        self._taken_keys = {self._file_key(row, new) for row in self._edited if (new := self._shown[row][1])}
         self._local_values = {
             self._identity(row, base): base.local for row, base in before.items() if base and base.local
         }
@@ -143,12 +145,32 @@ class FileEdits:
         if isinstance(fate, bytes):  # its key has changed
             key: Any = cbor.load_untrusted(fate)  # validated when it was stored
             return edit._replace(successor=self._parent_for_children((row[0], fate)) or {**old.file_row, **key})
+        if fate is not None and self._is_reinserted(row, old):
+            return edit._replace(is_reinserted=True)
         if fate is not None:
             return edit._replace(deleted=fate is Fate.DELETED, may_have_moved=fate is Fate.UNKNOWN)
         base = self._after[row]  # the row still exists, and is only hidden
         if base is not None and (base.hidden is Hidden.DUPLICATE or self._is_displaced(row, base)):
             return edit._replace(successor=self._parent_for_children(row), is_remapped=True)
         return edit
+
+    def _is_reinserted(self, row: RowId, old: BaseRow) -> bool:
+        """Return whether a deleted row's key is in use again, and the changeset that deleted it also inserted that key.
+
+        Its author has only guessed that the new row is another one: the application may save by rewriting its rows.
+        """
+        tx, table = self._workspace.tx, self._workspace.tables[row[0]]
+        state = row_states.get(tx, *row) if self._file_key(row, old) in self._taken_keys else None
+        if state is None or state.tombstone is None or (delete := mark_of_rank(state.tombstone)) is None:
+            return False
+        # The key may have been rewritten again since, so look at every row that has had it.
+        others = (key for key in map(table.encode_key, table.keys_like(tx, old.values)) if key != row[1])
+        inserts = (event_log.first_of_row(tx, table.no, key) for key in others)
+        marks = (mark_of_rank(each.rank) for each in inserts if each is not None)
+        return any(each is not None and each.changeset == delete.changeset for each in marks)
+
+    def _file_key(self, row: RowId, base: BaseRow) -> tuple[int, tuple[Any, ...]]:
+        return row[0], self._workspace.tables[row[0]].app.key_of(base.file_row)
 
     def _is_displaced(self, row: RowId, base: BaseRow) -> bool:
         """Return whether another row has a hidden row's id, or may get it because the table's ids are consecutive."""
@@ -175,13 +197,6 @@ class FileEdits:
         if base is not None and base.hidden is Hidden.DUPLICATE and base.rival is not None:
             base = base_rows.get(self._workspace.tx, (row[0], base.rival))
         return None if base is None else base.file_row
-
-
-def keep_local_values(values: Mapping[RowId, Values], workspace: Workspace) -> None:
-    """Keep the local values of rows that leave the file, for when they are shown again."""
-    for row, local in values.items():
-        if base := base_rows.get(workspace.tx, row):
-            base_rows.replace(workspace.tx, row, base, replace(base, local=local))
 
 
 def _if_shown(base: BaseRow | None) -> BaseRow | None:
