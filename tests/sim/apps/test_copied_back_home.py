@@ -70,11 +70,13 @@ def test_compaction_waits_for_the_author_of_a_value_that_lies_in_no_pause(monkey
             await send_bundle(mesh, a, c)
         await send_bundle(mesh, c if route == "relay" else a, b)
         (warning,) = (await b.node.compact("t0")).warnings
-        assert "until 'a'" in warning and "meshnode retire" in warning
+        assert "until 'a'" in warning
+        assert "meshnode retire" in warning
         await act(mesh, a, "sync")
         assert await listed_values(b) == [{"v2", "v4"}]
         report = await b.node.compact("t0")
-        assert report.events and not report.warnings
+        assert report.events
+        assert not report.warnings
 
     assert play(script, devices=3, schema=TEXT_KEYS).findings == []
 
@@ -101,7 +103,8 @@ def test_compaction_does_not_need_a_connection_with_the_author(end):
         else:
             await act(mesh, a, "retire")
         report = await a.node.compact("t0")
-        assert report.events and not report.warnings
+        assert report.events
+        assert not report.warnings
 
     assert play(script, devices=3, schema=TEXT_KEYS).findings == []
 

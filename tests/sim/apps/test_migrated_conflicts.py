@@ -213,7 +213,8 @@ def test_a_reader_that_migrates_first_keeps_syncing(migration):
         await act(mesh, a, "sync")
         await act(mesh, reader, "migrate")
         result = await reader.node.wait(timeout_s=300)
-        assert result.complete and "3 rows that a migration changed" in result.warnings[0]
+        assert result.complete
+        assert "3 rows that a migration changed" in result.warnings[0]
         await mesh.execute(a, "UPDATE t0 SET price = 40 WHERE id = 2", "DELETE FROM t0 WHERE id = 3")
         await asyncio.sleep(5)  # or the writes could be part of the migration
         await act(mesh, a, "migrate", "sync")

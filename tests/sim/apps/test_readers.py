@@ -23,7 +23,8 @@ def test_wait_fails_until_the_edit_is_undone_or_the_device_may_write(edit, undo)
         await act(mesh, a, "sync")
         await mesh.execute(reader, edit)
         result = await reader.node.wait(timeout_s=300)
-        assert not result.complete and "has edits to 1 row that cannot sync" in result.reason
+        assert not result.complete
+        assert "has edits to 1 row that cannot sync" in result.reason
         with pytest.raises(BehindError, match="is a reader"):
             await reader.node.wait_synced()
         if undo:

@@ -7,6 +7,7 @@ to that row, so they are *parked* under an unused negative id until it returns.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import cached_property
 from typing import Any, Final
 
 from meshnode.codec import cbor
@@ -45,7 +46,6 @@ class FileEdits:
         displaced = [row for row, base in before.items() if base is not None and self._is_displaced(row, base)]
         self._displaced = {self._identity(row, before[row]) for row in displaced}
         self._inserted_keys = {self._identity(row, after[row]): row[1] for row in self._edited if before[row] is None}
-        self._taken_keys = {self._file_key(row, new) for row in self._edited if (new := self._shown[row][1])}
         self._local_values = {
             self._identity(row, base): base.local for row, base in before.items() if base and base.local
         }
@@ -168,6 +168,10 @@ class FileEdits:
         inserts = (event_log.first_of_row(tx, table.no, key) for key in others)
         marks = (mark_of_rank(each.rank) for each in inserts if each is not None)
         return any(each is not None and each.changeset == delete.changeset for each in marks)
+
+    @cached_property
+    def _taken_keys(self) -> set[tuple[int, tuple[Any, ...]]]:
+        return {self._file_key(row, base) for row, base in self._after.items() if base is not None}
 
     def _file_key(self, row: RowId, base: BaseRow) -> tuple[int, tuple[Any, ...]]:
         return row[0], self._workspace.tables[row[0]].app.key_of(base.file_row)
