@@ -19,3 +19,7 @@ normal_priority=()
 [ "$(id -u)" -ne 0 ] || normal_priority=(setpriv --bounding-set -sys_nice --inh-caps -sys_nice)
 
 run bash .ci/install-packages
+
+# The Hyperswarm tests use the real package, on a private DHT in network namespaces.
+run npm install --silent --ignore-scripts --no-audit --no-fund --prefix "$scratch/npm" hyperswarm@4
+export NODE_PATH=$scratch/npm/node_modules

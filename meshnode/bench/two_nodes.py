@@ -37,7 +37,7 @@ from meshnode.bench.results import (
 from meshnode.bench.workload import TABLE, TRANSACTION_ROWS, values, write_rows
 from meshnode.errors import StoreError
 from meshnode.home.config_file import change_settings
-from meshnode.model.transports import TRANSPORT_IROH, TRANSPORT_QUIC, TRANSPORTS
+from meshnode.model.transports import BINDING_TRANSPORTS, TRANSPORT_IROH, TRANSPORT_QUIC
 from meshnode.runtime.storage import wall_ms
 
 SAMPLE_S: Final = 0.01  # sampling interval during catch-up
@@ -239,12 +239,12 @@ async def _sampled(count: Callable[[], int], wanted: int) -> list[Sample]:
 
 async def compare_transports(folder: Path, plan: BenchPlan) -> TransportRates:
     """Measure each transport twice in mirrored order, which cancels a steady change in load."""
-    events, seconds = dict.fromkeys(TRANSPORTS, 0), dict.fromkeys(TRANSPORTS, 0.0)
+    events, seconds = dict.fromkeys(BINDING_TRANSPORTS, 0), dict.fromkeys(BINDING_TRANSPORTS, 0.0)
     async with pair(folder / "quic", TRANSPORT_QUIC) as quic, pair(folder / "iroh", TRANSPORT_IROH) as iroh:
         pairs = {TRANSPORT_QUIC: quic, TRANSPORT_IROH: iroh}
         for both in pairs.values():
             await both.b.start()
-        for transport in (*TRANSPORTS, *reversed(TRANSPORTS)):
+        for transport in (*BINDING_TRANSPORTS, *reversed(BINDING_TRANSPORTS)):
             result, _ = await catch_up(pairs[transport], plan.catch_up_events // 2, plan.load_s / 2, plan.ceiling_s)
             events[transport] += result.events
             seconds[transport] += result.seconds

@@ -12,10 +12,10 @@ from typing import Annotated, Any, get_args, get_type_hints
 import msgspec
 
 from meshnode.errors import ConfigError, MeshError, ProtocolError, UsageError
-from meshnode.limits import IROH_RELAYS, LABEL_BYTES, LIVE_CONNECTIONS, SSID_BYTES, TRUSTED_SSIDS
+from meshnode.limits import BOOTSTRAP_NODES, IROH_RELAYS, LABEL_BYTES, LIVE_CONNECTIONS, SSID_BYTES, TRUSTED_SSIDS
 from meshnode.model.policy import Policy
 from meshnode.model.scope import Scope
-from meshnode.model.transports import PUBLIC_RELAYS, TRANSPORT_QUIC, TRANSPORTS, is_relay_url
+from meshnode.model.transports import BINDING_TRANSPORTS, PUBLIC_RELAYS, TRANSPORT_QUIC, TRANSPORTS, is_relay_url
 from meshnode.net.host.wifi_policy import WifiPolicy
 
 PORT_MAX = 65535
@@ -65,8 +65,11 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     ] = True
     peers: Annotated[list[str], _reloadable('addresses to dial without discovery, as "host:port" or an iroh id')] = []
     transports: Annotated[
-        list[str], _at_start('"quic" for the LAN and `peers`; add "iroh" to sync from anywhere (needs the extra)')
+        list[str], _at_start('"quic" for the LAN and `peers`; add "hyperswarm" or "iroh" to sync from anywhere')
     ] = msgspec.field(default_factory=lambda: [TRANSPORT_QUIC])
+    hyperswarm_bootstrap: Annotated[
+        list[str], _at_start('bootstrap nodes of a private DHT, as "host:port"; empty uses the public ones')
+    ] = []
     iroh_relays: Annotated[
         list[str], _at_start('URLs of iroh relays; "public" stands for iroh\'s public ones, and empty uses none')
     ] = msgspec.field(default_factory=lambda: [PUBLIC_RELAYS])
@@ -201,6 +204,11 @@ def require_enabled(config: Config) -> None:
         raise UsageError(f"{DISABLED}: {ENABLE_HINT}")
 
 
+def require_pairing_transport(config: Config) -> None:
+    if set(config.transports).isdisjoint(BINDING_TRANSPORTS):
+        raise UsageError('devices cannot pair through Hyperswarm: add "quic" to the setting `transports`')
+
+
 def sync_folder_of(home: Path, config: Config) -> Path | None:
     return home / os.path.expanduser(config.sync_folder) if config.sync_folder else None
 
@@ -263,7 +271,12 @@ def _transport_errors(config: Config) -> Iterator[str]:
     """Yield a message for each invalid transport or relay setting."""
     names = config.transports
     if not names or len(set(names)) < len(names) or not set(names) <= set(TRANSPORTS):
-        yield f'transports must be ["quic"], ["iroh"] or ["quic", "iroh"], not {_short_repr(names)}'
+        yield f'transports must list one or more of "quic", "hyperswarm" and "iroh", not {_short_repr(names)}'
+    for node in config.hyperswarm_bootstrap:
+        if not _is_bootstrap_node(node):
+            yield f'hyperswarm_bootstrap: {_short_repr(node)} is not "host:port" with a host name or an IPv4 address'
+    if len(config.hyperswarm_bootstrap) > BOOTSTRAP_NODES:
+        yield f"hyperswarm_bootstrap: at most {BOOTSTRAP_NODES} nodes, not {len(config.hyperswarm_bootstrap)}"
     if len(config.iroh_relays) > IROH_RELAYS:
         yield f"iroh_relays: at most {IROH_RELAYS} relays, not {len(config.iroh_relays)}"
     if any(url != PUBLIC_RELAYS and not is_relay_url(url) for url in config.iroh_relays):
@@ -272,6 +285,15 @@ def _transport_errors(config: Config) -> Iterator[str]:
     path = config.iroh_relay_token_file
     if path and not (path.isprintable() and Path(path).is_absolute()):
         yield "iroh_relay_token_file must be the absolute path of a file that holds the token"
+
+
+def _is_bootstrap_node(text: str) -> bool:
+    from meshnode.net.host.addresses import parse_address  # read-only commands do not need it
+
+    try:
+        return parse_address(text).text() == text.lower() and not text.startswith("[")  # Hyperswarm has no IPv6
+    except UsageError:
+        return False
 
 
 def _pattern_error(pattern: str) -> str | None:

@@ -14,7 +14,7 @@ from meshnode.errors import CodecError, MalformedError, UsageError
 from meshnode.limits import LABEL_BYTES, RECORD_BYTES
 from meshnode.model.hlc import U64_MAX, Hlc
 from meshnode.model.site import SITE_BYTES, SiteKey, site_id_of
-from meshnode.model.transports import TRANSPORT_QUIC, TRANSPORTS
+from meshnode.model.transports import BINDING_TRANSPORTS, TRANSPORT_QUIC
 
 VOUCH: Final = "sovm/ssp-vouch-v1"
 ROLE: Final = "sovm/ssp-role-v1"
@@ -172,7 +172,7 @@ def _parse_void(fields: dict[str, Any]) -> Void:
 
 
 def _parse_binding(fields: dict[str, Any]) -> TransportBinding:
-    if fields["transport"] not in TRANSPORTS:
+    if fields["transport"] not in BINDING_TRANSPORTS:
         raise MalformedError("transport must be quic or iroh")
     return TransportBinding(
         fields["transport"],

@@ -9,7 +9,12 @@ from meshnode.limits import RELAY_URL_CHARS
 
 TRANSPORT_QUIC: Final = "quic"
 TRANSPORT_IROH: Final = "iroh"
-TRANSPORTS: Final = (TRANSPORT_QUIC, TRANSPORT_IROH)
+TRANSPORT_HYPERSWARM: Final = "hyperswarm"
+TRANSPORTS: Final = (TRANSPORT_QUIC, TRANSPORT_HYPERSWARM, TRANSPORT_IROH)
+# The transports with their own handshake, and so their own binding and pairing. Hyperswarm only carries QUIC's.
+BINDING_TRANSPORTS: Final = (TRANSPORT_QUIC, TRANSPORT_IROH)
+HYPERSWARM_ON: Final = "on"  # any other state than these two describes a problem
+HYPERSWARM_CONNECTING: Final = "connecting"
 PUBLIC_RELAYS: Final = "public"  # in the setting `iroh_relays`, stands for iroh's own list
 
 _RELAY: Final = re.compile(r"https?://(?:[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\])(?::([0-9]{1,5}))?(?:/[A-Za-z0-9._~/-]*)?")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from meshnode.errors import CloseCode, TransportError
@@ -13,14 +13,16 @@ from meshnode.net.quic.endpoint import Endpoint
 from meshnode.net.transport.authentication import Authenticator
 from meshnode.net.transport.config import Admit, EndpointConfig, IrohOptions, OnNotice
 from meshnode.net.transport.counters import EndpointCounts
+from meshnode.net.transport.interface import Tunnel
 from meshnode.net.transport.link import Link
 
 if TYPE_CHECKING:
+    from meshnode.net.hyperswarm.endpoint import HyperswarmEndpoint
     from meshnode.net.iroh.endpoint import IrohEndpoint
 
 
 class Transports:
-    """Starts with no transport. Call `listen_quic`, `listen_iroh` or both."""
+    """Starts with no transport. Call the `listen_` method of each one that is enabled."""
 
     def __init__(
         self,
@@ -37,6 +39,7 @@ class Transports:
         )
         self.quic: Endpoint | None = None
         self.iroh: IrohEndpoint | None = None
+        self.hyperswarm: HyperswarmEndpoint | None = None
         self._identity = identity
 
     async def listen_quic(self, host: str, port: int) -> None:
@@ -50,9 +53,16 @@ class Transports:
         self.iroh = IrohEndpoint(options, self.authenticator, self._identity.mesh_id, self._identity.key)
         await self.iroh.listen()
 
+    def listen_hyperswarm(self, bootstrap: Sequence[str], on_tunnels: Callable[[list[Tunnel]], None]) -> None:
+        """Start the Hyperswarm endpoint, which keeps trying if its software is missing."""
+        from meshnode.net.hyperswarm.endpoint import HyperswarmEndpoint  # off by default
+
+        self.hyperswarm = HyperswarmEndpoint(self._identity, self.authenticator, bootstrap, on_tunnels)
+        self.hyperswarm.start()
+
     @property
     def port(self) -> int:
-        """The QUIC endpoint's UDP port, or iroh's if it is the only transport."""
+        """The QUIC endpoint's UDP port, or else iroh's, or 0."""
         endpoint = self.quic or self.iroh
         return 0 if endpoint is None else endpoint.port
 
@@ -64,13 +74,13 @@ class Transports:
         return self.authenticator.links.link_to(site)
 
     def rerouted(self) -> None:
-        for endpoint in (self.quic, self.iroh):
+        for endpoint in (self.quic, self.hyperswarm, self.iroh):
             if endpoint is not None:
                 endpoint.rerouted()
 
     async def dial(
         self,
-        address: Address | IrohAddress,
+        address: Address | IrohAddress | Tunnel,
         *,
         alpn: str,
         expect_site: bytes | None,
@@ -80,6 +90,8 @@ class Transports:
         """Connect over the address's transport. Raises TransportError, with the close code if there was one."""
         if isinstance(address, IrohAddress) and self.iroh is not None:
             return await self.iroh.dial(address, alpn=alpn, expect_site=expect_site, on_proven=on_proven)
+        if isinstance(address, Tunnel) and self.hyperswarm is not None:
+            return await self.hyperswarm.dial(address, on_proven)
         if isinstance(address, Address) and self.quic is not None:
             return await self.quic.dial(
                 address.host, address.port, alpn=alpn, expect_site=expect_site, timeout=timeout, on_proven=on_proven
@@ -89,6 +101,6 @@ class Transports:
     async def close(self, code: CloseCode = CloseCode.SHUTTING_DOWN, reason: str = "shutting down") -> None:
         """Close every link with `code` and release the ports."""
         self.authenticator.stop()
-        for endpoint in (self.quic, self.iroh):
+        for endpoint in (self.quic, self.hyperswarm, self.iroh):
             if endpoint is not None:
                 await endpoint.close(code, reason)

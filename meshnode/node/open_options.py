@@ -26,6 +26,7 @@ class Settings(TypedDict, total=False):
     enabled: bool
     peers: list[str]
     transports: list[str]
+    hyperswarm_bootstrap: list[str]
     iroh_relays: list[str]
     iroh_relay_token_file: str
     iroh_discovery: bool

@@ -32,7 +32,7 @@ def test_the_wheel_contains_only_the_package(tmp_path: Path) -> None:
     info = {name for name in names if ".dist-info/" in name}
     documents = {"meshnode/PROTOCOL.md", "meshnode/control/openapi.json", "meshnode/py.typed"}
     profiles = {str(path.relative_to(source)) for path in (source / "meshnode").rglob("shipped/*.toml")}
-    assert names - info == modules | shown | documents | profiles
+    assert names - info == modules | shown | documents | profiles | {"meshnode/net/hyperswarm/forwarder.cjs"}
     (entry_points,) = (name for name in info if name.endswith("entry_points.txt"))
     points = zipfile.ZipFile(wheel).read(entry_points).decode()
     assert "[console_scripts]\nmeshnode = meshnode.cli.main:main" in points

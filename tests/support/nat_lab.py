@@ -1,7 +1,9 @@
-"""Two home networks behind NAT routers, and a stand-in iroh relay between them, in namespaces with no route out.
+"""Two home networks behind NAT routers, and a public host between them, in namespaces with no route out.
 
 DESK ── home ── router ──┬── router ── away ── REMOTE
 LAPTOP ─┘              relay                └─ LAPTOP, after `leave_home`
+
+The public host runs a stand-in iroh relay, or a private Hyperswarm DHT.
 """
 
 from __future__ import annotations
@@ -55,17 +57,26 @@ class NatLab:
 
 
 @contextmanager
-def nat_lab(kind):
-    """Build the lab with both routers of one kind. The laptop starts at home."""
-    options, rule = ROUTERS[kind]
+def routed_lab(home_kind, away_kind):
+    """Build the lab with nothing running on the public host. The laptop starts at home."""
     with Lan(len(BRIDGES), bridges=BRIDGES) as lan:
-        program = [sys.executable, str(Path(__file__).with_name("iroh_relay.py"))]
-        relay = lan.popen(RELAY, [*program, lan.address(RELAY, PUBLIC), str(RELAY_PORT)], stdout=subprocess.PIPE)
-        for host, router, network in ((DESK, HOME_ROUTER, HOME), (REMOTE, AWAY_ROUTER, AWAY)):
+        homes = (DESK, HOME_ROUTER, HOME, home_kind), (REMOTE, AWAY_ROUTER, AWAY, away_kind)
+        for host, router, network, kind in homes:
+            options, rule = ROUTERS[kind]
             lan.configure(host, "route", "add", "default", "via", lan.address(router, network))
             setup = [*lan.enter(router), "sh", "-ec", "echo 1 >/proc/sys/net/ipv4/ip_forward; nft -f -"]
             subprocess.run(setup, input=RULES.format(options=options, rule=rule), text=True, check=True)
         lab = NatLab(lan)
         lab.come_home()
+        yield lab
+
+
+@contextmanager
+def nat_lab(kind):
+    """Build the lab with both routers of one kind, and an iroh relay."""
+    with routed_lab(kind, kind) as lab:
+        program = [sys.executable, str(Path(__file__).with_name("iroh_relay.py"))]
+        address = lab.lan.address(RELAY, PUBLIC)
+        relay = lab.lan.popen(RELAY, [*program, address, str(RELAY_PORT)], stdout=subprocess.PIPE)
         assert relay.stdout.readline() == b"ready\n"
         yield lab

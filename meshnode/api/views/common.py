@@ -109,7 +109,7 @@ class PeerView(View, frozen=True, kw_only=True):
     retired: bool = False
     linked: bool = False
     address: str | None = None  # the current address, or the last one that worked
-    transport: str | None = None  # lan (the QUIC endpoint), or direct or relayed (iroh); None if not connected
+    transport: str | None = None  # lan (the QUIC endpoint), hyperswarm, or direct or relayed (iroh); None if offline
     opened_by_us: bool | None = None
     software: str = ""
     last_seen_ms: int | None = None
@@ -284,6 +284,7 @@ class Status(View, frozen=True, kw_only=True):
     folder_problem: str = ""  # why that folder cannot be used
     folder_unread: list[str] = []  # sites whose latest file in the sync folder is incomplete or not imported yet
     hidden_rows: int = 0  # those of the rows that an adopted file does not show
+    hyperswarm: str = ""  # "on", "connecting", or a problem and its remedy; empty if it is not in use
 
     @property
     def shown_rows(self) -> int:

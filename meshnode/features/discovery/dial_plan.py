@@ -26,6 +26,7 @@ from meshnode.features.discovery.dial_state import (
 )
 from meshnode.limits import ADDRESSES_PER_SITE, LIVE_CONNECTIONS
 from meshnode.net.host.addresses import Address
+from meshnode.net.transport.interface import Tunnel
 from meshnode.net.transport.topology import distances, ring_neighbours
 
 
@@ -216,7 +217,7 @@ class DialPlan:
         if isinstance(attempt.target, DialAddress) and attempt.target in self._targets:
             self._site_of[attempt.target] = site
         member = self._targets.get(site)
-        if member is not None:
+        if member is not None and not isinstance(address, Tunnel):  # a tunnel is dialed only while it is open
             member.worked = tuple(dict.fromkeys((address, *member.worked)))[:ADDRESSES_PER_SITE]
             # Forget that another site once answered at this address.
             member.elsewhere.pop(address, None)

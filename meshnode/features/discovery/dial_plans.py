@@ -1,6 +1,6 @@
-"""Run one dial plan per transport, each with its own backoff, racing a target's addresses (profile §7.7, §11).
+"""Run one dial plan per transport, each with its own backoff, racing a target's addresses (profile §7.9, §11).
 
-The QUIC plan ignores iroh links, so it keeps looking for a LAN path. The iroh plan counts every link.
+The QUIC plan ignores the other transports' links, so it keeps looking for a LAN path. The other plans count every link.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from meshnode.features.discovery.dial_state import Attempt, DialAddress, DialPol
 from meshnode.home.config import Config
 from meshnode.model.iroh_address import PREFIX as IROH_PREFIX
 from meshnode.model.iroh_address import IrohAddress, parse_iroh_address_untrusted
-from meshnode.model.transports import PUBLIC_RELAYS, TRANSPORT_IROH, TRANSPORT_QUIC
+from meshnode.model.transports import PUBLIC_RELAYS, TRANSPORT_HYPERSWARM, TRANSPORT_IROH, TRANSPORT_QUIC
 from meshnode.net.host.addresses import Address, parse_address
 from meshnode.net.host.static_peers import parse_peer
 from meshnode.net.quic.happy_eyeballs import STAGGER_S
-from meshnode.net.transport.interface import Route
+from meshnode.net.transport.interface import Route, Tunnel
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.tasks import ChangeNotifier, cancel_and_wait
 
@@ -38,7 +38,7 @@ Dial = Callable[[DialAddress, bytes | None, Callable[[], None]], Awaitable[bytes
 
 
 class DialPlans:
-    """Passes changes to both plans. A transport that is not enabled is never dialed."""
+    """Passes changes to all plans. A transport that is not enabled is never dialed."""
 
     def __init__(
         self,
@@ -52,7 +52,8 @@ class DialPlans:
         delay_s = LAN_HEAD_START_S if TRANSPORT_QUIC in config.transports else 0.0
         self.quic = DialPlan(own_site, random.random, max_links=config.max_links)
         self._iroh = DialPlan(own_site, random.random, DialPolicy(delay_s=delay_s), max_links=config.max_links)
-        plans = {TRANSPORT_QUIC: self.quic, TRANSPORT_IROH: self._iroh}
+        self._hyperswarm = DialPlan(own_site, random.random, max_links=config.max_links)
+        plans = {TRANSPORT_QUIC: self.quic, TRANSPORT_IROH: self._iroh, TRANSPORT_HYPERSWARM: self._hyperswarm}
         self._enabled = [plan for name, plan in plans.items() if name in config.transports]
         self._dial = dial
         self._members: set[bytes] = set()
@@ -87,6 +88,10 @@ class DialPlans:
         # The plan gets only the ids. Hints are added when dialing.
         self._iroh.set_static_peers(map(IrohAddress, self._static_iroh), time.monotonic())
 
+    def set_tunnels(self, tunnels: Iterable[Tunnel]) -> None:
+        self._hyperswarm.set_static_peers(tunnels, time.monotonic())
+        self.wake()
+
     @property
     def owners(self) -> dict[DialAddress, bytes]:
         """The site that answered at each static address."""
@@ -116,8 +121,9 @@ class DialPlans:
         self._update_plans(lambda plan, _now: plan.set_max_links(max_links))
 
     def linked(self, site: bytes, route: Route) -> None:
-        for plan in (self.quic, self._iroh) if route is Route.LAN else (self._iroh,):
-            plan.linked(site, time.monotonic())
+        for plan in self._enabled:
+            if plan is not self.quic or route is Route.LAN:
+                plan.linked(site, time.monotonic())
 
     def unlinked(self, site: bytes, code: CloseCode | None, why: str, *, ours: bool) -> None:
         self._update_plans(lambda plan, now: plan.unlinked(site, now, code, why, ours=ours))
@@ -135,12 +141,12 @@ class DialPlans:
         self._update_plans(lambda plan, now: plan.network_changed(now))
 
     def reasons(self) -> dict[bytes | DialAddress, DialReason]:
-        """Explain the state of every target, combining both transports."""
+        """Explain the state of every target, combining all transports. Tunnels are left out."""
         reasons, *others = (plan.reasons(time.monotonic()) for plan in self._enabled)
-        for by_iroh in others:
-            for name, reason in by_iroh.items():
+        for other in others:
+            for name, reason in other.items():
                 reasons[name] = _combined(reasons[name], reason) if name in reasons else reason
-        return reasons
+        return {name: reason for name, reason in reasons.items() if not isinstance(name, Tunnel)}
 
     def _update_plans(self, change: Callable[[DialPlan, float], None]) -> None:
         for plan in self._enabled:
@@ -165,13 +171,13 @@ class DialPlans:
         return replace(address, relay=self._own_relay)
 
 
-def _combined(quic: DialReason, iroh: DialReason) -> DialReason:
-    """Report both transports as one: QUIC's state, unless only iroh is connected or QUIC has no address."""
-    if quic.state is DialState.LINKED:
-        return quic
-    shown = iroh if iroh.state is DialState.LINKED or quic.state is DialState.NO_ADDRESS else quic
-    errors = dict.fromkeys(filter(None, (quic.error, iroh.error)))
-    return replace(shown, error="; ".join(errors), addresses=(*quic.addresses, *iroh.addresses))
+def _combined(first: DialReason, other: DialReason) -> DialReason:
+    """Report two transports as one: the first's state, unless only the other is connected or has an address."""
+    if first.state is DialState.LINKED:
+        return first
+    shown = other if other.state is DialState.LINKED or first.state is DialState.NO_ADDRESS else first
+    errors = dict.fromkeys(filter(None, (first.error, other.error)))
+    return replace(shown, error="; ".join(errors), addresses=(*first.addresses, *other.addresses))
 
 
 class Dialer:

@@ -12,8 +12,9 @@ from meshnode.errors import CloseCode
 from meshnode.limits import ADDRESSES_PER_SITE
 from meshnode.model.iroh_address import IrohAddress
 from meshnode.net.host.addresses import Address
+from meshnode.net.transport.interface import Tunnel
 
-DialAddress: TypeAlias = Address | IrohAddress
+DialAddress: TypeAlias = Address | IrohAddress | Tunnel
 
 # Refusals that a quick retry cannot fix, because one of the two nodes has to change first.
 PERSISTENT_FAILURES = frozenset(

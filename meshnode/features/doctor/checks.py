@@ -10,7 +10,19 @@ from typing import Final
 
 from meshnode.api.views.doctor import FAIL, DoctorView, FindingView, worst
 from meshnode.errors import DamagedError, MeshError, UsageError
-from meshnode.features.doctor import adopted, database, home, iroh, keys, mesh, network, ports, rows, software
+from meshnode.features.doctor import (
+    adopted,
+    database,
+    home,
+    hyperswarm,
+    iroh,
+    keys,
+    mesh,
+    network,
+    ports,
+    rows,
+    software,
+)
 from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext
 from meshnode.features.doctor.findings import failed, warned
 from meshnode.features.status.overview import SOFTWARE
@@ -49,6 +61,7 @@ CHECKS: Final = (
     Check("interfaces", network.check_interfaces, standalone=True),
     Check("port", ports.check_port),
     Check("mdns", network.check_mdns, standalone=True),
+    Check("hyperswarm", hyperswarm.check_hyperswarm),
     Check("iroh", iroh.check_iroh),
     Check("clock", mesh.check_clock),
     Check("links", mesh.check_links),

@@ -9,14 +9,16 @@ from meshnode.errors import ConfigError
 from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.findings import failed, format_list, passed, warned
 from meshnode.home.iroh_settings import missing_extra, read_relay_token
-from meshnode.model.transports import PUBLIC_RELAYS, TRANSPORT_IROH
+from meshnode.model.transports import PUBLIC_RELAYS, TRANSPORT_HYPERSWARM, TRANSPORT_IROH
 
 
 async def check_iroh(context: DiagnosticContext) -> list[FindingView]:
     """Report whether devices on other networks can reach this one."""
     config, relays = context.config, context.config.iroh_relays
     if TRANSPORT_IROH not in config.transports:
-        return passed("iroh", "off; this node contacts no outside server")
+        return passed(
+            "iroh", "off" if TRANSPORT_HYPERSWARM in config.transports else "off; this node contacts no outside server"
+        )
     try:
         await asyncio.to_thread(read_relay_token, config)
     except ConfigError as error:

@@ -58,6 +58,8 @@ async def check_port(context: DiagnosticContext) -> list[FindingView]:
 def _running_node_port(port: int, status: Status) -> list[FindingView]:
     if not status.online:
         return passed("port", "not bound, because this node is offline")
+    if not status.port:
+        return passed("port", "not bound, because Hyperswarm is the only transport")
     if port not in (0, status.port):
         found = f"UDP port {port} was taken, so the node listens on {status.port} until it restarts"
         return [warned("port", found, _PORT_TAKEN)]

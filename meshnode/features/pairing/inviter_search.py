@@ -12,7 +12,7 @@ from meshnode.errors import CloseCode, PairingError, TransportError
 from meshnode.features.discovery.dial_state import DialAddress
 from meshnode.features.pairing.invite_format import Invite
 from meshnode.features.pairing.invite_protocol import REFUSED
-from meshnode.home.config import Config
+from meshnode.home.config import Config, require_pairing_transport
 from meshnode.home.interfaces import make_wifi_guard, select_interfaces
 from meshnode.home.iroh_settings import iroh_options
 from meshnode.model.site import SiteKey, mesh_tag, short_text
@@ -47,6 +47,7 @@ class InviterSearch:
             admit=lambda _site, _key, _alpn: Admission.REFUSED,
             on_link=lambda _link: None,
         )
+        require_pairing_transport(config)
         self._uses_quic = TRANSPORT_QUIC in config.transports
         self._uses_iroh = TRANSPORT_IROH in config.transports and invite.iroh is not None
         self._addresses: dict[DialAddress, None] = {}

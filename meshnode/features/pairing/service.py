@@ -11,7 +11,7 @@ from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, N
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.pairing import approval, invite_management
 from meshnode.features.replication.mesh import Mesh
-from meshnode.home.config import require_enabled
+from meshnode.home.config import require_enabled, require_pairing_transport
 from meshnode.limits import INVITE_TTL_MS, NEARBY_LONGEST_MS, NEARBY_TTL_MS
 from meshnode.model.iroh_address import IrohAddress
 from meshnode.model.transports import TRANSPORT_IROH, TRANSPORT_QUIC
@@ -37,6 +37,7 @@ class PairingService:
     async def invite(self, ttl_ms: int = INVITE_TTL_MS, *, confirm: bool = False, role: str = "member") -> InviteView:
         self._runtime.check_open()
         require_enabled(self._mesh.config)
+        require_pairing_transport(self._mesh.config)
         addresses = self._mesh.addresses() if TRANSPORT_QUIC in self._mesh.config.transports else []
         iroh = await self._iroh_address()
         view = await self._runtime.write(

@@ -97,7 +97,8 @@ class Mesh:
         """Return the addresses at which other devices can reach this node."""
         from meshnode.home.interfaces import reachable_addresses  # most commands do not need it
 
-        return reachable_addresses(self.config, self.port)
+        is_listening = self.network is None or self.port  # Hyperswarm alone has no port
+        return reachable_addresses(self.config, self.port) if is_listening else []
 
     @property
     def peer_states(self) -> Mapping[bytes, PeerState]:

@@ -51,6 +51,7 @@ from meshnode.limits import INTRODUCE_BYTES, LEAVING_LINKS
 from meshnode.model.iroh_address import IrohAddress
 from meshnode.model.membership import Membership
 from meshnode.model.site import short_text
+from meshnode.model.transports import TRANSPORT_HYPERSWARM
 from meshnode.net.host.addresses import Address, parse_address
 from meshnode.net.quic.certificates import EndpointIdentity
 from meshnode.net.transport.config import ALPN_PAIRING, ALPN_SYNC, Admission, EndpointConfig
@@ -153,6 +154,9 @@ class Network:
             await self.record_notice(PORT_TAKEN, None, port_notice)
         else:
             await self._end_notice(PORT_TAKEN)
+        if TRANSPORT_HYPERSWARM in self.settings.config.transports:
+            bootstrap = self.settings.config.hyperswarm_bootstrap
+            self._transports.listen_hyperswarm(bootstrap, self._discovery.plans.set_tunnels)
         iroh = self._transports.iroh
         publish_address(iroh, self._iroh_directory)
         if iroh is not None:
@@ -192,6 +196,11 @@ class Network:
     def iroh_relay(self) -> str | None:
         """The relay that iroh has chosen, an empty string if it has none, or None if iroh is not enabled."""
         return None if self._transports.iroh is None else self._transports.iroh.socket.address.relay
+
+    @property
+    def hyperswarm_state(self) -> str:
+        """`on`, `connecting` or a problem, or an empty string if Hyperswarm is not enabled."""
+        return "" if self._transports.hyperswarm is None else self._transports.hyperswarm.forwarder.state
 
     @property
     def finder(self) -> PeerDiscovery:
@@ -565,8 +574,8 @@ class Network:
 
     def _save_address(self, site: bytes, address: DialAddress) -> None:
         """Store an address at which a member was reached, so that it can be dialed after a restart."""
-        if isinstance(address, IrohAddress):
-            return  # the directory stores these
+        if not isinstance(address, Address):
+            return  # the directory stores iroh addresses, and a tunnel does not last
         self._spawn(
             self._storage.transact(
                 lambda context, tx: peers.save_address(tx, site, address.text(), context.env.wall_ms()), site

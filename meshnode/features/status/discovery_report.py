@@ -241,10 +241,12 @@ def _counted(number: int, one: str, several: str) -> str:
 
 
 def _describe_link(reason: DialReason, peer: PeerState) -> str:
-    """Describe an open connection. Its transport is "lan" for QUIC, and otherwise the kind of iroh path."""
+    """Describe an open connection. A transport other than "lan" or "hyperswarm" is a kind of iroh path."""
     if peer.address is None:
         return "connected"
     direction = "" if peer.opened_by_us else " (incoming)"
+    if peer.transport == "hyperswarm":
+        return f"connected over Hyperswarm at {peer.address}{direction}"
     if peer.transport not in (None, "lan"):
         return f"connected over iroh, {peer.transport}, at {peer.address}{direction}"
     known = {address.text() for address in reason.addresses}

@@ -21,6 +21,7 @@ from meshnode.features.status.metrics import RuntimeMetrics, collect_metrics, li
 from meshnode.features.status.overview import read_status
 from meshnode.features.status.summary import in_brief, with_states
 from meshnode.home.lock import unreachable_node
+from meshnode.model.transports import TRANSPORT_HYPERSWARM
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite.database import Tx
 
@@ -76,6 +77,10 @@ class StatusService:
             lambda mesh: read_status(mesh, runtime.home, runtime.incarnation(), encrypted=encrypted)
         )
         if not runtime.running:
+            if TRANSPORT_HYPERSWARM in self._mesh.config.transports:
+                from meshnode.net.hyperswarm.installation import missing_software  # off by default
+
+                stored = msgspec.structs.replace(stored, hyperswarm=missing_software())
             # An application may be running the node without a control socket.
             holder = unreachable_node(runtime.home.lock_path)
             if holder is None:
@@ -98,6 +103,7 @@ class StatusService:
             publishing=network.publishing if network else settings.publishing,
             discovery=network.finder.state if network else "off",
             discovery_off=mdns_off_reason(config) if network else "",
+            hyperswarm=network.hyperswarm_state if network else "",
             iroh_relay=network.iroh_relay if network else None,
             skipped_interfaces=dict(network.finder.selection.skipped) if network else {},
             restart_required=list(config.pending),

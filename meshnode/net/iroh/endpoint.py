@@ -27,12 +27,11 @@ from meshnode.net.transport.authentication import Authenticator
 from meshnode.net.transport.binding import authenticate_binding_untrusted, spki_digest
 from meshnode.net.transport.config import ALPN_SYNC, IrohOptions
 from meshnode.net.transport.link import Link
+from meshnode.net.transport.network_change import fatal_network_change
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.tasks import BackgroundTasks, cancel_and_wait
 
 _GREETING = struct.Struct(">32sH")  # the process's instance id, and the length of the binding that follows
-_ROUTE_DELAY_S = 0.5  # a new address usually comes before its routes
-_SURVIVAL_S = 2.0  # how long connections get to answer after a network change
 
 logger = logging.getLogger("meshnode.net")
 _CLOSE_S = 1.0  # how long iroh may take to send its last packets
@@ -118,14 +117,7 @@ class IrohEndpoint:
         After a time offline, iroh would otherwise wait up to half a minute before it tries its relay again.
         """
         while True:
-            await self._addresses_changed.wait()
-            await asyncio.sleep(_ROUTE_DELAY_S)
-            self._addresses_changed.clear()
-            older = [connection for connection in self._connections if connection.usable]
-            answers = await asyncio.gather(*(connection.ping(_SURVIVAL_S) for connection in older))
-            connected_meanwhile = any(each.usable and each not in older for each in self._connections)
-            if any(answers) or connected_meanwhile:
-                continue
+            await fatal_network_change(self._addresses_changed, self._connections)
             async with self._rebinding:
                 await self._unbind(lambda connection: connection.abandon("the network changed"))
                 try:

@@ -78,11 +78,18 @@ class Connection:
     """An incoming or outgoing connection, from its first datagram until its ids are released."""
 
     def __init__(
-        self, quic: MutualConnection, owner: Owner, config: EndpointConfig, address: Address, *, opened_by_us: bool
+        self,
+        quic: MutualConnection,
+        owner: Owner,
+        config: EndpointConfig,
+        address: Address,
+        route: Route,
+        *,
+        opened_by_us: bool,
     ) -> None:
         self.quic = quic
         self.opened_by_us = opened_by_us
-        self.route = Route.LAN
+        self.route = route
         self.address = address  # the peer's; it can change through migration (RFC 9000 §9)
         self.sink: Sink | None = None
         self.ending: CloseInfo | None = None

@@ -1,36 +1,16 @@
-"""A QUIC endpoint that dials and accepts many connections on one UDP socket (profile §7).
-
-Datagrams are routed by connection id, not by address, so a connection survives a change of the peer's address. A
-datagram with an unknown id creates a connection only if it passes `HandshakeAdmission`, which keeps no state. After the
-TLS handshake, `Authenticator` decides whether the connection becomes a link. No stream data reaches the node before
-then.
-
-Work is done in turns. A datagram, a timer or a write only schedules its connection. Each scheduled connection then
-handles its events and transmits: right after a batch of datagrams, or otherwise in the event
-loop's next iteration. A burst of input thus causes one transmission, and a write from a link's callback never re-enters
-event processing.
-"""
+"""A QUIC endpoint that dials and accepts many connections on one UDP socket (profile §7)."""
 
 from __future__ import annotations
 
-import asyncio
 import errno
-import logging
 from collections.abc import Awaitable, Callable, Sequence
-
-from aioquic.buffer import Buffer
-from aioquic.quic.configuration import QuicConfiguration
-from aioquic.quic.packet import pull_quic_header
-from cryptography import x509
 
 from meshnode.errors import CloseCode, TransportError
 from meshnode.net.host.resolver import HostResolver
 from meshnode.net.host.socket_errors import describe_socket_error
-from meshnode.net.quic.admission import CONNECTION_ID_BYTES, HandshakeAdmission
-from meshnode.net.quic.aioquic_private import MutualConnection, configuration
-from meshnode.net.quic.certificates import EndpointIdentity, authenticate_untrusted
-from meshnode.net.quic.connection import Connection
+from meshnode.net.quic.certificates import EndpointIdentity
 from meshnode.net.quic.happy_eyeballs import first_link
+from meshnode.net.quic.multiplexer import Multiplexer
 from meshnode.net.transport.authentication import Authenticator
 from meshnode.net.transport.config import (
     ALPN_NEARBY,
@@ -42,12 +22,11 @@ from meshnode.net.transport.config import (
     OnNotice,
 )
 from meshnode.net.transport.counters import EndpointCounts
-from meshnode.net.transport.interface import CloseInfo
+from meshnode.net.transport.interface import Route
 from meshnode.net.transport.link import Link
 from meshnode.net.udp.datagram_socket import DatagramSocket, address_text, open_socket, resolve
 from meshnode.net.udp.segmentation import Datagram
 from meshnode.net.udp.source_address import Address
-from meshnode.util.log_events import LogEvent, log_event
 
 __all__ = [
     "ALPN_NEARBY",
@@ -60,29 +39,16 @@ __all__ = [
     "Link",
 ]
 
-_LONG_HEADER = 0x80
 
-logger = logging.getLogger("meshnode.net")
-
-
-class Endpoint:
+class Endpoint(Multiplexer):
     """Create with `create` or `listen`; `on_link` is called once per link, before its first byte is delivered."""
 
+    route = Route.LAN
+
     def __init__(self, identity: EndpointIdentity, authenticator: Authenticator) -> None:
-        self.identity = identity
-        self.authenticator = authenticator
-        self.counts = authenticator.counts
-        self._config = authenticator.config
-        self._loop = asyncio.get_running_loop()
-        self._by_id: dict[bytes, Connection] = {}
-        self._connections: dict[Connection, None] = {}
-        self._scheduled: dict[Connection, None] = {}
-        self._turn_due: asyncio.Handle | None = None
-        self._in_turn = False
+        super().__init__(identity, authenticator, authenticator.config.alpns)
         self._socket: DatagramSocket
-        self._closed = False
         self._resolver = HostResolver()
-        self._admission = HandshakeAdmission(self.send_all, self._loop.time, self._config.retry_from)
 
     @classmethod
     async def create(
@@ -119,19 +85,13 @@ class Endpoint:
             where = f"UDP port {port}" if error.errno == errno.EADDRINUSE else f"the address {host or '::'}"
             raise TransportError(f"{where} cannot be used: {error.strerror or error}") from error
         endpoint._socket = DatagramSocket(sock, endpoint._received_untrusted)
+        endpoint._probe_mtu = endpoint._socket.unfragmented
         await endpoint._socket.start()
         return endpoint
 
     @property
     def port(self) -> int:
         return self._socket.port
-
-    def links(self) -> list[Link]:
-        """Return the live links, one per site."""
-        return self.authenticator.links.live()
-
-    def link_to(self, site: bytes) -> Link | None:
-        return self.authenticator.links.link_to(site)
 
     def rerouted(self) -> None:
         """Reset source addresses and path state after the local addresses changed."""
@@ -163,177 +123,21 @@ class Endpoint:
 
     async def close(self, code: CloseCode = CloseCode.SHUTTING_DOWN, reason: str = "shutting down") -> None:
         """Close every link with `code` and release the port."""
-        if self._closed:
-            return
-        # Stop first, or closing a live link would activate its standby.
-        self.authenticator.stop()
-        for connection in list(self._connections):
-            connection.close_now(code, reason)
-        self._closed = True
-        if self._turn_due is not None:
-            self._turn_due.cancel()
+        await super().close(code, reason)
         self._socket.close()
 
-    # --- The `Owner` protocol, called by connections.
-
-    def send_all(self, flight: Sequence[Datagram]) -> None:
-        self.counts.datagrams_sent += len(flight)
-        self.counts.bytes_sent += sum(len(data) for data, _ in flight)
+    def _transmit(self, flight: Sequence[Datagram]) -> None:
         self._socket.send_all(flight)
 
-    def schedule(self, connection: Connection) -> None:
-        """Have a connection processed once in the next turn, however often it is scheduled until then."""
-        self._scheduled[connection] = None
-        if self._turn_due is None and not self._in_turn:  # a running turn picks it up itself
-            self._turn_due = self._loop.call_soon(self._run_turn)
-
-    def add_connection_id(self, connection: Connection, connection_id: bytes) -> None:
-        connection.connection_ids.add(connection_id)
-        self._by_id[connection_id] = connection
-
-    def remove_connection_id(self, connection: Connection, connection_id: bytes) -> None:
-        connection.connection_ids.discard(connection_id)
-        self._by_id.pop(connection_id, None)
-
-    def on_handshake_untrusted(self, connection: Connection, certificates: list[x509.Certificate], alpn: str) -> None:
-        """Verify the peer's certificate after the TLS handshake, and report the result to the authenticator."""
-        try:
-            peer = authenticate_untrusted(certificates, self.identity.mesh_id)
-        except TransportError as error:
-            self.authenticator.on_authentication_failed(connection, error)
-        else:
-            self.authenticator.on_authenticated(connection, peer, alpn, self.identity.spki)
-
-    def confirmed(self, connection: Connection) -> None:
-        """Report that the peer has accepted a connection that this node dialed."""
-        self.authenticator.confirmed(connection)
-
-    def ended(self, connection: Connection, ending: CloseInfo) -> None:
-        self.authenticator.ended(connection, ending)
-
-    def release(self, connection: Connection) -> None:
-        """Stop routing datagrams to a connection that has finished closing."""
-        for connection_id in list(connection.connection_ids):
-            self.remove_connection_id(connection, connection_id)
-        self._connections.pop(connection, None)
-        self._scheduled.pop(connection, None)
-
-    # --- Datagrams.
-
-    def _received_untrusted(self, batch: list[Datagram]) -> None:
-        """Route datagrams to their connections, dropping those that have none, and then run one turn."""
-        self.counts.datagrams_received += len(batch)
-        self.counts.bytes_received += sum(len(data) for data, _ in batch)
-        for data, address in batch:
-            connection = self._connection_for_untrusted(data, address)
-            if connection is not None:
-                connection.receive_untrusted(data, address)
-                self._scheduled[connection] = None
-        self._process_scheduled()
-
-    def _process_scheduled(self) -> None:
-        """Process and transmit for each connection that had activity in this wake-up."""
-        self._in_turn = True
-        try:
-            while self._scheduled:
-                connection, _ = self._scheduled.popitem()
-                if connection in self._connections:  # it may have been released since it was scheduled
-                    self._process(connection)
-        finally:
-            self._in_turn = False
-
-    def _process(self, connection: Connection) -> None:
-        try:
-            connection.process()
-        except Exception:  # a bug must close only this connection, never the listener
-            log_event(
-                logger,
-                logging.ERROR,
-                LogEvent.FAULT,
-                trace=True,
-                work=f"a connection of {address_text(connection.address)}",
-            )
-            connection.abandon("internal error")
-
-    def _run_turn(self) -> None:
-        self._turn_due = None
-        self._process_scheduled()
-
-    def _connection_for_untrusted(self, data: bytes, address: Address) -> Connection | None:
-        """Return the connection that a datagram belongs to, creating one for an admitted handshake. None drops it."""
-        if not data:
-            return None
-        if not data[0] & _LONG_HEADER:  # only established connections use the short header
-            return self._by_id.get(data[1 : 1 + CONNECTION_ID_BYTES])
-        try:
-            header = pull_quic_header(Buffer(data=data), host_cid_length=CONNECTION_ID_BYTES)
-        except ValueError:
-            return None
-        known = self._by_id.get(header.destination_cid)
-        if known is not None or self._closed:
-            return known
-        if self.authenticator.is_at_handshake_limit(address[0]):
-            return None  # a genuine client retransmits
-        admitted = self._admission.admit_untrusted(header, len(data), address, self.authenticator.handshaking)
-        if admitted is None:
-            return None
-        quic = MutualConnection(
-            configuration=self._configuration(list(self._config.alpns), is_client=False),
-            original_destination_connection_id=admitted.original_destination,
-            retry_source_connection_id=admitted.retry_source,
-        )
-        connection = self._add_connection(quic, address, opened_by_us=False)
-        connection.address_proven = admitted.retry_source is not None  # the peer answered a Retry
-        # The client keeps using this id until it has received ours.
-        self.add_connection_id(connection, header.destination_cid)
-        self.authenticator.track_incoming(connection)
-        return connection
-
     async def _dial_one(
-        self,
-        address: Address,
-        alpn: str,
-        expect_site: bytes | None,
-        seconds: float,
-        on_proven: Callable[[], None],
+        self, address: Address, alpn: str, expect_site: bytes | None, seconds: float, on_proven: Callable[[], None]
     ) -> Link:
-        """Connect to one resolved address, and return the link once both sides have accepted each other.
-
-        `on_proven` is called after the handshake, even if the link must then wait behind a duplicate.
-        """
-        if self._closed:
-            raise TransportError("the endpoint is closed", CloseCode.SHUTTING_DOWN)
-        quic = MutualConnection(configuration=self._configuration([alpn], is_client=True))
-        connection = self._add_connection(quic, address, opened_by_us=True)
-        opened = self.authenticator.track_dial(connection, expect_site, on_proven)
+        """Connect to one resolved address, and name the likely cause of a timeout."""
         self._socket.send_errors.pop(address, None)  # a timeout must not cite an earlier attempt's error
-        quic.connect(address, now=self._loop.time())
-        self.schedule(connection)
         try:
-            async with asyncio.timeout(seconds):
-                return await opened
+            return await self._connect(address, alpn, expect_site, seconds, on_proven)
         except TimeoutError:
             error = self._socket.send_errors.pop(address, None)
             silence = f"the peer is offline, or a firewall drops UDP port {address[1]}"
             cause = silence if error is None else f"sending failed: {describe_socket_error(error)}"
             raise TransportError(f"{address_text(address)}: no answer within {seconds:g} s: {cause}") from None
-        finally:
-            # After a timeout or a cancellation, the handshake would otherwise go on.
-            if not opened.done() or opened.cancelled():
-                connection.close_now(CloseCode.DONE, "the connection attempt was cancelled")
-
-    def _configuration(self, alpns: list[str], *, is_client: bool) -> QuicConfiguration:
-        return configuration(
-            self.identity,
-            is_client=is_client,
-            alpns=alpns,
-            idle_s=self._config.idle_s,
-            window=self._config.window_bytes,
-            probe_mtu=self._socket.unfragmented,
-        )
-
-    def _add_connection(self, quic: MutualConnection, address: Address, *, opened_by_us: bool) -> Connection:
-        connection = Connection(quic, self, self._config, address, opened_by_us=opened_by_us)
-        self._connections[connection] = None
-        self.add_connection_id(connection, quic.host_cid)
-        return connection

@@ -75,6 +75,7 @@ class Authenticator:
         self.counts = counts or EndpointCounts()
         self.config = config
         self.instance = instance
+        self.on_member: Callable[[Link], None] = lambda link: None  # called even if the link is a duplicate
         self._own_site = own_site
         self._notices = NoticeThrottle(on_notice, asyncio.get_running_loop().time, config.notice_interval_s)
         self._admit = admit
@@ -248,6 +249,7 @@ class Authenticator:
         """Lift the time limit for non-members from a link, and let it become the site's live one."""
         link.connection.cancel_deadline()
         self._unadmitted.pop(link.connection, None)
+        self.on_member(link)
         self.links.enter(link)
 
     def _hand_over(self, link: Link) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from enum import StrEnum
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 import msgspec
 
@@ -76,6 +76,23 @@ class Route(StrEnum):
     LAN = "lan"  # the QUIC endpoint
     DIRECT = "direct"  # iroh, without a relay
     RELAYED = "relayed"  # iroh, through a relay
+    HYPERSWARM = "hyperswarm"
+
+
+class Tunnel(NamedTuple):
+    """A Hyperswarm connection, which stands in for a socket address. It is useless once closed, so never stored."""
+
+    host: str  # the peer's address as this device sees it
+    port: int
+    number: int
+    opened_by_us: bool
+
+    @property
+    def label(self) -> str:
+        return self.text()
+
+    def text(self) -> str:
+        return f"{self.host}:{self.port}"
 
 
 class AuthenticatedPeer(msgspec.Struct, frozen=True):

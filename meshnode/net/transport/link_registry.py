@@ -101,7 +101,7 @@ class LinkRegistry:
             # A connection begins with its handshake, and a link once both sides are authenticated.
             overlapping=link.connection.begun < older.begun,
         )
-        if (older.route is Route.LAN) != (link.route is Route.LAN):  # the LAN is preferred (profile §7.7)
+        if (older.route is Route.LAN) != (link.route is Route.LAN):  # the LAN is preferred (profile §7.9)
             keep = Keep.NEWER if link.route is Route.LAN else Keep.OLDER_IF_ALIVE
         if keep is Keep.NEWER:
             self._replace(older, link)

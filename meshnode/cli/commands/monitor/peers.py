@@ -3,7 +3,7 @@
 `behind` counts the events here that a member has not acknowledged. `ahead` counts what it has reported but this node
 has not received. For a disconnected member, `via` names the member that relayed its signed progress report.
 
-`transport` is `lan` for the QUIC endpoint, and `direct` or `relayed` for iroh.
+`transport` is `lan` for the QUIC endpoint, `hyperswarm` for a Hyperswarm tunnel, and `direct` or `relayed` for iroh.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ from meshnode.home.config_file import change_settings
 from meshnode.home.directory import Home
 from meshnode.home.iroh_settings import require_extra
 from meshnode.model.site import mesh_tag, short_text
-from meshnode.model.transports import TRANSPORTS
+from meshnode.model.transports import BINDING_TRANSPORTS
 
 _INVITE_CHARACTERS = 64 * 1024  # most characters read from standard input
 
@@ -97,7 +97,7 @@ def _enable_iroh(home: Home, relays: list[str] | None) -> None:
     """Create the home with iroh enabled in its settings. Raises an error first if iroh is not installed."""
     if home.founded:
         raise UsageError("--iroh applies only to a new home: use `meshnode config set transports` in this one")
-    values = {"transports": list(TRANSPORTS)} | ({"iroh_relays": relays} if relays else {})
+    values = {"transports": list(BINDING_TRANSPORTS)} | ({"iroh_relays": relays} if relays else {})
     require_extra(with_settings(home.config, values))
     home.prepare()
     home.config = change_settings(home.config_path, values).after.config

@@ -24,7 +24,7 @@ from meshnode.api.views.common import (
 from meshnode.cli import connect, status_report
 from meshnode.cli.output import cell, print_one, print_table, printable
 from meshnode.home.config import DISABLED, ENABLE_HINT
-from meshnode.model.formatting import pluralize
+from meshnode.model.formatting import pluralize, transport_text
 
 
 def run(options: argparse.Namespace) -> None:
@@ -112,7 +112,13 @@ def _state(status: Status) -> str:
 
 def _print_peers(status: Status) -> None:
     rows = [
-        {"peer": peer.short, "name": peer.name, "state": peer.state, "detail": _detail(peer)}
+        {
+            "peer": peer.short,
+            "name": peer.name,
+            "state": peer.state,
+            "connection": transport_text(peer.transport),
+            "detail": _detail(peer),
+        }
         for peer in status.peers
         if not peer.retired
     ]
@@ -163,6 +169,8 @@ def _print(status: Status) -> None:
         print(f"{DISABLED}: to sync, {ENABLE_HINT}")
     elif status.running:
         print(_discovery(status) if status.online else "offline: connections are turned off")
+    if status.hyperswarm:
+        print(f"Hyperswarm: {printable(status.hyperswarm)}")
     if status.restart_required:
         print(f"restart to apply: {', '.join(status.restart_required)}")
     if status.moved:  # the identity was exported to another device

@@ -1,0 +1,56 @@
+"""Find Node.js and npm's `hyperswarm` package, without running either."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+from contextlib import suppress
+from pathlib import Path
+
+import platformdirs
+
+from meshnode.errors import TransportError
+
+MAJOR_VERSION = 4
+
+# The command that installs Node.js and npm, by package manager.
+_INSTALL_NODE = {
+    "brew": "brew install node",
+    "winget": "winget install OpenJS.NodeJS.LTS",
+    "dnf": "sudo dnf install nodejs npm",
+    "pacman": "sudo pacman -S nodejs npm",
+    "apt": "sudo apt install nodejs npm",
+}
+
+
+def locate() -> tuple[str, Path]:
+    """Return the Node.js program and the package's folder. Raises TransportError with the command to install them."""
+    prefix = platformdirs.user_data_path("meshnode-hyperswarm", appauthor=False)
+    folders = [*os.environ.get("NODE_PATH", "").split(os.pathsep), str(prefix / "node_modules")]
+    candidates = (Path(folder, "hyperswarm").absolute() for folder in folders if folder)
+    package = next((each for each in candidates if _is_supported(each)), None)
+    install_package = f'`npm install --prefix "{prefix}" hyperswarm@{MAJOR_VERSION}`'
+    node = shutil.which("node")
+    if node is None:
+        commands = (f"run `{command}`" for manager, command in _INSTALL_NODE.items() if shutil.which(manager))
+        then = "" if package else f", then run {install_package}"
+        raise TransportError(f"Node.js is not on PATH: {next(commands, 'install it from nodejs.org')}{then}")
+    if package is None:
+        raise TransportError(f"the npm package hyperswarm {MAJOR_VERSION} is not installed: run {install_package}")
+    return node, package
+
+
+def missing_software() -> str:
+    """Return what must be installed and how, or an empty string."""
+    try:
+        locate()
+    except TransportError as error:
+        return str(error)
+    return ""
+
+
+def _is_supported(package: Path) -> bool:
+    with suppress(OSError, ValueError, LookupError, TypeError):
+        return str(json.loads((package / "package.json").read_bytes())["version"]).startswith(f"{MAJOR_VERSION}.")
+    return False
