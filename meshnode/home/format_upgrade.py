@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from typing import Any, Final
 
+from meshnode.engine.conflicts import repeats
 from meshnode.errors import StoreError
 from meshnode.home.database_file import DatabaseFile
 from meshnode.store.sqlite import migrations
@@ -74,7 +75,8 @@ class _MigratingReader(Reader):
             self._copy = connect(file.sqlite, "", file.key, isolation_level=None, check_same_thread=False)
             self._copy.text_factory = read_text
             self._connection.backup(self._copy)
-            migrations.migrate(Tx(self._copy, no_fault))
+            migrations.migrate(tx := Tx(self._copy, no_fault))
+            repeats.join_all(tx)
         except file.sqlite.Error as error:
             self._discard_copy()
             raise StoreError(

@@ -11,15 +11,22 @@ from dataclasses import dataclass
 from enum import Enum, StrEnum
 from typing import Any, Final, TypeAlias
 
+import msgspec
+
 from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
 from meshnode.model.blobs import LargeValue, reference_in
 from meshnode.model.event import Cell
-from meshnode.model.hlc import Rank
+from meshnode.model.hlc import Hlc, Rank, rank_bytes
 
 ID_BYTES: Final = 16
 SITE_OF_RANK: Final = slice(16, 32)
 EVENT_ID_OF_RANK: Final = slice(32, 64)
+
+# The values of `Detail.kind`, besides those of `Kind`. Each is a `Kind.CELL` with a column, or else a `Kind.DELETE`.
+WRITE: Final = "write"  # two events conflict
+VALUE: Final = "value"  # a value of an adopted file has lost
+INCOMPLETE: Final = "incomplete"  # a file hides what an edit has left of a deleted row
 
 _DIRECTLY_COMPARABLE: Final = (type(None), bool, int, str, bytes)
 
@@ -42,6 +49,20 @@ class Status(StrEnum):
     WITHDRAWN = "withdrawn"  # the writes were not concurrent, or one of them was revoked
     # Tracked, but not a matter for the user yet: both wrote the same value, or a merge rule has yet to be tried.
     UNLISTED = "agreed"  # released databases store this value
+
+
+class Kind(StrEnum):
+    """What a person is asked."""
+
+    CELL = "cell"  # two values for one cell
+    DELETE = "delete"  # a row was edited on one device and deleted on another
+    ORPHAN = "orphan"  # a row's parent is missing
+    UNIQUE = "unique"  # two rows have one unique value
+    SAME_ID = "id"  # two rows have one id
+    DUPLICATE = "duplicate"  # two rows were merged into one
+    INVALID = "invalid"  # the application's database refuses a row
+    CYCLE = "cycle"  # two moves made a row its own ancestor
+    ORIGIN = "origin"  # devices have published different versions of the same content
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +91,38 @@ class Side:
     @property
     def event_id(self) -> bytes:
         return self.rank[EVENT_ID_OF_RANK]
+
+
+class Version(msgspec.Struct, frozen=True, array_like=True):
+    """One side of a conflict: a cell's value, a row's values, or None for a delete."""
+
+    rank: Rank
+    value: Any
+
+    @classmethod
+    def local(cls, site: bytes, at_ms: int, value: Any) -> Version:
+        """Return a version that was in the file and has no event."""
+        return cls(rank_bytes(Hlc(max(at_ms, 0), 0), site, bytes(32)), value)
+
+    @property
+    def site(self) -> bytes:
+        return self.rank[SITE_OF_RANK]
+
+
+class Detail(msgspec.Struct, frozen=True):
+    """What a conflict is about. If a row is hidden, it is the `first` side."""
+
+    kind: str
+    first: Version
+    second: Version
+    column: str | None = None
+    text: str = ""
+    rival: bytes | None = None  # the key of the row that is shown instead, or of the second side's row in a cycle
+    undo: list[dict[str, Any]] = []  # in a cycle, the cells that undo each side's move, or none if they are unknown
+    deleted_row: dict[str, Any] | None = None  # as the file last had it, if it was deleted while the conflict was open
+    # The version whose migration wrote the loser by updating a whole column. The conflict ends once two devices have.
+    sweep: bytes | None = None
+    clashing: tuple[str, ...] = ()  # the unique columns in which the rival has the same values
 
 
 def conflict_id(schema: str, table: str, key_bytes: bytes, column: str | None, one: Rank, other: Rank) -> bytes:

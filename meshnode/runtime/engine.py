@@ -10,6 +10,7 @@ from meshnode.codec import cbor
 from meshnode.engine.apply import deferred_merges, materialize
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import write_changes
+from meshnode.engine.conflicts import repeats
 from meshnode.engine.core.context import Context, Hooks
 from meshnode.engine.core.environment import Environment
 from meshnode.engine.core.group_commit import commit_group
@@ -77,7 +78,8 @@ class Engine:
         Raises StoreError if it is not a node's database or, where `key` is given, belongs to another site.
         """
         with database.transaction() as tx:
-            migrations.migrate(tx)
+            if migrations.migrate(tx):
+                repeats.join_all(tx)
             site, copy = meta.read(tx, meta.SITE), meta.read(tx, meta.PROJECTION)
             if copy is not None:
                 raise StoreError(f"the database {database.path} is an attached app's copy, not a node's database")

@@ -7,14 +7,15 @@ import sqlite3
 from contextlib import closing, contextmanager
 from itertools import permutations
 
+from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core import ancestry_periods
 from meshnode.engine.members.membership import add_records
-from meshnode.features.adoption import file_conflicts, lifecycle
+from meshnode.features.adoption import lifecycle
 from meshnode.features.adoption.file.access import Timing
 from meshnode.features.adoption.lifecycle import Request
 from meshnode.features.adoption.profiles import toml_format
 from meshnode.features.adoption.working_copy import WorkingCopy
-from meshnode.features.conflicts.causes import Causes, Entry
+from meshnode.features.conflicts.causes import Causes
 from meshnode.features.conflicts.conflict_queries import stored_conflicts
 from meshnode.features.conflicts.plans import Pick, Plan, Scope
 from meshnode.features.integrity.check_adopted import check_adopted
@@ -197,11 +198,17 @@ class Device:
         self.settle()
 
     def conflicts(self, *, everything=False):
-        return self.bench.read(lambda tx: file_conflicts.page(tx, table_no=None, everything=everything, limit=10_000))
+        """Return the conflicts that the file has recorded, listed or joined, the last changed first."""
+        where = "detail NOT NULL AND (? OR status = 'open') ORDER BY change DESC"
+        return self.bench.read(conflict_store.select, where, everything)
+
+    def open_deletes(self):
+        """Return the open conflicts between a delete's event and others, listed or joined."""
+        return self.bench.read(conflict_store.select, "watched AND status = 'open' AND column_name IS NULL")
 
     def resolve(self, conflict, *, first):
         def choose(workspace):
-            entry, causes = Entry.of(conflict), Causes(workspace.tx, workspace.context.membership)
+            entry, causes = conflict, Causes(workspace.tx, workspace.context.membership)
             Plan(Scope(workspace.context, causes, workspace), [Pick(entry, entry.sides[not first])]).carry_out()
 
         self.copy.session.run(choose)
@@ -266,7 +273,7 @@ def agreed(members, sql):
 
 def open_conflicts(*members):
     """Return the open conflicts of the devices' files and engines."""
-    engine = "SELECT our_value, their_value FROM meshnode_conflicts WHERE status = 'open'"
+    engine = "SELECT our_value, their_value FROM meshnode_conflicts WHERE status = 'open' AND detail IS NULL"
     return [each for device in members for each in (*device.conflicts(), *device.bench.sql(engine))]
 
 

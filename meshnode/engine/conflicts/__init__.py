@@ -1,6 +1,8 @@
 """Conflict detection, which runs inside the transactions that apply events and settle acks.
 
-`conflict_store` is the *ledger* of conflicts. A conflict is *watched* while later events can affect it.
+`conflict_store` is the *ledger* of all conflicts, in which `repeats` lists each only once. A conflict between events is
+*watched* while later events can affect it. One that an adopted file records is *active* while its row is hidden or
+invalid.
 
 - Where both events have ancestry, their conflict is *derived* from it (`derivation`). A *clash* is such a conflict as
   computed from the heads, before it is stored.

@@ -24,7 +24,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from meshnode.engine.conflicts import conflict_store, revoked_shares
+from meshnode.engine.conflicts import conflict_store, repeats, revoked_shares
 from meshnode.engine.conflicts.conflict_store import OVERWRITTEN, WRITTEN_HERE, Conflict
 from meshnode.engine.conflicts.detection import WatchedRows, trim_ledger
 from meshnode.engine.core.ancestry_periods import periods
@@ -267,6 +267,8 @@ class Derivation:
                 conflict_store.mark_changed(tx, known.id)  # the same conflict, but subscribers must see the new write
         if stored:
             self._end_derived(key, stored.values(), new)
+        if clashes or stored:
+            repeats.join(tx, (self._table.no, key))
 
     def _end_derived(self, key: bytes, conflicts: Iterable[Conflict], new: Sequence[Event]) -> None:
         """End conflicts that no longer follow from ancestry after the `new` events.
@@ -310,12 +312,10 @@ class Derivation:
             key,
             column,
             ours,
-            next(event_log.positions_of(self._tx, [ours.rank]), 0),
             theirs,
-            context.sites.number(self._tx, theirs.site),
-            certain=True,
+            position=next(event_log.positions_of(self._tx, [ours.rank]), 0),
+            their_no=context.sites.number(self._tx, theirs.site),
             status=Status.UNLISTED if column in self._table.merged_columns else Status.OPEN,
-            reason="",
             watched=True,
             recorded_ms=context.env.wall_ms(),
             derived=True,

@@ -362,12 +362,7 @@ def stop_showing(context: Context, tx: Tx, table_no: int, *, unregister: bool) -
 
     With `unregister`, the table also stops replicating on this device.
     """
-    # `unbind` deletes all of the table's conflicts, so read them first and save some again, oldest first.
-    conflicts = file_conflicts.page(tx, table_no=table_no, everything=True, limit=-1)
-    bindings.unbind(context, tx, table_no, unregister=unregister)
-    for each in reversed(conflicts):
-        if each.detail.kind == file_conflicts.VALUE:
-            file_conflicts.save(tx, each)
+    bindings.unbind(context, tx, table_no, unregister=unregister, keep_values=True)
 
 
 def _options(before: FileOptions, request: Request, *, is_new: bool) -> FileOptions:

@@ -9,10 +9,12 @@ from msgspec.structs import replace
 
 from meshnode.engine.apply.local_changes import LocalChange, View
 from meshnode.engine.apply.local_writes import may_write, write_captured
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import MembershipError, UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Values, differing, same_value
-from meshnode.features.adoption.file_conflicts import FileConflict, Version
+from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.sync import (
     base_rows,
     cycles,
@@ -30,7 +32,7 @@ from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden, Role
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.signing import create_row
 from meshnode.features.adoption.sync.workspace import Workspace
-from meshnode.model.conflict import Status
+from meshnode.model.conflict import Kind, Status
 from meshnode.model.event import Cell, Event
 from meshnode.model.hlc import Rank
 from meshnode.store.log import event_log
@@ -39,7 +41,7 @@ from meshnode.store.tables import pending_rows, whole_rows
 from meshnode.store.tables.pending_rows import RowId
 
 
-def changes_for(workspace: Workspace, conflict: FileConflict, *, prefer_first: bool) -> list[LocalChange]:
+def changes_for(workspace: Workspace, conflict: Conflict, *, prefer_first: bool) -> list[LocalChange]:
     """Return the changes that make one side of a conflict current, and write nothing. Raises UsageError."""
     detail, row = conflict.detail, conflict.row
     table, base = workspace.tables[row[0]], base_rows.get(workspace.tx, row)
@@ -54,7 +56,7 @@ def changes_for(workspace: Workspace, conflict: FileConflict, *, prefer_first: b
             stale = {name: listed.get(name) for name in differing(base.values, listed, table.app.columns)}
             return [replace(each, view=View(stale=stale)) for each in changes]
         return changes
-    if detail.kind == file_conflicts.CYCLE:  # keeping one move means undoing the other
+    if detail.kind == Kind.CYCLE:  # keeping one move means undoing the other
         return cycles.undo_move(workspace, conflict, first=not prefer_first)
     if base is None:  # the hidden row has been deleted since
         return []
@@ -70,9 +72,7 @@ def changes_for(workspace: Workspace, conflict: FileConflict, *, prefer_first: b
     return [table.change(base.values, None)]  # accept the delete of the row itself, or of its parent
 
 
-def _show_hidden_row(
-    workspace: Workspace, table: BoundTable, conflict: FileConflict, base: BaseRow
-) -> list[LocalChange]:
+def _show_hidden_row(workspace: Workspace, table: BoundTable, conflict: Conflict, base: BaseRow) -> list[LocalChange]:
     """Return the changes that remove the reason for which a row is hidden."""
     row, kind = conflict.row, conflict.detail.kind
     if new_number := renumbering.next_free_number(workspace, table, base):  # the profile has a rule for this clash
@@ -90,7 +90,7 @@ def _show_hidden_row(
     return restore_parents(workspace, row, base)
 
 
-def close(tx: Tx, conflict: FileConflict, *, wants_row: bool) -> None:
+def close(tx: Tx, conflict: Conflict, *, wants_row: bool) -> None:
     """Record a decision, before its changes are signed. `wants_row` says that it is in favor of the hidden row."""
     kind = conflict.detail.kind
     # Other rows may keep a chosen row hidden, so its conflict ends only with the checkout that shows it.
@@ -98,7 +98,7 @@ def close(tx: Tx, conflict: FileConflict, *, wants_row: bool) -> None:
     if waits or kind == Hidden.INVALID:  # a row that the file has rejected gets another try
         pending_rows.add(tx, [conflict.row])
     if not waits:
-        file_conflicts.set_status(tx, conflict.id, Status.RESOLVED)
+        conflict_store.set_status(tx, conflict.id, Status.RESOLVED)
 
 
 def keep_former_values(workspace: Workspace, row: RowId, chosen: Rank, cells: Values) -> None:
@@ -142,7 +142,7 @@ def require_column(workspace: Workspace, row: RowId, column: str) -> None:
         )
 
 
-def share_choice(workspace: Workspace, conflict: FileConflict, *, prefer_first: bool) -> None:
+def share_choice(workspace: Workspace, conflict: Conflict, *, prefer_first: bool) -> None:
     """Tell the members which row of a UNIQUE clash stays hidden, once the decision's changes are signed.
 
     `prefer_first` says that the user chose the hidden row over its rival.
@@ -211,7 +211,7 @@ def write_version(
     return [table.change(key, part) for key, each in writes for part in limits.payloads(each, len(row[1])) if part]
 
 
-def _swap(workspace: Workspace, table: BoundTable, conflict: FileConflict) -> list[LocalChange]:
+def _swap(workspace: Workspace, table: BoundTable, conflict: Conflict) -> list[LocalChange]:
     """Return the changes that show a hidden row instead of its rival. Neither row is lost.
 
     The row that got the unique value first is shown, so the rival's value is written again to make it the later one.

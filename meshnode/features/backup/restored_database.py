@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from meshnode.engine.conflicts import repeats
 from meshnode.engine.core.context import Context, Hooks
 from meshnode.engine.core.environment import Environment
 from meshnode.engine.delivery.incarnation import resume
@@ -22,7 +23,8 @@ def resume_from_backup(database: Database, env: Environment, key: SiteKey, incar
     with database.transaction() as tx:
         start_stride(tx, env)  # the HLC counter now advances in large random steps
         tx.execute("DELETE FROM meshnode_invites")  # they may have been used or withdrawn since
-        migrations.migrate(tx)
+        if migrations.migrate(tx):
+            repeats.join_all(tx)
         # Up to format 7, the store was inside the application's own database.
         if adopted_files.has_old_adoption(tx):
             # SQL writes that the backup caught unsigned get its date. With today's they would beat every later edit.

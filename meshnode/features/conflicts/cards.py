@@ -19,12 +19,12 @@ from meshnode.errors import NotFoundError, RegistrationError, UsageError
 from meshnode.features.adoption import resolution as file_resolution
 from meshnode.features.adoption.sync import base_rows, repairs, unique_choices
 from meshnode.features.conflicts import moved_edits
-from meshnode.features.conflicts.causes import Entry, Group, Kind
+from meshnode.features.conflicts.causes import Group
 from meshnode.features.conflicts.plans import Pick, Plan, Scope, dismiss, shown_descendants
 from meshnode.features.conflicts.sides import Candidate, candidates, card_sides, clashing_columns, is_gone
 from meshnode.features.conflicts.value_display import brief
 from meshnode.model.blobs import reference_in
-from meshnode.model.conflict import Side, Status
+from meshnode.model.conflict import Kind, Side, Status
 from meshnode.model.formatting import key_text, pluralize, quoted
 from meshnode.model.tokens import without_internal
 from meshnode.store.tables import queries
@@ -55,14 +55,14 @@ class Option(msgspec.Struct, frozen=True):
     label: str
     effect: str  # without the further rows that its plan changes
     picks: Sequence[Pick] = ()  # the side or value that it chooses in each conflict
-    dismisses: Sequence[Entry] = ()  # the conflicts that it closes without a write
+    dismisses: Sequence[Conflict] = ()  # the conflicts that it closes without a write
     sites: Collection[bytes] = ()  # the devices whose side it takes
     is_current: bool = False  # it keeps what the application sees now
     cascades: bool = False  # it also deletes the rows that cannot outlive those it deletes
     value: Value = None  # the initial text or number, if the user enters a value
 
 
-def own_cells(entry: Entry, value: Value) -> Values:
+def own_cells(entry: Conflict, value: Value) -> Values:
     """Return the cell that takes the user's own value. Raises UsageError if the conflict is not about one column."""
     column = _editable_column(entry)
     if column is None:
@@ -70,7 +70,7 @@ def own_cells(entry: Entry, value: Value) -> Values:
     return validate_values({column: value})
 
 
-def _editable_column(entry: Entry) -> str | None:
+def _editable_column(entry: Conflict) -> str | None:
     """Return the column in which the user may enter a value, or None.
 
     For a row that breaks a constraint, this is one of the constraint's columns outside the key. Text is preferred to a
@@ -99,7 +99,7 @@ class Card:
     def view(self) -> ConflictCard:
         group, lead = self._group, self._lead
         # A choice between origins is stored as acknowledged, but shown as resolved.
-        status = Status.RESOLVED if lead.kind is Kind.ORIGIN else lead.record.status
+        status = Status.RESOLVED if lead.kind is Kind.ORIGIN else lead.status
         return ConflictCard(
             conflicts=group.ids,
             table=self._causes.table(group.row),
@@ -175,11 +175,12 @@ class Card:
 
     def _remark(self) -> str:
         """Return a sentence for a conflict that is not simply two concurrent writes, or an empty string."""
-        record, kind = self._lead.record, self._lead.kind
-        if isinstance(record, Conflict):
-            return "" if record.certain else "It is unknown whether the later author had seen the earlier change."
-        explanation = record.detail.text
-        if kind is Kind.CELL and record.active:  # the file holds a value back: "not shown: the edit is from an older…"
+        lead, explanation = self._lead, self._lead.detail.text
+        if not lead.certain:
+            return "It is unknown whether the later author had seen the earlier change."
+        if (
+            lead.kind is Kind.CELL and lead.active
+        ):  # the file holds a value back: "not shown: the edit is from an older…"
             return f"One value is {explanation}."
         if self._lead.is_suspected_delete:  # "shown again: it was missing…"
             return f"The row is {explanation}."
@@ -440,15 +441,15 @@ class Card:
 
     def _lacks_file(self) -> bool:
         """Return whether the row belongs to an adopted file that cannot be used now, so no new value can be checked."""
-        is_of_file = self._group.row[0] in self._scope.context.adopted or not isinstance(self._lead.record, Conflict)
+        is_of_file = self._group.row[0] in self._scope.context.adopted or not self._lead.between_events
         return is_of_file and self._scope.workspace is None
 
 
-def _version_option(version: Candidate, label: str, effect: str, dismisses: Sequence[Entry] = ()) -> Option:
+def _version_option(version: Candidate, label: str, effect: str, dismisses: Sequence[Conflict] = ()) -> Option:
     """Return the choice of one version."""
     side = version.side
     # A value that only a file had has no event ID, so its rank alone may not be unique.
-    name = version_name(side, b"" if any(side.event_id) else version.entry.record.id)
+    name = version_name(side, b"" if any(side.event_id) else version.entry.id)
     return Option(name, label, effect, [Pick(version.entry, side)], dismisses, [side.site], version.shown)
 
 

@@ -1,4 +1,4 @@
-"""Give the conflicts of both ledgers one form, group them by cause, and say what happened.
+"""Group conflicts by cause, and say what happened.
 
 This module does not load the engine.
 """
@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
-from enum import StrEnum
 from functools import cache, cached_property
 from typing import Any, Final
 
@@ -17,11 +16,10 @@ from meshnode.codec.digest import blake3_256
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import CorruptStateError, EnvelopeError, NotFoundError
-from meshnode.features.adoption import file_conflicts, repeated_conflicts
-from meshnode.features.adoption.file_conflicts import FileConflict
+from meshnode.features.adoption import file_conflicts
 from meshnode.features.conflicts import versions
 from meshnode.features.conflicts.value_display import brief
-from meshnode.model.conflict import ID_BYTES, Side, Status
+from meshnode.model.conflict import ID_BYTES, Kind, Side
 from meshnode.model.membership import Membership
 from meshnode.model.row_names import row_name, row_noun
 from meshnode.model.site import short_text
@@ -37,112 +35,25 @@ _NAMED_ROWS: Final = 3  # per table in a sentence
 _UNREADABLE: Final = (NotFoundError, CorruptStateError, EnvelopeError)  # none of these may hide a conflict
 
 
-class Kind(StrEnum):
-    """What a person is asked. It does not depend on the ledger."""
-
-    CELL = "cell"  # two values for one cell
-    DELETE = "delete"  # a row was edited on one device and deleted on another
-    ORPHAN = "orphan"  # a row's parent is missing
-    UNIQUE = "unique"  # two rows have one unique value
-    SAME_ID = "id"  # two rows have one id
-    DUPLICATE = "duplicate"  # two rows were merged into one
-    INVALID = "invalid"  # the application's database refuses a row
-    CYCLE = "cycle"  # two moves made a row its own ancestor
-    ORIGIN = "origin"  # devices have published different versions of the same content
-
-
-class Entry(msgspec.Struct, frozen=True):
-    """A conflict of either ledger. Its sides are in the ledger's order, so a hidden row comes first."""
-
-    record: Conflict | FileConflict
-    kind: Kind
-    row: RowId
-    column: str | None
-    sides: tuple[Side, Side]
-
-    @classmethod
-    def of(cls, record: Conflict | FileConflict) -> Entry:
-        """Convert a stored conflict. One between two values is about a cell if it has a column, or else a delete."""
-        if isinstance(record, Conflict):
-            kind = Kind.DELETE if record.column is None else Kind.CELL
-            return cls(record, kind, (record.table_no, record.key_bytes), record.column, (record.ours, record.theirs))
-        detail = record.detail
-        if detail.kind in (file_conflicts.VALUE, "incomplete"):
-            kind = Kind.DELETE if detail.column is None else Kind.CELL
-        else:
-            kind = Kind(detail.kind)
-        first, second = (Side(each.rank, each.value) for each in (detail.first, detail.second))
-        return cls(record, kind, record.row, detail.column, (first, second))
-
-    @property
-    def detail(self) -> file_conflicts.Detail:
-        assert isinstance(self.record, FileConflict)
-        return self.record.detail
-
-    @property
-    def rival(self) -> RowId:
-        """The other row in the conflict, such as the one with the same unique value, or else the row itself."""
-        return self.row[0], self.detail.rival or self.row[1]
-
-    @property
-    def write(self) -> Side:
-        """The side that is not the delete."""
-        return self.sides[0] if self.sides[0].is_write else self.sides[1]
-
-    @property
-    def delete(self) -> Side:
-        """The side that deletes the row, in a conflict between a write and a delete."""
-        return self.sides[1] if self.sides[0].is_write else self.sides[0]
-
-    @property
-    def is_suspected_delete(self) -> bool:
-        """Whether a file merely lacked the row, with no record of a delete or of a concurrent edit."""
-        if self.kind is not Kind.DELETE or isinstance(self.record, Conflict):
-            return False
-        # `missed_deletes` stores the supposed delete first, and adds a text that explains the doubt.
-        return self.detail.first.value is None and bool(self.detail.text)
-
-    @property
-    def is_open(self) -> bool:
-        return self.record.status is Status.OPEN
-
-    @property
-    def is_undecided(self) -> bool:
-        """Whether a side can still be chosen.
-
-        That is so even after a conflict is resolved, if it is `active` and still hides a row that is not a duplicate.
-        """
-        if isinstance(self.record, Conflict):
-            # The engine watches a conflict until it is closed. Acknowledging it does not end that.
-            return self.record.watched
-        return self.record.status is not Status.RESOLVED or (self.record.active and self.kind is not Kind.DUPLICATE)
-
-
-def open_entries(tx: Tx, records: Iterable[Conflict | FileConflict]) -> list[Entry]:
-    """Return those of some conflicts that are listed as open."""
-    repeated = repeated_conflicts.all_repeated(tx)  # not listed, because another conflict stands for each
-    return [Entry.of(each) for each in records if each.status is Status.OPEN and each.id not in repeated]
-
-
 class Group(msgspec.Struct, frozen=True):
     """Conflicts with one cause, starting with the one that decides the others. `row` is where the cause lies."""
 
     row: RowId
-    entries: list[Entry]
+    entries: list[Conflict]
 
     @property
-    def lead(self) -> Entry:
+    def lead(self) -> Conflict:
         return self.entries[0]
 
     @property
-    def described(self) -> list[Entry]:
+    def described(self) -> list[Conflict]:
         """The conflicts without those of an orphan that was deleted too, which would name its edit twice."""
         deleted = {each.row for each in self.entries if each.kind is Kind.DELETE}
         return [each for each in self.entries if each.kind is not Kind.ORPHAN or each.row not in deleted]
 
     @property
     def ids(self) -> list[str]:
-        return [each.record.id.hex() for each in self.entries]
+        return [each.id.hex() for each in self.entries]
 
 
 class Causes:
@@ -158,9 +69,9 @@ class Causes:
 
     # --- Grouping
 
-    def group_id(self, entry: Entry) -> str:
+    def group_id(self, entry: Conflict) -> str:
         """Return a text that is equal for conflicts with one cause."""
-        cause: object = entry.record.id  # a decided conflict or a cycle is a group of its own
+        cause: object = entry.id  # a decided conflict or a cycle is a group of its own
         if entry.is_undecided and entry.kind is not Kind.CYCLE:
             root = self._root(entry)
             # An orphan joins the conflict that hides its ancestor, or else that ancestor's delete.
@@ -169,12 +80,12 @@ class Causes:
             cause = (root, entry.column, Kind.DELETE if kind is Kind.ORPHAN else kind)
         return blake3_256(ascii(cause).encode())[:ID_BYTES].hex()
 
-    def groups(self, named: Sequence[Entry]) -> list[Group]:
+    def groups(self, named: Sequence[Conflict]) -> list[Group]:
         """Return the groups of some conflicts, in their order, each with all the open conflicts of its cause."""
-        by_group_id: dict[str, dict[bytes, Entry]] = {self.group_id(each): {} for each in named}
+        by_group_id: dict[str, dict[bytes, Conflict]] = {self.group_id(each): {} for each in named}
         for entry in (*named, *self._related(named)):
             if (group := by_group_id.get(self.group_id(entry))) is not None:
-                group[entry.record.id] = entry
+                group[entry.id] = entry
         return [self._group(each) for each in by_group_id.values()]
 
     def is_missing(self, row: RowId) -> bool:
@@ -182,29 +93,27 @@ class Causes:
         state = row_states.get(self.tx, *row)
         return state is None or not state.exists or self._hiding_conflict(row) is not None
 
-    def _related(self, named: Sequence[Entry]) -> list[Entry]:
+    def _related(self, named: Sequence[Conflict]) -> list[Conflict]:
         """Return the open conflicts that may share a cause with these."""
-        tx, kinds, found = self.tx, {each.kind for each in named}, list[Conflict | FileConflict]()
-        for row in dict.fromkeys(each.row for each in named):
-            found += [*conflict_store.watched(tx, *row), *file_conflicts.of_row(tx, row)]
+        kinds = {each.kind for each in named}
+        found = [each for row in dict.fromkeys(x.row for x in named) for each in conflict_store.of_row(self.tx, row)]
         if Kind.ORIGIN in kinds:
-            found += versions.open_conflicts(tx)
+            found += versions.open_conflicts(self.tx)
         # The remaining kinds can involve parents and children, in any table.
         if kinds - {Kind.CELL, Kind.ORIGIN, Kind.CYCLE}:
-            found += conflict_store.open_deletes(tx)
-            found += file_conflicts.page(tx, table_no=None, everything=False, limit=-1)
-        return open_entries(tx, found)
+            found += conflict_store.about_rows(self.tx)
+        return found
 
-    def _group(self, members: dict[bytes, Entry]) -> Group:
+    def _group(self, members: dict[bytes, Conflict]) -> Group:
         """Order the conflicts of one cause, starting with those about its root row."""
         first = next(iter(members.values()))
         root = self._root(first)
         if first.kind is Kind.ORPHAN and first.is_undecided and (hiding := self._hiding_conflict(root)):
-            members[hiding.record.id] = hiding  # it may be closed, and still hides the children
+            members[hiding.id] = hiding  # it may be closed, and still hides the children
         entries = sorted(members.values(), key=lambda each: (each.row != root, each.row, each.write.rank))
         return Group(root, entries)
 
-    def _root(self, entry: Entry) -> RowId:
+    def _root(self, entry: Conflict) -> RowId:
         """Return the topmost of the missing ancestors that explain a conflict, or else its own row."""
         path = [entry.row]
         if entry.kind not in (Kind.DELETE, Kind.ORPHAN) or not entry.is_undecided:
@@ -228,9 +137,9 @@ class Causes:
             # Damaged data must not keep the conflict from being listed.
             return None
 
-    def _hiding_conflict(self, row: RowId) -> Entry | None:
+    def _hiding_conflict(self, row: RowId) -> Conflict | None:
         """Return the conflict that keeps a row out of its file, or None."""
-        for entry in (Entry.of(each) for each in file_conflicts.of_row(self.tx, row) if each.active):
+        for entry in (each for each in file_conflicts.of_row(self.tx, row) if each.active):
             # The file still shows the row if only a cell is held back, if it was merged into a duplicate, or if an
             # earlier valid version, the second side, stands in for it.
             shows_valid_version = entry.kind is Kind.INVALID and entry.sides[1].is_write
@@ -291,7 +200,7 @@ class Causes:
         """Format a cell for a sentence, showing a foreign key as its parent's name. Empty if it does not fit."""
         return self.parent_names(row, {column: value}).get(column) or brief(value)
 
-    def destination(self, entry: Entry, side: Side) -> str:
+    def destination(self, entry: Conflict, side: Side) -> str:
         """Say where one side of a cycle has moved its row: `“Work” into “Home”`."""
         row = entry.row if side is entry.sides[0] else entry.rival
         cells = side.value if isinstance(side.value, dict) else {}
@@ -312,7 +221,7 @@ class Causes:
 
     # --- What happened
 
-    def summary(self, entry: Entry) -> str:
+    def summary(self, entry: Conflict) -> str:
         """Say in one sentence what the two devices did."""
         row, noun, (first, second) = entry.row, self.noun(entry.row), map(self.device, entry.sides)
         match entry.kind:
@@ -354,7 +263,7 @@ class Causes:
                 text = f"{first} and {second} have different versions of {self.phrase(row)}"
         return f"{text}."
 
-    def _cell_summary(self, entry: Entry) -> str:
+    def _cell_summary(self, entry: Conflict) -> str:
         """Say what each device wrote. Omit the values if one is unavailable or too long, or if they look the same."""
         column, (first, second) = entry.column or "", map(self.device, entry.sides)
         one, other = (self.value_text(entry.row, column, side.value) if side.kept else "" for side in entry.sides)
@@ -365,7 +274,7 @@ class Causes:
             return f"{first} set {column} to {one} while {second} set it to {other}"
         return f"{first} and {second} both changed {column}"
 
-    def _verb(self, entry: Entry) -> str:
+    def _verb(self, entry: Conflict) -> str:
         """Return "added" if the conflicting write inserted the row, or else "edited"."""
         try:
             first = event_log.first_of_row(self.tx, *entry.row)
@@ -373,7 +282,7 @@ class Causes:
             first = None
         return "added" if first and first.rank == entry.write.rank else "edited"
 
-    def _absent_parent(self, entry: Entry) -> str:
+    def _absent_parent(self, entry: Conflict) -> str:
         """Name an orphan's parent in a sentence, with the reason why it is missing."""
         parent = self._missing_parent(entry.row)
         if parent is None:
@@ -383,7 +292,7 @@ class Causes:
             return f"{self.phrase(parent)} that {self.device(entry.delete)} deleted"
         return f"{self.phrase(parent)} that is hidden"
 
-    def _clash(self, entry: Entry) -> str:
+    def _clash(self, entry: Conflict) -> str:
         """Name the unique value that two rows share: `the name “Bread”`."""
         # `clashing` has the unique columns, and is empty if none were recorded.
         values = entry.detail.first.value

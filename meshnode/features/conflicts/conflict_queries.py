@@ -18,17 +18,16 @@ from meshnode.codec import cbor
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import CorruptStateError, EnvelopeError, NotFoundError
-from meshnode.features.adoption import file_conflicts, repeated_conflicts
-from meshnode.features.adoption.file_conflicts import FileConflict, Version
+from meshnode.features.adoption import file_conflicts
 from meshnode.features.conflicts import grouping, versions
-from meshnode.features.conflicts.causes import Causes, Entry
+from meshnode.features.conflicts.causes import Causes
 from meshnode.features.tables.change_feed import check_sequence_number
 from meshnode.features.whole_files import conflicts as whole_conflicts
 from meshnode.limits import CONFLICT_LIST_BYTES, CONFLICT_VALUE_BYTES
 from meshnode.merge.edits import common_ancestor
 from meshnode.merge.rows import RowState
 from meshnode.model.ancestry import Periods
-from meshnode.model.conflict import EVENT_ID_OF_RANK, Side, Status, same_value
+from meshnode.model.conflict import EVENT_ID_OF_RANK, VALUE, WRITE, Kind, Side, Status, same_value
 from meshnode.model.formatting import quoted
 from meshnode.model.hlc import hlc_of_rank
 from meshnode.model.membership import Membership
@@ -80,8 +79,7 @@ class ConflictQueries:
             found = stored_conflicts(tx, number, content_id, everything=everything, limit=most)
             # Conflicts between origins are not stored while they are open.
             found += islice(versions.open_conflicts(tx, number, content_id), most)
-            if any(isinstance(each, FileConflict) for each in found):  # the engine's alone are in order already
-                found.sort(key=attrgetter("recorded_ms"), reverse=True)
+            found.sort(key=attrgetter("recorded_ms"), reverse=True)
             membership = self._runtime.membership(tx)
             of_whole_files = [
                 each.view()
@@ -123,11 +121,9 @@ class ConflictQueries:
             changed = self._runtime.storage.changed.listen()
 
             def read(tx: Tx, after: int = after) -> list[ConflictView]:
-                both: list[Conflict | FileConflict] = [
-                    *conflict_store.changed_after(tx, after, _PAGE),
-                    *file_conflicts.changed_after(tx, after, _PAGE),
-                ]
-                return _views(tx, self._runtime.membership(tx), sorted(both, key=attrgetter("change"))[:_PAGE])
+                return _views(
+                    tx, self._runtime.membership(tx), conflict_store.changed_after(tx, after, _PAGE, listed=True)
+                )
 
             page = await self._runtime.storage.read(read)
             # A conflict that the page's size budget has truncated is read again, at the start of the next page.
@@ -141,52 +137,36 @@ class ConflictQueries:
 def count_open(tx: Tx) -> tuple[int, int]:
     """Return the numbers of certain and of possible open conflicts, of every kind."""
     certain, possible = conflict_store.count_open(tx)
-    certain -= len(repeated_conflicts.all_repeated(tx))  # those that both ledgers have count once
-    return certain + file_conflicts.count_open(tx) + versions.count_open(tx) + whole_conflicts.count_open(tx), possible
+    return certain + versions.count_open(tx) + whole_conflicts.count_open(tx), possible
 
 
 def stored_conflicts(
     tx: Tx, table_no: int | None, content_id: str | None, *, everything: bool, limit: int
-) -> list[Conflict | FileConflict]:
-    """Return the latest conflicts of both ledgers: enough to fill `limit`, or all about one content ID.
-
-    `everything` includes closed conflicts. One that both ledgers have is returned once.
-    """
-    repeated = repeated_conflicts.all_repeated(tx)
-    most = limit + len(repeated) if content_id is None else _NO_LIMIT
-    found: list[Conflict | FileConflict] = [
-        *conflict_store.page(tx, table_no=table_no, everything=everything, limit=most),
-        *file_conflicts.page(tx, table_no=table_no, everything=everything, limit=most),
-    ]
-    found = [each for each in found if each.id not in repeated]
+) -> list[Conflict]:
+    """Return the latest conflicts up to `limit`, or all about one content ID. `everything` includes closed ones."""
+    most = limit if content_id is None else _NO_LIMIT
+    found = conflict_store.page(tx, table_no=table_no, everything=everything, limit=most)
     return found if content_id is None else [each for each in found if content_id_of(each) == content_id]
 
 
-def content_id_of(conflict: Conflict | FileConflict) -> str:
+def content_id_of(conflict: Conflict) -> str:
     """Return the content ID of the row that a conflict is about."""
-    return versions.content_id_of(
-        queries.key_of(conflict.key_bytes if isinstance(conflict, Conflict) else conflict.row[1])
-    )
+    return versions.content_id_of(queries.key_of(conflict.key_bytes))
 
 
-def _views(tx: Tx, membership: Membership, found: list[Conflict | FileConflict]) -> list[ConflictView]:
+def _views(tx: Tx, membership: Membership, found: list[Conflict]) -> list[ConflictView]:
     """Format conflicts for the API. Large values are left out once the list's size budget is used up."""
     names = {each.site: each.name for each in named_sites(tx, membership.members())} if found else {}
     sites, tables, budget = SiteNumbers(), TableNumbers(), _SizeBudget()
-    views = [
-        _view(tx, each, names, sites, tables.numbered(tx, each.table_no).text, budget)
-        if isinstance(each, Conflict)
-        else _file_view(tx, each, names, tables.numbered(tx, each.row[0]).text, budget)
-        for each in found
-    ]
+    views = [_view(tx, each, names, sites, tables.numbered(tx, each.table_no).text, budget) for each in found]
     for at, each in enumerate(found):  # last, because the sides have the first claim on the budget
-        if isinstance(each, Conflict) and (ancestor := _ancestor(tx, each)):
+        if ancestor := _ancestor(tx, each):
             side, left_out = _load_side(tx, sites, ancestor, each, budget)
             views[at] = replace(views[at], ancestor=_side_view(side, names, left_out=left_out))
-    causes, entries = Causes(tx, membership), [Entry.of(each) for each in found]
+    causes = Causes(tx, membership)
     return [
         replace(view, row_name=causes.name(entry.row), summary=causes.summary(entry), group=card_id)
-        for view, entry, card_id in zip(views, entries, grouping.card_ids(causes, entries), strict=True)
+        for view, entry, card_id in zip(views, found, grouping.card_ids(causes, found), strict=True)
     ]
 
 
@@ -260,116 +240,76 @@ def _size(value: Any) -> int:
 def _view(
     tx: Tx, found: Conflict, names: dict[bytes, str], sites: SiteNumbers, table: str, budget: _SizeBudget
 ) -> ConflictView:
-    """Format one of the engine's conflicts, leaving out the key and values that exceed the budget.
+    """Format a conflict, leaving out the key and values that exceed the budget.
 
     `names` maps sites to device names. `other` is the cell's current value if that is neither side's.
     """
     key: Any = cbor.decode_untrusted(found.key_bytes) if budget.reserve(found.key_bytes) else {}
     (ours, ours_left_out), (theirs, theirs_left_out) = (
-        _load_side(tx, sites, each, found, budget) for each in (found.ours, found.theirs)
+        _load_side(tx, sites, each, found, budget) for each in listed_sides(tx, found)
     )
-    shown, other = visible_side(tx, sites, (found.table_no, found.key_bytes), found.column, ours, theirs)
+    shown, other = shown_side(tx, found, ours, theirs)
+    # A choice between origins is stored as acknowledged, with the chosen side first, but shown as resolved.
+    chosen = found.kind is Kind.ORIGIN and not found.is_open
     return ConflictView(
         id=found.id.hex(),
         table=table,
-        key=without_internal(key),
+        key=without_internal(key) if found.between_events else without_origin(without_internal(key)),
         column=found.column,
         ours=_side_view(ours, names, left_out=ours_left_out),
         theirs=_side_view(theirs, names, left_out=theirs_left_out),
         shown=shown,
         other=other if budget.reserve(other) else None,
         certainty="certain" if found.certain else "possible",
-        status=found.status.value,
-        reason=found.reason,
+        status=(Status.RESOLVED if chosen else found.status).value,
+        reason=f"preferred {short_text(found.ours.site)}" if chosen else found.reason,
         recorded_ms=found.recorded_ms,
         change=found.change,
+        kind=str(found.detail.kind),
+        detail=_present_state(tx, found),
         content_id=versions.content_id_of(key),
-        # An undecided conflict with a delete may have left only the edited columns of the row.
-        detail=_INCOMPLETE if found.column is None and found.watched and is_incomplete(tx, found) else "",
+        preferred=site_text(found.ours.site) if chosen else None,
     )
+
+
+def _present_state(tx: Tx, found: Conflict) -> str:
+    """Say why a conflict's row is hidden, invalid or in a cycle. The text is empty once it no longer is."""
+    if found.active or (found.kind is Kind.CYCLE and found.is_undecided):
+        return found.detail.text
+    return _INCOMPLETE if found.column is None and found.watched and is_incomplete(tx, found) else ""
 
 
 def is_incomplete(tx: Tx, found: Conflict) -> bool:
     """Return whether typed tables hide a conflict's row, because a delete took all but its edited columns."""
-    row = open_row(tx, (found.table_no, found.key_bytes))
+    row = open_row(tx, found.row) if found.between_events else None
     if row is None or found.table_no in pending_rows.adopted_tables(tx):
         return False  # an adopted file reports its incomplete rows itself
     entry, table, state, _ = row
     return state.exists and WholeRows(tx, entry, table).is_incomplete(found.key_bytes, state)
 
 
-def _file_view(tx: Tx, found: FileConflict, names: dict[bytes, str], table: str, budget: _SizeBudget) -> ConflictView:
-    """Format a conflict of an adopted file or between origins, leaving out what exceeds the budget."""
-    key: Any = cbor.decode_untrusted(found.row[1]) if budget.reserve(found.row[1]) else {}
-    ours, theirs = (
-        _side_view(Side(each.rank, each.value), names, left_out=False)
-        if budget.reserve(each.value)
-        else _side_view(Side(each.rank, None), names, left_out=True)
-        for each in file_sides(tx, found)
-    )
-    shown, other = file_visible_side(tx, found)
-    # A choice between origins is stored as acknowledged, with the chosen side first, but shown as resolved.
-    chosen = found.detail.kind == versions.KIND and found.status is not Status.OPEN
-    return ConflictView(
-        id=found.id.hex(),
-        table=table,
-        key=without_origin(without_internal(key)),
-        column=found.detail.column,
-        ours=ours,
-        theirs=theirs,
-        shown=shown,
-        other=other if budget.reserve(other) else None,
-        certainty="certain",
-        status=(Status.RESOLVED if chosen else found.status).value,
-        reason=f"preferred {short_text(found.detail.first.site)}" if chosen else "",
-        recorded_ms=found.recorded_ms,
-        change=found.change,
-        kind=found.detail.kind,
-        # The text describes the present state, so show it only while the row is hidden or invalid, or the cycle lasts.
-        detail=found.detail.text if found.active or _is_unresolved_cycle(found) else "",
-        content_id=versions.content_id_of(key),
-        preferred=site_text(found.detail.first.site) if chosen else None,
-    )
-
-
-def _is_unresolved_cycle(found: FileConflict) -> bool:
-    return found.detail.kind == file_conflicts.CYCLE and found.status is not Status.RESOLVED
-
-
-def file_sides(tx: Tx, found: FileConflict) -> tuple[Version, Version]:
+def listed_sides(tx: Tx, found: Conflict) -> tuple[Side, Side]:
     """Return our side and theirs. If this device wrote neither, the hidden row or the lower origin comes first."""
-    sides = [found.detail.first, found.detail.second]
-    own = meta.read_bytes(tx, meta.SITE)
+    if found.between_events:
+        return found.sides
     # Between origins, the chosen side is stored first. Sort them, so that a choice does not swap the sides.
-    if found.detail.kind == versions.KIND:
-        sides.sort(key=attrgetter("site"))
-    first, second = sides
-    return (second, first) if second.site == own != first.site else (first, second)
+    first, second = sorted(found.sides, key=attrgetter("site")) if found.kind is Kind.ORIGIN else found.sides
+    return (second, first) if second.site == meta.read_bytes(tx, meta.SITE) != first.site else (first, second)
 
 
-def file_visible_side(tx: Tx, found: FileConflict) -> tuple[str, Any]:
-    """Return the side of a file's conflict that is in effect: `ours`, `theirs`, or `neither` with the current value."""
-    ours, theirs = file_sides(tx, found)
-    detail = found.detail
-    if detail.kind == versions.KIND:  # no origin counts until one is chosen, and that is stored first
-        if found.status is Status.OPEN:
-            return "neither", None
-        return "ours" if ours is detail.first else "theirs", None
-    if detail.kind == file_conflicts.CYCLE:  # both moves have happened, so neither has won
+def shown_side(tx: Tx, found: Conflict, ours: Side, theirs: Side) -> tuple[str, Any]:
+    """Return which of a conflict's sides is in effect: `ours`, `theirs`, or `neither` with the current value."""
+    # In a cycle both moves have happened, and no origin counts until one is chosen.
+    if found.kind is Kind.CYCLE or (found.kind is Kind.ORIGIN and found.is_open):
         return "neither", None
-    # The other kinds, except VALUE, concern a row that breaks a constraint. That row is the `first` side, and is not in
-    # effect while the conflict is `active`.
-    if found.active or detail.kind != file_conflicts.VALUE:
-        shown = detail.second if found.active else detail.first
-        return "ours" if ours is shown else "theirs", None
-    # Without a column, each side is a whole row, or None for a delete.
-    is_delete_of_own_row = detail.column is None and ours.value is None and ours.site == theirs.site
-    if is_delete_of_own_row:
+    # The first side is the chosen origin, or what the file does not show while the conflict is `active`.
+    if found.active or found.detail.kind not in (WRITE, VALUE):
+        return "ours" if ours is (found.theirs if found.active else found.ours) else "theirs", None
+    if found.column is None and not (found.between_events or ours.is_write) and ours.site == theirs.site:
         # With one author, `prefer` picks the side that is not shown. So the row counts as shown even after an edit.
         state = row_states.get(tx, *found.row)
         return "theirs" if state is not None and state.exists else "ours", None
-    sides = Side(ours.rank, ours.value), Side(theirs.rank, theirs.value)
-    return visible_side(tx, SiteNumbers(), found.row, detail.column, *sides)
+    return _side_in_table(tx, SiteNumbers(), found.row, found.column, ours, theirs)
 
 
 def _load_side(tx: Tx, sites: SiteNumbers, side: Side, found: Conflict, budget: _SizeBudget) -> tuple[Side, bool]:
@@ -384,7 +324,7 @@ def _side_view(side: Side, names: dict[bytes, str], *, left_out: bool) -> SideVi
     return SideView(
         site=site_text(side.site),
         name=names.get(side.site, ""),
-        value=without_internal(side.value) if isinstance(side.value, dict) else side.value,
+        value=None if left_out else without_internal(side.value) if isinstance(side.value, dict) else side.value,
         hlc=hlc_of_rank(side.rank)[:],
         event=side.event_id.hex(),
         # A value that was left out for its size is not reported as lost.
@@ -402,7 +342,7 @@ def _has_cells(tx: Tx, sites: SiteNumbers, state: RowState, write: Side) -> bool
     return all(same_value(value, cells[name]) for name, value in current.items())
 
 
-def visible_side(
+def _side_in_table(
     tx: Tx, sites: SiteNumbers, row: RowId, column: str | None, ours: Side, theirs: Side
 ) -> tuple[str, Any]:
     """Return which side the table shows now: `ours`, `theirs`, or `neither` together with the current value.

@@ -11,10 +11,10 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from meshnode.engine.conflicts import conflict_store
-from meshnode.features.adoption import file_conflicts
-from meshnode.features.conflicts.causes import Causes, Entry, Group, Kind, open_entries
+from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.features.conflicts.causes import Causes, Group
 from meshnode.features.history import transactions
-from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.conflict import SITE_OF_RANK, Kind
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import pending_rows
@@ -22,7 +22,7 @@ from meshnode.store.tables import pending_rows
 _JOINED_KINDS: Final = (Kind.CELL, Kind.DELETE, Kind.ORPHAN)  # each side of these is what one transaction did
 
 
-def card_ids(causes: Causes, entries: Sequence[Entry]) -> list[str]:
+def card_ids(causes: Causes, entries: Sequence[Conflict]) -> list[str]:
     """Return a text for each conflict, which is equal for those that share a card."""
     cause_ids, by_cause = [causes.group_id(each) for each in entries], defaultdict(list)
     for cause_id, entry in zip(cause_ids, entries, strict=True):
@@ -31,7 +31,7 @@ def card_ids(causes: Causes, entries: Sequence[Entry]) -> list[str]:
     return [joined[each] for each in cause_ids]
 
 
-def cards(causes: Causes, named: Sequence[Entry]) -> list[list[Group]]:
+def cards(causes: Causes, named: Sequence[Conflict]) -> list[list[Group]]:
     """Return the groups of each card that has one of these conflicts, in their order."""
     groups = causes.groups(named)
     wanted = [causes.group_id(each.lead) for each in groups]
@@ -46,27 +46,22 @@ def cards(causes: Causes, named: Sequence[Entry]) -> list[list[Group]]:
     return list(found.values())
 
 
-def _in_same_runs(tx: Tx, groups: Iterable[Group]) -> list[Entry]:
+def _in_same_runs(tx: Tx, groups: Iterable[Group]) -> list[Conflict]:
     """Return the other open conflicts that may lie between the transactions of these groups."""
     entries = [each for group in groups if all(map(_can_join, group.entries)) for each in group.entries]
     if not entries:
         return []
     runs = {_run(side.rank, each.row[0]) for each in entries for side in each.sides}
-    known = {each.record.id for each in entries}
-    records = [
+    known = {each.id for each in entries}
+    found = (
         conflict_store.get(tx, conflict_id)
         for conflict_id, table_no, *ranks in conflict_store.open_ranks(tx)
         if conflict_id not in known and all(_run(each, table_no) in runs for each in ranks)
-    ]
-    of_files = file_conflicts.page(tx, table_no=None, everything=False, limit=-1)
-    return [
-        each
-        for each in open_entries(tx, [*filter(None, records), *of_files])
-        if each.record.id not in known and all(_run(side.rank, each.row[0]) in runs for side in each.sides)
-    ]
+    )
+    return list(filter(None, found))
 
 
-def _join(causes: Causes, by_cause: dict[str, list[Entry]]) -> dict[str, str]:
+def _join(causes: Causes, by_cause: dict[str, list[Conflict]]) -> dict[str, str]:
     """Map each cause to the lowest one whose conflicts are between the same transactions."""
     # A plan writes one version of a row, so it cannot decide a delete of the row and one of its cells.
     deleted = {each.row for entries in by_cause.values() for each in entries if each.kind is Kind.DELETE}
@@ -86,14 +81,14 @@ def _join(causes: Causes, by_cause: dict[str, list[Entry]]) -> dict[str, str]:
     return joined
 
 
-def _can_join(entry: Entry) -> bool:
+def _can_join(entry: Conflict) -> bool:
     """Return whether a conflict is open, and between the signed writes of two devices."""
     first, second = entry.sides
     is_signed = any(first.event_id) and any(second.event_id)
     return entry.is_open and entry.kind in _JOINED_KINDS and is_signed and first.site != second.site
 
 
-def _transactions(tx: Tx, entries: Iterable[Entry]) -> dict[Rank, Rank]:
+def _transactions(tx: Tx, entries: Iterable[Conflict]) -> dict[Rank, Rank]:
     """Map each side of these conflicts to the earliest side in the same transaction."""
     runs = defaultdict[object, set[Rank]](set)
     for entry in entries:

@@ -12,10 +12,10 @@ from msgspec.structs import replace
 from meshnode.api.views.common import Value
 from meshnode.api.views.conflicts import CardSide, SettleReceipt
 from meshnode.features.conflicts.cards import VALUE, Card, Option, version_name
-from meshnode.features.conflicts.causes import Group, Kind
+from meshnode.features.conflicts.causes import Group
 from meshnode.features.conflicts.plans import Scope
 from meshnode.features.conflicts.sides import transaction_side
-from meshnode.model.conflict import Side
+from meshnode.model.conflict import Kind, Side
 from meshnode.model.formatting import pluralize
 
 _DESCRIBED: Final = 3  # causes in a summary or in a choice's effect

@@ -19,10 +19,11 @@ from meshnode.features.adoption.resolution import write_version
 from meshnode.features.adoption.sync import key_changes, store_rows
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
-from meshnode.features.conflicts.causes import Causes, Entry, Kind
+from meshnode.features.conflicts.causes import Causes
 from meshnode.merge.heads import Kind as WriteKind
 from meshnode.merge.heads import RowHeads, Write
 from meshnode.merge.rows import RowState
+from meshnode.model.conflict import Kind
 from meshnode.model.hlc import Rank
 from meshnode.model.tokens import without_internal
 from meshnode.store.blobs import large_values
@@ -32,7 +33,7 @@ from meshnode.store.tables.row_heads import HeadReader
 from meshnode.store.tables.value_lookup import lookup_values
 
 
-def find(workspace: Workspace, causes: Causes, entries: Sequence[Entry]) -> MovedRow | None:
+def find(workspace: Workspace, causes: Causes, entries: Sequence[Conflict]) -> MovedRow | None:
     """Return the shown row that takes the edits in one row's conflicts, or None if they are not about a key change."""
     context, tx, row = workspace.context, workspace.tx, entries[0].row
     if row[0] not in workspace.tables or not all(map(_is_signed_edit, entries)):
@@ -57,10 +58,9 @@ def find(workspace: Workspace, causes: Causes, entries: Sequence[Entry]) -> Move
     return MovedRow(workspace, row, state, heads, new)
 
 
-def _is_signed_edit(entry: Entry) -> bool:
+def _is_signed_edit(entry: Conflict) -> bool:
     """Return whether a conflict is between events and a delete, so that the edited cells are known."""
-    record = entry.record
-    return entry.kind is Kind.DELETE and (record.derived if isinstance(record, Conflict) else record.is_incomplete_row)
+    return entry.kind is Kind.DELETE and (entry.derived or entry.is_incomplete_row)
 
 
 def _last_move(workspace: Workspace, row: RowId, heads: RowHeads) -> tuple[Write, bytes] | None:
@@ -104,7 +104,7 @@ class MovedRow:
         self._new = new
         self.row = (old[0], self._table.encode_key(new.values))
 
-    def decide(self, chosen: Iterable[Entry]) -> list[LocalChange]:
+    def decide(self, chosen: Iterable[Conflict]) -> list[LocalChange]:
         """Return the changes that apply the `chosen` conflicts' edits and clear the old key. Raises UsageError."""
         ranks = self._edited_cells(chosen)
         writes = write_version(self._workspace, self.row, self._load(ranks))
@@ -112,11 +112,11 @@ class MovedRow:
         # Order the delete and the writes so that other devices read them as a key change.
         return key_changes.mark(self._workspace, self.row, self._table.change(self._old_key, None), writes)
 
-    def _edited_cells(self, entries: Iterable[Entry]) -> dict[str, Rank]:
+    def _edited_cells(self, entries: Iterable[Conflict]) -> dict[str, Rank]:
         """Return the rank of these conflicts' latest edit in each column."""
         # A file's conflict lists no cells. Its edits are those that have outlived the delete of the old key.
         remainder = without_internal(self._state.columns)
-        edits = (each.record.cells if isinstance(each.record, Conflict) else remainder for each in entries)
+        edits = (each.cells if each.between_events else remainder for each in entries)
         return dict(sorted(cell for each in edits for cell in each.items()))
 
     def _load(self, ranks: Mapping[str, Rank]) -> Values:

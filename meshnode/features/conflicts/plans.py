@@ -17,11 +17,11 @@ from meshnode.api.views.common import Values
 from meshnode.codec import cbor
 from meshnode.engine.apply.local_changes import DELETED, LocalChange, View
 from meshnode.engine.apply.local_writes import write_changes
-from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts import conflict_store, repeats
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError
-from meshnode.features.adoption import file_conflicts, repeated_conflicts
+from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption import resolution as file_resolution
 from meshnode.features.adoption.file.tables import Reference
 from meshnode.features.adoption.sync import base_rows, key_changes, repairs, store_rows
@@ -29,9 +29,9 @@ from meshnode.features.adoption.sync.base_rows import BaseRow, Role
 from meshnode.features.adoption.sync.bindings import BoundTable, read_binding
 from meshnode.features.adoption.sync.workspace import Workspace, mesh_schema
 from meshnode.features.conflicts import moved_cells, moved_edits, resolution, ruled_cell, versions
-from meshnode.features.conflicts.causes import Causes, Entry, Kind
+from meshnode.features.conflicts.causes import Causes
 from meshnode.model.ancestry import Ranges
-from meshnode.model.conflict import Side, Status, same_value
+from meshnode.model.conflict import Kind, Side, Status, same_value
 from meshnode.model.event import Event
 from meshnode.model.hlc import Rank
 from meshnode.store.sqlite.database import Tx
@@ -44,7 +44,7 @@ _NeedsParent = Callable[[BoundTable, BaseRow, Reference], bool]
 class Pick(NamedTuple):
     """The decision on one conflict: one of its sides, or cells of the user's own."""
 
-    entry: Entry
+    entry: Conflict
     choice: Side | Values
 
     @property
@@ -62,9 +62,9 @@ class Scope(NamedTuple):
     file_problem: str = ""  # why there is no workspace
 
 
-def needs_file(context: Context, tx: Tx, entry: Entry, *, own_value: bool) -> bool:
+def needs_file(context: Context, tx: Tx, entry: Conflict, *, own_value: bool) -> bool:
     """Return whether only an adopted file can tell how to carry out a decision, or check the user's own value."""
-    if not isinstance(entry.record, Conflict):  # a file has recorded it, unless it is between origins
+    if not entry.between_events:  # a file has recorded it, unless it is between origins
         return entry.kind is not Kind.ORIGIN
     if entry.row[0] not in context.adopted:
         return False
@@ -78,26 +78,18 @@ def needs_file(context: Context, tx: Tx, entry: Entry, *, own_value: bool) -> bo
     return is_converted or entry.column not in read_binding(tx, entry.row[0]).columns
 
 
-def dismiss(tx: Tx, entry: Entry) -> None:
+def dismiss(tx: Tx, entry: Conflict) -> None:
     """Stop listing a conflict on this device, if it is still open."""
-    # The engine and adopted files store their conflicts separately, and the ID may be in either place.
-    if (of_engine := conflict_store.get(tx, entry.record.id)) and of_engine.status is Status.OPEN:
-        conflict_store.acknowledge(tx, of_engine.id)
-    if (of_file := file_conflicts.get(tx, entry.record.id)) and of_file.status is Status.OPEN:
-        file_conflicts.set_status(tx, of_file.id, Status.ACKNOWLEDGED)
+    if (stored := conflict_store.get(tx, entry.id)) and stored.is_open:
+        conflict_store.set_status(tx, entry.id, Status.ACKNOWLEDGED)
 
 
 def _for_duplicates(tx: Tx, pick: Pick) -> Iterator[Pick]:
-    """Yield the same decision for the copies of a conflict in its row's hidden duplicates, which are not listed."""
-    record, choice = pick.entry.record, pick.choice
-    if not isinstance(record, Conflict):  # only a conflict between two events has copies
-        return
-    copies = list(repeated_conflicts.copies_in_deleted_rows(tx, record))
-    for _, duplicate in base_rows.linked(tx, *pick.entry.row, Role.DUPLICATE):
-        copies += repeated_conflicts.copies_in(tx, duplicate, record)
-    for copy in copies:
-        same = choice if isinstance(choice, dict) else repeated_conflicts.same_side(tx, record, choice, copy)
-        yield Pick(Entry.of(copy), same)
+    """Yield the same decision for the repeats of a conflict in its row's hidden duplicates."""
+    entry, choice = pick
+    for copy in conflict_store.joined_with(tx, entry.id):
+        if copy.row != entry.row and copy.is_undecided:
+            yield Pick(copy, choice if isinstance(choice, dict) else repeats.same_side(tx, entry, choice, copy))
 
 
 class Plan:
@@ -205,8 +197,8 @@ class Plan:
         else:
             event = file_resolution.sign_now(workspace, changes)
             for entry, choice in self._picks:  # leaving a row hidden needs no event, so that is published separately
-                if not isinstance(entry.record, Conflict) and isinstance(choice, Side):
-                    file_resolution.share_choice(workspace, entry.record, prefer_first=choice is entry.sides[0])
+                if not entry.between_events and isinstance(choice, Side):
+                    file_resolution.share_choice(workspace, entry, prefer_first=choice is entry.sides[0])
         return event if self.changes else None
 
     def _undecided_edits(self, row: RowId, settled: set[bytes]) -> list[str]:
@@ -226,28 +218,27 @@ class Plan:
         settled_ids = defaultdict[RowId, set[bytes]](set)
         unchanged = defaultdict[RowId, list[str]](list)  # the rows to confirm, with their columns
         for entry, choice in self._picks:
-            record = entry.record
             # A kept orphan is confirmed too, so that a concurrent decision to delete it conflicts with this one.
-            needs_event = isinstance(record, Conflict) or entry.kind is Kind.ORPHAN
+            needs_event = entry.between_events or entry.kind is Kind.ORPHAN
             if needs_event and not self._writes(entry):
                 unchanged[entry.row] += filter(None, [entry.column])
-            if isinstance(record, Conflict):
+            if entry.between_events:
                 if workspace is not None and isinstance(choice, Side):  # the file may have dropped a chosen column
-                    cells = resolution.chosen_cells(context, tx, record, choice) or {}
+                    cells = resolution.chosen_cells(context, tx, entry, choice) or {}
                     file_resolution.keep_former_values(workspace, self._present(entry.row), choice.rank, cells)
-                resolution.mark_resolved(tx, record, choice)
-                settled_ids[entry.row] |= resolution.settled_with(tx, record)
+                resolution.mark_resolved(tx, entry, choice)
+                settled_ids[entry.row] |= resolution.settled_with(tx, entry)
             elif entry.kind is Kind.ORIGIN:  # this choice stays on the device
                 assert isinstance(choice, Side)
                 choose_origin(context, tx, entry.row, choice.site)
-            else:  # recorded by an adopted file; the engine may list the same conflict
-                settled_ids[entry.row] |= repeated_conflicts.repeated_by(tx, record)
+            else:  # recorded by an adopted file, and perhaps listed in place of derived conflicts
+                settled_ids[entry.row] |= {each.id for each in conflict_store.joined_with(tx, entry.id) if each.derived}
                 # A hidden row is the first side, so any choice but the second side asks for it to be shown.
-                file_resolution.close(tx, record, wants_row=choice is not entry.sides[1])
+                file_resolution.close(tx, entry, wants_row=choice is not entry.sides[1])
         confirmations = (resolution.confirmation(context, tx, row, columns) for row, columns in unchanged.items())
         return settled_ids, list(chain.from_iterable(confirmations))
 
-    def _writes(self, entry: Entry) -> bool:
+    def _writes(self, entry: Conflict) -> bool:
         """Return whether the plan writes what a conflict is about, so that it needs no confirmation."""
         changes = self.changes.get(entry.row, ())
         if all(each.entry.column == entry.column for each in self._cell_picks[entry.row]):
@@ -272,26 +263,24 @@ class Plan:
         """Return the writes for one pick. A choice between origins needs none, since it changes no row."""
         entry, choice = pick
         context, _, workspace, file_problem = self._scope
-        record = entry.record
-        if not entry.is_undecided and not isinstance(record, Conflict):
-            raise UsageError(f"conflict {record.id.hex()} is already closed")
+        resolution.require_undecided(entry)
         if workspace is None and needs_file(context, self._tx, entry, own_value=isinstance(choice, dict)):
             raise UsageError(file_problem or "the row has just changed: try again")
-        if entry.kind is Kind.CELL or isinstance(record, Conflict):
+        if entry.kind is Kind.CELL or entry.between_events:
             return self._write_cells(entry, self._chosen_cells(pick))
         if workspace is None or entry.kind is Kind.ORIGIN:
             return []
         if isinstance(choice, dict):  # the user's own value
-            return file_resolution.write_version(workspace, entry.row, choice, record.detail.deleted_row)
-        return file_resolution.changes_for(workspace, record, prefer_first=choice is entry.sides[0])
+            return file_resolution.write_version(workspace, entry.row, choice, entry.detail.deleted_row)
+        return file_resolution.changes_for(workspace, entry, prefer_first=choice is entry.sides[0])
 
     def _chosen_cells(self, pick: Pick) -> Values | None:
         """Return the cells that the picks in this one's row ask for, or None for a delete."""
         cells: Values = {}
         for entry, choice in self._cell_picks[pick.entry.row] if pick.entry.kind is Kind.CELL else [pick]:
-            # The engine's conflicts may have to read a value from the log. Those of files store their values whole.
-            if isinstance(entry.record, Conflict):
-                chosen = resolution.chosen_cells(self._scope.context, self._tx, entry.record, choice)
+            # A conflict between events may have to read a value from the log. Any other has its values whole.
+            if entry.between_events:
+                chosen = resolution.chosen_cells(self._scope.context, self._tx, entry, choice)
             else:
                 value: Any = None if isinstance(choice, dict) else choice.value
                 chosen = choice if isinstance(choice, dict) else {entry.column or "": value}
@@ -300,7 +289,7 @@ class Plan:
             cells = chosen | self._under_rule(entry, choice, chosen) | cells
         return cells
 
-    def _under_rule(self, entry: Entry, choice: Side | Values, chosen: Values) -> Values:
+    def _under_rule(self, entry: Conflict, choice: Side | Values, chosen: Values) -> Values:
         """Return the cell that a choice writes if its column has a merge rule, and note the edits that it rejects."""
         if (column := entry.column) is None or column not in chosen:
             return {}
@@ -311,19 +300,16 @@ class Plan:
         self.keeps_edits |= not same_value(inverse.value, chosen[column])
         return {column: inverse.value}
 
-    def _write_cells(self, entry: Entry, cells: Values | None) -> list[LocalChange]:
+    def _write_cells(self, entry: Conflict, cells: Values | None) -> list[LocalChange]:
         """Return the writes that give a conflict's row these cells, or that delete it."""
         context, causes, workspace, _ = self._scope
-        record = entry.record
         if workspace is None:
-            assert isinstance(record, Conflict)
-            return resolution.changes_for(context, self._tx, record, cells)
+            return resolution.changes_for(context, self._tx, entry, cells)
         # If the row's key has changed since the conflict, write the choice under the new key.
         if moved := moved_cells.find_row(workspace, causes, entry):
             self._moved[entry.row] = moved
             return moved_cells.write_choice(workspace, entry, cells, moved)
-        deleted_row = None if isinstance(record, Conflict) else record.detail.deleted_row
-        return file_resolution.write_version(workspace, entry.row, cells, deleted_row)
+        return file_resolution.write_version(workspace, entry.row, cells, entry.detail.deleted_row)
 
     def _check_version(self, pick: Pick) -> None:
         """Raise UsageError if the file must be migrated before it can take the chosen side."""

@@ -1,4 +1,4 @@
-"""Resolve or acknowledge one of the engine's conflicts at the user's request (`conflicts resolve`).
+"""Resolve a conflict between events at the user's request (`conflicts resolve`), or acknowledge any conflict.
 
 Resolving writes the preferred value as an ordinary event that includes both sides, which ends the conflict on every
 device. Without ancestry (profile §27), a value that is already current is not written. The stored conflict keeps both
@@ -17,12 +17,12 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.ancestry_periods import writes_ancestry
 from meshnode.engine.core.context import Context, log_sums
-from meshnode.errors import NotFoundError, UsageError
+from meshnode.errors import UsageError
 from meshnode.features.adoption.sync.limits import payloads
 from meshnode.features.tables.reinserts import insert_over
 from meshnode.merge.rows import RowState
 from meshnode.model.blobs import fits_reference
-from meshnode.model.conflict import Side, Status, same_value
+from meshnode.model.conflict import Kind, Side, Status, same_value
 from meshnode.model.event import Cell
 from meshnode.model.site import short_text
 from meshnode.model.tokens import lost_name, parent_name
@@ -73,8 +73,7 @@ def settled_with(tx: Tx, conflict: Conflict) -> set[bytes]:
 
 
 def chosen_cells(context: Context, tx: Tx, conflict: Conflict, choice: Choice) -> dict[str, Cell] | None:
-    """Return the cells that a choice asks for, or None for a delete. Raises UsageError if the conflict is closed."""
-    _require_undecided(tx, conflict.id)
+    """Return the cells that a choice asks for, or None for a delete. Raises UsageError."""
     if isinstance(choice, dict):
         return choice
     return _written_cells(context, tx, conflict, _with_value(context, tx, conflict, choice))
@@ -104,22 +103,19 @@ def mark_resolved(tx: Tx, conflict: Conflict, choice: Choice) -> None:
     conflict_store.resolve(tx, conflict.id, f"{chosen} was preferred here")
 
 
-def acknowledge(context: Context, conflict_id: bytes) -> None:
+def acknowledge(tx: Tx, conflict: Conflict) -> None:
     """Dismiss a conflict without changing the row. It no longer counts as open and is not reopened."""
-    with context.transaction() as tx:
-        conflict = _require_undecided(tx, conflict_id)
-        if conflict.status is not Status.ACKNOWLEDGED:
-            conflict_store.acknowledge(tx, conflict.id)
+    if conflict.kind is Kind.ORIGIN:
+        raise UsageError("a conflict between origins has no current value to keep: resolve it instead")
+    require_undecided(conflict)
+    if conflict.status is not Status.ACKNOWLEDGED:
+        conflict_store.set_status(tx, conflict.id, Status.ACKNOWLEDGED)
 
 
-def _require_undecided(tx: Tx, conflict_id: bytes) -> Conflict:
-    """Return a conflict that can still be decided. Raises NotFoundError or UsageError."""
-    conflict = conflict_store.get(tx, conflict_id)
-    if conflict is None:
-        raise NotFoundError(f"no conflict has the id {conflict_id.hex()}: `meshnode conflicts --all` lists them")
-    if not conflict.watched:
-        raise UsageError(f"conflict {conflict_id.hex()} is already closed ({conflict.status.value}): {conflict.reason}")
-    return conflict
+def require_undecided(conflict: Conflict) -> None:
+    if not conflict.is_undecided:
+        reason = f" ({conflict.status.value}): {conflict.reason}" if conflict.reason else ""
+        raise UsageError(f"conflict {conflict.id.hex()} is already closed{reason}")
 
 
 def changes_for(context: Context, tx: Tx, conflict: Conflict, wanted: dict[str, Cell] | None) -> list[LocalChange]:

@@ -10,7 +10,7 @@ from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.ancestry_periods import writes_ancestry
 from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError
-from meshnode.features.conflicts.causes import Causes, Entry
+from meshnode.features.conflicts.causes import Causes
 from meshnode.features.conflicts.conflict_queries import open_row
 from meshnode.limits import INLINE_MERGE_CHARACTERS
 from meshnode.merge.differences import UnmergeableError
@@ -25,12 +25,12 @@ from meshnode.store.blobs import large_values
 from meshnode.store.sqlite.database import Tx
 
 
-def why_unmerged(tx: Tx, entry: Entry) -> str:
+def why_unmerged(tx: Tx, entry: Conflict) -> str:
     """Try a conflict's merge again, and return why it fails. Return "" if it is decided, or no rule applies."""
     if not entry.is_undecided or (found := _load(tx, entry)) is None:
         return ""
     cell, heads, winner = found
-    if not isinstance(entry.record, Conflict):
+    if not entry.between_events:
         return FOUND_IN_FILE
     ranks = {side.rank for side in entry.sides}
     loser = next((each for each in heads.heads(cell.column) if each.rank in ranks and each is not winner), None)
@@ -43,12 +43,12 @@ def why_unmerged(tx: Tx, entry: Entry) -> str:
     return "the result breaks a constraint or a quota, or this device may not write it"
 
 
-def decide(context: Context, causes: Causes, entry: Entry, value: Cell, side: Side | None) -> Inverse | None:
+def decide(context: Context, causes: Causes, entry: Conflict, value: Cell, side: Side | None) -> Inverse | None:
     """Return the inverse that chooses a `side` with this value, or else the value as it is. Raises UsageError.
 
     Return None if no rule applies to the cell, so that the value is simply written.
     """
-    tx, is_derived = causes.tx, isinstance(entry.record, Conflict) and entry.record.derived
+    tx, is_derived = causes.tx, entry.derived
     found = _load(tx, entry) if is_derived and may_write(context) and writes_ancestry(context, tx) else None
     if found is None or found[2].claims is None:
         return None
@@ -77,7 +77,7 @@ def _is_long(value: Cell) -> bool:
     return isinstance(value, LargeValue) or (isinstance(value, str) and len(value) > INLINE_MERGE_CHARACTERS)
 
 
-def _load(tx: Tx, entry: Entry) -> tuple[InvertibleCell, RowHeads, Write] | None:
+def _load(tx: Tx, entry: Conflict) -> tuple[InvertibleCell, RowHeads, Write] | None:
     """Return the history, heads and winner of a conflict's cell, or None if it has no rule or no value."""
     column, row = entry.column, entry.column and open_row(tx, entry.row)
     if not (column and row and column in row[1].merged_columns):

@@ -18,29 +18,22 @@ from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.context import Context
 from meshnode.errors import BusyError, NotFoundError, UsageError
 from meshnode.features.adoption import file_conflicts
-from meshnode.features.adoption.file_conflicts import FileConflict
 from meshnode.features.adoption.service import AdoptionService
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.features.conflicts import grouping, ruled_cell, versions
 from meshnode.features.conflicts.cards import VALUE, Card, own_cells
-from meshnode.features.conflicts.causes import Causes, Entry, Group, Kind
-from meshnode.features.conflicts.conflict_queries import (
-    content_id_of,
-    file_visible_side,
-    stored_conflicts,
-    visible_side,
-)
+from meshnode.features.conflicts.causes import Causes, Group
+from meshnode.features.conflicts.conflict_queries import content_id_of, listed_sides, shown_side, stored_conflicts
 from meshnode.features.conflicts.joint_card import card_for
 from meshnode.features.conflicts.plans import Pick, Plan, Scope, choose_origin, needs_file
 from meshnode.features.conflicts.resolution import acknowledge
 from meshnode.features.whole_files import conflicts as whole_conflicts
 from meshnode.features.whole_files import decisions
-from meshnode.model.conflict import ID_BYTES, Side, Status, same_value
+from meshnode.model.conflict import ID_BYTES, Kind, Side, Status, same_value
 from meshnode.model.event import Event
 from meshnode.model.formatting import quoted
 from meshnode.model.membership import Membership
 from meshnode.model.site import short_text, site_text
-from meshnode.runtime.engine import Engine
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import NamedSite, find_site, named_sites
 from meshnode.store.sqlite.database import Tx
@@ -73,16 +66,16 @@ class ConflictService:
             return (await decisions.decide(self._runtime, conflict_id, None, prefer)).resolved
         named = await self._runtime.storage.read(lambda tx: _find_by_any_id(tx, conflict_id))
         # A conflict between origins changes no row, so only the preference is stored.
-        if prefer is not None and isinstance(named, FileConflict) and named.detail.kind == versions.KIND:
+        if prefer is not None and named.kind is Kind.ORIGIN:
             return await self._runtime.write(lambda engine: _choose_origin(engine.context, named, prefer))
 
-        def find(context: Context, tx: Tx) -> tuple[Entry, bytes | Values, bool]:
+        def find(context: Context, tx: Tx) -> tuple[Conflict, bytes | Values, bool]:
             """Return the conflict, the chosen site or cells, and whether an adopted file must carry that out."""
-            entry = Entry.of(_find_conflict(tx, named.id.hex()))
+            entry = _find_conflict(tx, named.id.hex())
             in_file = needs_file(context, tx, entry, own_value=prefer is None)
             if prefer is None:
                 return entry, own_cells(entry, value), in_file
-            return entry, find_site(prefer, _sites(tx, context.membership, entry.record)), in_file
+            return entry, find_site(prefer, _sites(tx, context.membership, entry)), in_file
 
         entry, choice, in_file = await self._runtime.storage.transact(find)
         if in_file:
@@ -119,7 +112,7 @@ class ConflictService:
             raise UsageError("a value can settle only one conflict at a time")
 
         def preferred_site(tx: Tx) -> bytes:
-            records = (each.record for card in groups for group in card for each in group.entries)
+            records = (each for card in groups for group in card for each in group.entries)
             return find_site(prefer or "", _sites(tx, self._runtime.membership(tx), *records))
 
         chosen = await self._runtime.storage.read(preferred_site) if choice is None else choice
@@ -131,23 +124,12 @@ class ConflictService:
         if await self._whole_file_cards([conflict_id]):
             raise UsageError(_WHOLE_FILE)
 
-        def decide(engine: Engine) -> ConflictReceipt:
-            context = engine.context
-            with context.transaction() as tx:
-                found = _find_by_any_id(tx, conflict_id)
-                if isinstance(found, FileConflict):
-                    if found.detail.kind == versions.KIND:
-                        raise UsageError("a conflict between origins has no current value to keep: resolve it instead")
-                    if not Entry.of(found).is_undecided:
-                        raise UsageError(f"conflict {found.id.hex()} is already closed")
-                    file_conflicts.set_status(tx, found.id, Status.ACKNOWLEDGED)
-            # This opens its own transaction.
-            if isinstance(found, Conflict):
-                acknowledge(context, found.id)
-            with context.transaction() as tx:
-                return _receipt(tx, found.id, None, None)
+        def decide(tx: Tx) -> ConflictReceipt:
+            found = _find_by_any_id(tx, conflict_id)
+            acknowledge(tx, found)
+            return _receipt(tx, found.id, None, None)
 
-        return await self._runtime.write(decide)
+        return await self._runtime.write(lambda engine: engine.context.transact(decide))
 
     async def _whole_file_cards(self, conflict_ids: Sequence[str]) -> dict[str, ConflictCard]:
         """Explain those of the conflicts that are about whole files, by the ID as given."""
@@ -162,7 +144,7 @@ class ConflictService:
         def read(tx: Tx) -> list[list[Group]]:
             computed = {each.id.hex(): each for each in versions.open_conflicts(tx)}  # once, because it scans tables
             ids = [each for each in conflict_ids if each not in without]
-            named = [Entry.of(computed.get(each) or _find_by_any_id(tx, each)) for each in ids]
+            named = [computed.get(each) or _find_by_any_id(tx, each) for each in ids]
             return grouping.cards(Causes(tx, self._runtime.membership(tx)), named)
 
         return await self._runtime.storage.read(read)
@@ -226,10 +208,7 @@ def _reloaded(tx: Tx, groups: Sequence[Group]) -> list[Group]:
     """
     found = []
     for group in groups:
-        lead, *rest = (
-            Entry.of(conflict_store.get(tx, each.record.id) or file_conflicts.get(tx, each.record.id) or each.record)
-            for each in group.entries
-        )
+        lead, *rest = (conflict_store.get(tx, each.id) or each for each in group.entries)
         found.append(Group(group.row, [lead, *(each for each in rest if each.is_undecided)]))
     # A value of the user's own is meant for the first group, so no other may take its place.
     return [each for each in found if each.lead.is_undecided] if found[0].lead.is_undecided else found[:1]
@@ -237,26 +216,26 @@ def _reloaded(tx: Tx, groups: Sequence[Group]) -> list[Group]:
 
 def _resolve(scope: Scope, conflict_id: bytes, choice: bytes | Values) -> Event | None:
     """Resolve one conflict with a site's side or the user's own cells, and return the last event that it signs."""
-    entry = Entry.of(_find_conflict(scope.causes.tx, conflict_id.hex()))
+    entry = _find_conflict(scope.causes.tx, conflict_id.hex())
     pick = Pick(entry, choice if isinstance(choice, dict) else _side_of(scope.causes.tx, entry, choice))
     return Plan(scope, [pick]).carry_out()
 
 
-def _side_of(tx: Tx, entry: Entry, site: bytes) -> Side:
+def _side_of(tx: Tx, entry: Conflict, site: bytes) -> Side:
     """Return a site's side of a conflict. If it wrote both, return the one that lost."""
-    (first, second), record = entry.sides, entry.record
+    first, second = entry.sides
     if site not in (first.site, second.site):
         both = f"{short_text(first.site)} and {short_text(second.site)}"
         raise UsageError(f"site {short_text(site)} has no value in this conflict: it is between {both}")
     # Between two values of an adopted file, either may have won. A hidden row is always the first side.
-    if first.site == second.site and isinstance(record, FileConflict) and record.detail.kind == file_conflicts.VALUE:
-        return second if _has_first_won(tx, record) else first
-    if first.site == second.site and isinstance(record, Conflict) and not record.derived:
+    if first.site == second.site and entry.detail.kind == file_conflicts.VALUE:
+        return second if _has_first_won(tx, entry) else first
+    if first.site == second.site and entry.between_events and not entry.derived:
         return min(first, second, key=lambda side: side.rank)  # only a derived conflict has its loser first
     return first if first.site == site else second
 
 
-def _choose_origin(context: Context, conflict: FileConflict, prefer: str) -> ConflictReceipt:
+def _choose_origin(context: Context, conflict: Conflict, prefer: str) -> ConflictReceipt:
     """Prefer one device's version of a row to all that differ from it."""
     with context.transaction() as tx:
         site = find_site(prefer, _sites(tx, context.membership, conflict))
@@ -266,10 +245,10 @@ def _choose_origin(context: Context, conflict: FileConflict, prefer: str) -> Con
         return replace(receipt, status=Status.RESOLVED.value, content_id=content_id_of(conflict))
 
 
-def _has_first_won(tx: Tx, found: FileConflict) -> bool:
+def _has_first_won(tx: Tx, found: Conflict) -> bool:
     """Return whether the first of one device's two values is shown, or was until a later write."""
     # With one author, "ours" is the first side.
-    shown, detail = file_visible_side(tx, found)[0], found.detail
+    shown, detail = shown_side(tx, found, *found.sides)[0], found.detail
     if shown != "neither" or detail.column is None:
         return shown == "ours"
     # Neither is shown any more. The first had won if it was written again after the second.
@@ -277,15 +256,13 @@ def _has_first_won(tx: Tx, found: FileConflict) -> bool:
     return any(detail.column in cells and same_value(cells[detail.column], detail.first.value) for cells in later)
 
 
-def _find_by_any_id(tx: Tx, text: str) -> Conflict | FileConflict:
+def _find_by_any_id(tx: Tx, text: str) -> Conflict:
     """Return the conflict with this ID or ID prefix, or else with this content ID: its row's key as text."""
     try:
         return _find_conflict(tx, text)
     except (UsageError, NotFoundError):
         # An earlier choice between origins can be changed, so decided pairs count too.
-        found: list[Conflict | FileConflict] = [
-            pair for each in versions.contested(tx, content_id=text) for pair in each.pairs()[:1]
-        ]
+        found = [pair for each in versions.contested(tx, content_id=text) for pair in each.pairs()[:1]]
         # The limit is ignored if a content ID is given.
         found += stored_conflicts(tx, None, text, everything=False, limit=0)
         if not found:
@@ -295,44 +272,40 @@ def _find_by_any_id(tx: Tx, text: str) -> Conflict | FileConflict:
     return found[0]
 
 
-def _find_conflict(tx: Tx, text: str) -> Conflict | FileConflict:
-    """Return the conflict with this ID or ID prefix."""
+def _find_conflict(tx: Tx, text: str) -> Conflict:
+    """Return the conflict with this ID or ID prefix, or the one with which that is joined."""
     wanted = text.lower()
     if not (_ID_DIGITS <= len(wanted) <= 2 * ID_BYTES) or wanted.strip("0123456789abcdef"):
         raise UsageError(
             f"invalid conflict ID {quoted(text)}: expected {_ID_DIGITS} to {2 * ID_BYTES} hex digits, or a "
             "conflict's content ID"
         )
-    found: list[Conflict | FileConflict] = [
-        *conflict_store.find_by_prefix(tx, wanted),
-        *file_conflicts.find_by_prefix(tx, wanted),
-    ]
+    found = conflict_store.find_by_prefix(tx, wanted)
     # Open conflicts between origins are not stored. Finding them scans tables, so they come last.
     found = found or [each for each in versions.open_conflicts(tx) if each.id.hex().startswith(wanted)]
     if not found:
         raise NotFoundError(f"no conflict has the ID {wanted}: run `meshnode conflicts --all` to list them")
     if len(found) > 1:
         raise UsageError(f"several conflicts have IDs that begin with {wanted}: give more digits")
-    return found[0]
+    while found[-1].joined and (listed := conflict_store.get(tx, found[-1].joined)) and listed not in found:
+        found.append(listed)
+    return found[-1]
 
 
-def _sites(tx: Tx, membership: Membership, *conflicts: Conflict | FileConflict) -> list[NamedSite]:
+def _sites(tx: Tx, membership: Membership, *conflicts: Conflict) -> list[NamedSite]:
     """Return the sites that `prefer` may name: all members, and the authors even if they are no longer members."""
     known = named_sites(tx, membership.members())
-    authors = {side.site for each in conflicts for side in Entry.of(each).sides}
+    authors = {side.site for each in conflicts for side in each.sides}
     return known + [NamedSite(site, "") for site in sorted(authors - {each.site for each in known})]
 
 
 def _receipt(tx: Tx, conflict_id: bytes, preferred: str | None, event: str | None) -> ConflictReceipt:
     """Report a conflict's state after a decision: its status, and the side that is now in effect."""
     receipt = partial(ConflictReceipt, id=conflict_id.hex(), preferred=preferred, event=event)
-    # Adopted files store their conflicts separately. A full ID matches at most one.
-    for each in file_conflicts.find_by_prefix(tx, conflict_id.hex()):
-        return receipt(status=each.status.value, shown=file_visible_side(tx, each)[0], kind=each.detail.kind)
     found = conflict_store.get(tx, conflict_id)
     if found is None:  # dropped because the ledger is full
         return receipt(status=Status.RESOLVED, shown="neither")
-    sites = SiteNumbers()
-    ours, theirs = (lookup_side(tx, sites, side, found.column) for side in (found.ours, found.theirs))
-    shown, _ = visible_side(tx, sites, (found.table_no, found.key_bytes), found.column, ours, theirs)
-    return receipt(status=found.status.value, shown=shown)
+    shown, _ = shown_side(
+        tx, found, *(lookup_side(tx, SiteNumbers(), x, found.column) for x in listed_sides(tx, found))
+    )
+    return receipt(status=found.status.value, shown=shown, kind=str(found.detail.kind))

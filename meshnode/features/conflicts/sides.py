@@ -14,9 +14,9 @@ from meshnode.api.views.common import Values
 from meshnode.api.views.conflicts import CardField, CardSide, TextPart
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.features.conflicts import value_display
-from meshnode.features.conflicts.causes import Causes, Entry, Group, Kind
-from meshnode.features.conflicts.conflict_queries import is_incomplete, visible_side
-from meshnode.model.conflict import Side, Status, same_value
+from meshnode.features.conflicts.causes import Causes, Group
+from meshnode.features.conflicts.conflict_queries import is_incomplete, shown_side
+from meshnode.model.conflict import Kind, Side, same_value
 from meshnode.model.formatting import pluralize
 from meshnode.model.hlc import hlc_of_rank
 from meshnode.model.origin_keys import without_origin
@@ -35,7 +35,7 @@ _CHARACTERS_IN_ROW: Final = 600  # per value
 class Candidate(msgspec.Struct):
     """One of the versions in a group."""
 
-    entry: Entry
+    entry: Conflict
     side: Side  # as the ledger has it
     loaded: Side  # with its value, if that is available
     shown: bool  # the application sees this version now
@@ -57,10 +57,10 @@ def candidates(causes: Causes, group: Group) -> list[Candidate]:
         shown = _shown_index(causes, entry, loaded)
         for at, side in enumerate(entry.sides):
             # One write can be in several conflicts. A file's values may have no event, so ranks cannot identify them.
-            identity = side.rank if isinstance(entry.record, Conflict) or entry.kind is Kind.ORIGIN else id(side)
+            identity = side.rank if entry.between_events or entry.kind is Kind.ORIGIN else id(side)
             by_identity.setdefault(identity, Candidate(entry, side, loaded[at], at == shown))
     ordered = sorted(by_identity.values(), key=lambda each: each.side.rank)
-    if group.lead.kind is Kind.CELL and isinstance(group.lead.record, Conflict):
+    if group.lead.kind is Kind.CELL and group.lead.between_events:
         # Put the shown value last. A value that a restore lost can rank higher, because a later event carries it.
         ordered.sort(key=lambda each: each.shown)
     totals, seen = Counter(each.side.site for each in ordered), Counter[bytes]()
@@ -72,27 +72,21 @@ def candidates(causes: Causes, group: Group) -> list[Candidate]:
     return ordered
 
 
-def _shown_index(causes: Causes, entry: Entry, loaded: Sequence[Side]) -> int | None:
+def _shown_index(causes: Causes, entry: Conflict, loaded: Sequence[Side]) -> int | None:
     """Return which of the two sides is in effect, or None if neither is."""
-    record = entry.record
-    if entry.kind is Kind.ORIGIN:
-        return None if record.status is Status.OPEN else 0  # the chosen origin is stored first
-    if not isinstance(record, Conflict) and record.active:
-        return 1
-    if entry.kind is not Kind.CELL:
+    if not (entry.active or entry.kind in (Kind.CELL, Kind.ORIGIN)):
         return None
-    shown = visible_side(causes.tx, SiteNumbers(), entry.row, entry.column, *loaded)[0]
+    shown, _ = shown_side(causes.tx, entry, *loaded)
     return {"ours": 0, "theirs": 1}.get(shown)
 
 
 def is_gone(causes: Causes, group: Group) -> bool:
     """Return whether the application does not see the row that a group is about."""
-    record = group.lead.record
     # Typed tables also hide a row of which a delete has left only the edited columns.
-    return causes.is_missing(group.row) or (isinstance(record, Conflict) and is_incomplete(causes.tx, record))
+    return causes.is_missing(group.row) or is_incomplete(causes.tx, group.lead)
 
 
-def clashing_columns(entry: Entry) -> list[str]:
+def clashing_columns(entry: Conflict) -> list[str]:
     """Return the columns that keep a row hidden or invalid."""
     if entry.kind is not Kind.INVALID:
         return list(entry.detail.clashing)

@@ -3,24 +3,24 @@
 Each origin has its own version of the same content, and versions that differ are a conflict.
 
 Open conflicts are computed from the rows, so no path that changes a row can leave them stale. Only choices are stored:
-one record per pair of values, with both rows. They share the storage and the `FileConflict` type of adopted files'
-conflicts, although no file is involved. This module does not load the engine.
+one record per pair of values, with both rows. This module does not load the engine.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from itertools import groupby
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
 from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import UsageError
-from meshnode.features.adoption import file_conflicts
-from meshnode.features.adoption.file_conflicts import Detail, FileConflict, Version
-from meshnode.model.conflict import ID_BYTES, Status
+from meshnode.model.conflict import ID_BYTES, Detail, Kind, Status, Version
 from meshnode.model.hlc import hlc_of_rank
 from meshnode.model.origin_keys import ORIGIN, may_sign, without_origin
 from meshnode.model.site import short_text
@@ -30,8 +30,6 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import known_sites
 from meshnode.store.tables import queries
 from meshnode.store.tables.definition import ReplicatedTable, quote
-
-KIND: Final = "origin"
 
 
 class OriginRow(msgspec.Struct, frozen=True):
@@ -59,11 +57,11 @@ class RowVersions:
         contenders = self._contenders()
         return contenders[0].digest if len(contenders) == 1 else None
 
-    def open_conflicts(self) -> list[FileConflict]:
+    def open_conflicts(self) -> list[Conflict]:
         """Return the conflicts between the undecided versions."""
         return self._pairs(self._contenders())
 
-    def pairs(self) -> list[FileConflict]:
+    def pairs(self) -> list[Conflict]:
         """Return the conflicts that there would be if nothing had been chosen."""
         return self._pairs(self._distinct)
 
@@ -73,14 +71,14 @@ class RowVersions:
         if chosen is None:
             origins = ", ".join(short_text(row.version.site) for row in self.rows)
             raise UsageError(f"site {short_text(site)} has no version of this content: its origins are {origins}")
-        # `file_conflicts` drops old resolved records, but keeps acknowledged ones.
+        # The ledger drops old resolved records, but keeps acknowledged ones.
         pairs = [
             self._conflict(chosen, row, Status.ACKNOWLEDGED) for row in self._distinct if row.digest != chosen.digest
         ]
         if not pairs:
             raise UsageError("there is no conflict to resolve: the origins do not differ")
         for each in pairs:
-            file_conflicts.save(self._tx, each._replace(recorded_ms=now_ms))
+            conflict_store.put(self._tx, replace(each, recorded_ms=now_ms))
         return [each.id for each in pairs]
 
     def _contenders(self) -> list[OriginRow]:
@@ -89,28 +87,20 @@ class RowVersions:
         unbeaten = [row for row in rows if not any(self._beats(other, row) for other in rows if other is not row)]
         return unbeaten or rows  # choices made at different times can form a cycle
 
-    def _pairs(self, rows: Sequence[OriginRow]) -> list[FileConflict]:
+    def _pairs(self, rows: Sequence[OriginRow]) -> list[Conflict]:
         return [self._conflict(rows[0], other, Status.OPEN) for other in rows[1:]]
 
     def _beats(self, one: OriginRow, other: OriginRow) -> bool:
         """Return whether the operator has preferred `one` to `other`."""
         # A stored choice has the preferred version as its first side.
-        stored = file_conflicts.get(self._tx, self._pair_id(one, other))
+        stored = conflict_store.get(self._tx, self._pair_id(one, other))
         return stored is not None and _digest(stored.detail.first.value) == one.digest
 
-    def _conflict(self, first: OriginRow, second: OriginRow, status: Status) -> FileConflict:
+    def _conflict(self, first: OriginRow, second: OriginRow, status: Status) -> Conflict:
         """Describe two versions as a conflict on the first one's row, dated by the later write."""
-        detail = Detail(KIND, first.version, second.version, rival=second.key_bytes)
+        detail = Detail(Kind.ORIGIN, first.version, second.version, rival=second.key_bytes)
         written_ms = hlc_of_rank(max(first.version.rank, second.version.rank)).physical
-        return FileConflict(
-            id=self._pair_id(first, second),
-            row=(self.table.no, first.key_bytes),
-            status=status,
-            active=False,  # neither row is hidden
-            change=0,  # it is not stored yet, so it has no sequence number
-            recorded_ms=written_ms,
-            detail=detail,
-        )
+        return Conflict.of(self._pair_id(first, second), (self.table.no, first.key_bytes), detail, status, written_ms)
 
     def _pair_id(self, one: OriginRow, other: OriginRow) -> bytes:
         """Return a conflict ID that depends on both versions' values, so that a choice lapses when either changes."""
@@ -141,7 +131,7 @@ def contested(tx: Tx, table_no: int | None = None, content_id: str | None = None
                 yield RowVersions(tx, table, keys)
 
 
-def open_conflicts(tx: Tx, table_no: int | None = None, content_id: str | None = None) -> Iterator[FileConflict]:
+def open_conflicts(tx: Tx, table_no: int | None = None, content_id: str | None = None) -> Iterator[Conflict]:
     """Yield the conflicts between origins that the operator has not decided."""
     for versions in contested(tx, table_no, content_id):
         yield from versions.open_conflicts()
@@ -151,8 +141,8 @@ def count_open(tx: Tx) -> int:
     """Count what `open_conflicts` yields. For speed, load a row's versions only if a choice was made about it."""
     count = 0
     for table in _tables(tx, None):
-        rows = file_conflicts.recorded_keys(tx, table.destination.no)
-        decided = {content_id_of(queries.key_of(each)) for each in rows}
+        choices = conflict_store.select(tx, "rival NOT NULL AND table_no = ?", table.destination.no)
+        decided = {content_id_of(queries.key_of(each.key_bytes)) for each in choices}
         for keys, distinct in _differing(tx, table.destination):
             if decided and content_id_of(keys[0]) in decided:
                 count += len(RowVersions(tx, table, keys).open_conflicts())

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from meshnode.engine.apply.local_changes import DELETED, LocalChange, View
 from meshnode.engine.apply.local_writes import may_write, write_changes
-from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts import conflict_store, repeats
 from meshnode.engine.conflicts.derivation import id_of
 from meshnode.engine.core.ancestry_periods import writes_ancestry
 from meshnode.engine.core.context import Context
@@ -225,6 +225,7 @@ def _carry_out(context: Context, tx: Tx, files: Files, plans: Sequence[_Plan], d
             changes.append(change)
         else:
             conflict_store.open_unmerged(tx, queued.table_no, queued.key)
+            repeats.join(tx, (queued.table_no, queued.key))
     if changes:
         write_changes(context, tx, changes)
         # Wakes `follow`, which looks at the queue again.

@@ -137,4 +137,4 @@ def _changes(context: Context, tx: Tx, step: RevertStep) -> Iterator[LocalChange
 
 def _count_hidden_rows(tx: Tx) -> int:
     """Count the rows that adopted files cannot show, for example because their parent is deleted."""
-    return int(tx.execute("SELECT count(*) FROM meshnode_file_conflicts WHERE active").fetchone()[0])
+    return int(tx.execute("SELECT count(*) FROM meshnode_conflicts WHERE active").fetchone()[0])

@@ -7,8 +7,9 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
+from meshnode.engine.conflicts import conflict_store
 from meshnode.errors import BusyError, MeshError, NotFoundError
-from meshnode.features.adoption import file_conflicts, status
+from meshnode.features.adoption import status
 from meshnode.features.adoption.file import app_file, schema
 from meshnode.features.adoption.file.newer_sqlite import NewerSqliteError
 from meshnode.features.adoption.file.tables import AppTable, differing
@@ -60,9 +61,7 @@ def stored_fault(tx: Tx) -> str:
             "SELECT row FROM meshnode_base UNION ALL SELECT row FROM meshnode_undo WHERE row NOT NULL"
         ):
             base_rows.unpack(row)
-        change = 0
-        while page := file_conflicts.changed_after(tx, change, _PAGE_ROWS):
-            change = page[-1].change
+        conflict_store.select(tx, "detail NOT NULL")
     except UNREADABLE as error:
         return f"unreadable state of an adopted file: {error}"
     return ""

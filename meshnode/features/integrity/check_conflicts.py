@@ -41,7 +41,7 @@ def is_intact(tx: Tx, wanted: bytes) -> bool:
 
 def _faults(tx: Tx, sites: SiteNumbers, entry: TableEntry, conflict: Conflict) -> Iterator[str]:
     """Yield a description of each fault of one conflict."""
-    if conflict.identifying_ranks(entry) is None:
+    if conflict.between_events and conflict.identifying_ranks(entry) is None:
         yield "its id does not match its two events"
     for side, whose in ((conflict.ours, "our"), (conflict.theirs, "their")):
         # Only a conflict that later events can still affect needs its events.

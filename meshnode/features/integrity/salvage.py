@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import Any, Final
 
-from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts import conflict_store, repeats
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.environment import Environment
 from meshnode.engine.core.missed_events import RESUMED
@@ -292,36 +292,43 @@ class Rebuilder:
         """
         last_change = conflict_store.last_change(tx)
         tx.execute("DELETE FROM meshnode_conflicts WHERE NOT derived")
-        for row in self._source.rows(tx, "meshnode_conflicts"):
+        is_mistyped = f"SELECT 1 FROM meshnode_conflicts WHERE id = ? AND ({mistyped(tx, 'meshnode_conflicts')})"  # noqa: S608
+        for row in chain(
+            self._source.rows(tx, "meshnode_conflicts"), salvage_adopted.older_conflicts(tx, self._source)
+        ):
             try:
                 with tx.savepoint():
                     # A conflict that the replay has not derived again may have the only copy of its values.
                     row["derived"] = tx.execute("DELETE FROM meshnode_conflicts WHERE id = ?", (row["id"],)).rowcount
                     # Row numbers, log positions and site numbers are all different in the new database.
                     row["no"] = None
+                    if row.get("status") != "resolved":  # the conflict that was listed in its place may be lost
+                        row["joined"] = None
                     row["position"] = next(event_log.positions_of(tx, [row["ours"]]), 1)
                     # `ours` and `theirs` are ranks, which have the author's site id at bytes 16 to 32.
-                    row["their_no"] = context.sites.find(tx, row["theirs"][16:32])
-                    if not (insert(tx, self._env.sqlite, "meshnode_conflicts", row) and is_intact(tx, row["id"])):
+                    row["their_no"] = 0 if row.get("detail") else context.sites.find(tx, row["theirs"][16:32])
+                    is_stored = insert(tx, self._env.sqlite, "meshnode_conflicts", row) and is_intact(tx, row["id"])
+                    if not is_stored or tx.execute(is_mistyped, (row["id"],)).fetchall():
                         raise ValueError("damaged conflict")
                     last_change = max(last_change, row["change"])
             except UNREADABLE:
                 self._source.damaged.add("meshnode_conflicts")
         meta.write(tx, meta.NEXT_CONFLICT_CHANGE, last_change + 1)
-        if "meshnode_conflicts" in self._source.damaged:
-            self._report_loss("entries of the conflict ledger may be missing; the other author of each still has it")
+        repeats.join_all(tx)
+        if self._source.damaged & {"meshnode_conflicts", "meshnode_file_conflicts"}:
+            self._report_loss(
+                "entries of the conflict ledger may be missing: the other author of each still has it, unless it was "
+                "a value that only an adopted file had"
+            )
 
     def _restore_adoption(self, context: Context, tx: Tx) -> None:
-        """Restore the list of adopted files, their conflicts and any unsigned writes, and report what is lost."""
+        """Restore the list of adopted files and any unsigned writes, and report what is lost."""
         source = self._source
         salvage_adopted.restore_files(context, tx, source, self._manifest)
-        salvage_adopted.restore_file_conflicts(context, tx, source)
         # An older database format has no table `meshnode_files`, so its absence is no loss.
         predates_files = ("table", "meshnode_files") not in source.schema and SCHEMA not in source.damaged
         if self._is_lost("meshnode_adopted") or (self._is_lost("meshnode_files") and not predates_files):
             self._report_loss("the list of adopted tables: if there were any, run `meshnode adopt` again")
-        if adopted_files.read_all(tx) and "meshnode_file_conflicts" in source.damaged:
-            self._report_loss("conflicts of adopted files may be missing, with the values that only they had")
         if adopted_files.has_old_adoption(tx):  # up to format 7, the store lived inside the adopted file
             salvage_adopted.restore_old_queue(context, tx, source)
             if "meshnode_captured" in source.damaged:

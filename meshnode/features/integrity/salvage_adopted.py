@@ -13,10 +13,9 @@ from typing import Any
 import msgspec
 
 from meshnode.engine.core.context import Context
-from meshnode.features.adoption import file_conflicts
 from meshnode.features.integrity.check_state import UNREADABLE, mistyped
 from meshnode.features.integrity.salvage_reader import Salvage, insert
-from meshnode.store.sqlite import meta
+from meshnode.store.sqlite import migrations
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import FileState, Position, Wait, decode_options
@@ -67,27 +66,12 @@ def _reset_state(row: dict[str, Any]) -> bytes | None:
     return None
 
 
-def restore_file_conflicts(context: Context, tx: Tx, source: Salvage) -> None:
-    """Copy the readable conflicts of adopted files, which may have the only copy of a value."""
-    table_nos = {entry.no for entry in context.tables.known(tx)}
-    next_change = meta.read_counter(tx, meta.NEXT_CONFLICT_CHANGE)
-    find_mistyped = (
-        f"SELECT 1 FROM meshnode_file_conflicts WHERE id = ? AND ({mistyped(tx, 'meshnode_file_conflicts')})"  # noqa: S608
-    )
-    for row in source.rows(tx, "meshnode_file_conflicts"):
-        try:
-            with tx.savepoint():
-                is_stored = row["table_no"] in table_nos and insert(
-                    tx, context.env.sqlite, "meshnode_file_conflicts", row
-                )
-                if not is_stored or tx.execute(find_mistyped, (row["id"],)).fetchall():
-                    raise ValueError("damaged conflict")
-                # Reading it back raises if its content is garbled, which rolls the insert back.
-                (conflict,) = file_conflicts.find_by_prefix(tx, row["id"].hex())
-                next_change = max(next_change, conflict.change + 1)
-        except UNREADABLE:
-            source.damaged.add("meshnode_file_conflicts")
-    meta.write(tx, meta.NEXT_CONFLICT_CHANGE, next_change)
+def older_conflicts(tx: Tx, source: Salvage) -> Iterator[dict[str, Any]]:
+    """Yield the conflicts that had a table of their own up to format 13, as rows of the ledger."""
+    if ("table", "meshnode_file_conflicts") in source.schema:
+        columns = ", ".join(migrations.FILE_CONFLICT_COLUMNS)  # `rows` takes the layout from a table of that name
+        tx.execute(f"CREATE TEMP TABLE meshnode_file_conflicts ({columns}, PRIMARY KEY (id)) WITHOUT ROWID")
+        yield from (migrations.ledger_row([*row.values()]) for row in source.rows(tx, "meshnode_file_conflicts"))
 
 
 def restore_old_queue(context: Context, tx: Tx, source: Salvage) -> None:

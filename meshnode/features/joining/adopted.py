@@ -33,7 +33,6 @@ _UPGRADE: Final = (
 )
 _NOT_IN_FILE: Final = {
     "SELECT DISTINCT table_no FROM meshnode_conflicts WHERE status = 'open'": _RESOLVE,
-    "SELECT DISTINCT table_no FROM meshnode_file_conflicts WHERE status = 'open'": _RESOLVE,
     "SELECT DISTINCT table_no FROM meshnode_pending": _UPGRADE,
     "SELECT DISTINCT table_no FROM meshnode_ignored": _UPGRADE,
 }
@@ -112,7 +111,7 @@ def _empty_table(context: Context, tx: Tx, number: int) -> None:
         row_states.remove(tx, number, dropped)
     tx.execute(f"DELETE FROM main.{quote(entry.text)}")  # noqa: S608
     changes.inline_all(tx)  # the change feed must not point to the events deleted below
-    for name in ("log", "pending", "conflicts", "file_conflicts"):
+    for name in ("log", "pending", "conflicts"):
         tx.execute(f"DELETE FROM meshnode_{name} WHERE table_no = ?", (number,))  # noqa: S608
 
 

@@ -147,8 +147,7 @@ def _hidden_checksum(tx: Tx, table_no: int) -> int:
     checksum = 0
     # A file's conflict is `active` while its row is hidden or invalid.
     sql = (
-        "SELECT DISTINCT key FROM meshnode_file_conflicts INDEXED BY meshnode_file_conflicts_active"
-        " WHERE active AND table_no = ?"
+        "SELECT DISTINCT key FROM meshnode_conflicts INDEXED BY meshnode_conflicts_active WHERE active AND table_no = ?"
     )
     for (key,) in tx.execute(sql, (table_no,)):
         checksum ^= int.from_bytes(blake3_256(key)[:8])

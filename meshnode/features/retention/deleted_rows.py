@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from meshnode.engine.apply.commit import commit_events
 from meshnode.engine.apply.forked_writes import keep_hidden_values
+from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerifiedEvent, verify_untrusted
 from meshnode.engine.delivery.peer_filter import TableFilter
@@ -22,7 +23,6 @@ from meshnode.features.retention.needed_events import NeededEvents
 from meshnode.limits import BATCH_BYTES, BATCH_EVENTS
 from meshnode.model.event import Event
 from meshnode.model.formatting import key_text
-from meshnode.model.hlc import Rank
 from meshnode.model.tokens import without_internal
 from meshnode.model.verdict import Verdict
 from meshnode.store.delivery import policies
@@ -205,8 +205,8 @@ class DeletedRows:
         """
         tx = self._tx
         # A conflict without a column is between a write and a delete.
-        sql = "SELECT ours, theirs FROM meshnode_conflicts WHERE table_no = ? AND key = ? AND column_name IS NULL"
-        edits: set[Rank] = {rank for sides in tx.execute(sql, (table.no, row.key)) for rank in sides}
+        where = "table_no = ? AND key = ? AND column_name IS NULL AND detail IS NULL"
+        edits = {side.rank for each in conflict_store.select(tx, where, table.no, row.key) for side in each.sides}
         if all(each.rank > row.tombstone or each.rank in edits for each in writes):
             text = f"no member has the earlier values of deleted row {key_text(writes[0].key)}, so they cannot return"
             context.record_notice(tx, "partial", None, text, table=table.entry.text)

@@ -152,7 +152,7 @@ def _forget(context: Context, tx: Tx, schema: str, name: str, key: Mapping[str, 
     keys = {cbor.encode(each): each for each in _of_every_origin(tx, key)}
     known = {*row_states.load(tx, destination.no, list(keys)), *(waiting_rows.keys(tx, destination.no) & keys.keys())}
     for key_bytes in keys:  # a conflict can hold values of a row that no longer has a state
-        remove_file_conflicts(tx, destination.no, key_bytes)
+        conflict_store.remove_row(tx, destination.no, key_bytes)
     record_erasure(tx, REWRITE)
     return sum(_forget_row(context, tx, entry, destination, keys[each]) for each in sorted(known))
 
@@ -181,7 +181,6 @@ def _forget_row(
     entry.forgotten = True
     was_visible = remove_row(context, tx, entry, destination, key_bytes, key)
     search_index.erase_deleted(tx, destination)
-    remove_file_conflicts(tx, destination.no, key_bytes)
     adopted_files.request_erasure(tx, destination.no)  # an adopted file must be vacuumed too
     remove_changes(tx, destination.no, key_bytes)
     conflict_store.remove_row(tx, destination.no, key_bytes)
@@ -281,12 +280,6 @@ def events_about(tx: Tx, table_no: int, key_bytes: bytes) -> Iterator[tuple[int,
     )
     for position, site_no, state, stored in found:
         yield position, site_no, state, stored_events.load(tx, stored)
-
-
-def remove_file_conflicts(tx: Tx, table_no: int, key_bytes: bytes) -> None:
-    """Delete an adopted file's conflicts that have the row's values: its own, and those of rows that it displaced."""
-    sql = "DELETE FROM meshnode_file_conflicts WHERE table_no = ? AND (key = ? OR instr(detail, ?))"
-    tx.execute(sql, (table_no, key_bytes, key_bytes))
 
 
 def streams_in_flight(tx: Tx, positions: Container[int], key_bytes: bytes) -> list[Stream]:

@@ -14,7 +14,7 @@ from meshnode.api.views.common import Status
 from meshnode.api.views.metrics import MetricView
 from meshnode.api.views.replication import SyncStatus
 from meshnode.features.conflicts import grouping
-from meshnode.features.conflicts.causes import Causes, Entry
+from meshnode.features.conflicts.causes import Causes
 from meshnode.features.conflicts.conflict_queries import stored_conflicts
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.status.metrics import RuntimeMetrics, collect_metrics, link_metrics, read_stored_metrics
@@ -63,7 +63,7 @@ class StatusService:
 
         def count(tx: Tx) -> int:
             found = stored_conflicts(tx, None, None, everything=False, limit=_CONFLICTS_GROUPED)
-            ids = grouping.card_ids(Causes(tx, self._runtime.membership(tx)), [Entry.of(each) for each in found])
+            ids = grouping.card_ids(Causes(tx, self._runtime.membership(tx)), found)
             return max(1, total - len(ids) + len(set(ids)))  # the total also has kinds that share no card
 
         counts = msgspec.structs.replace(status.conflicts, certain=await self._runtime.storage.read(count), possible=0)

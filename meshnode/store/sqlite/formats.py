@@ -723,6 +723,26 @@ CREATE INDEX meshnode_large_events_row ON meshnode_large_events (row_hash, state
 CREATE INDEX meshnode_large_events_due ON meshnode_large_events (position) WHERE state = 1;
 CREATE TRIGGER meshnode_log_untracked AFTER DELETE ON meshnode_log BEGIN
     DELETE FROM meshnode_large_events WHERE position = old.position; END;
+
+-- The ledger takes over the rows of meshnode_file_conflicts, which is then dropped (migrations.py).
+-- `detail` is null in a conflict between two events. `rival` is the key of the other row in the conflict.
+ALTER TABLE meshnode_conflicts ADD COLUMN detail BLOB;
+ALTER TABLE meshnode_conflicts ADD COLUMN rival BLOB;
+-- 1: the row is still hidden or invalid, 2: and a repair is waiting
+ALTER TABLE meshnode_conflicts ADD COLUMN active INTEGER NOT NULL DEFAULT 0;
+-- The id of the conflict that is listed in place of this one (repeats.py)
+ALTER TABLE meshnode_conflicts ADD COLUMN joined BLOB;
+DROP INDEX meshnode_conflicts_site;
+CREATE INDEX meshnode_conflicts_site ON meshnode_conflicts (their_no, status, no) WHERE derived = 0 AND detail IS NULL;
+DROP INDEX meshnode_conflicts_open;
+CREATE INDEX meshnode_conflicts_open ON meshnode_conflicts (recorded_ms, no, certain, joined) WHERE status = 'open';
+CREATE INDEX meshnode_conflicts_key ON meshnode_conflicts (key, table_no);
+CREATE INDEX meshnode_conflicts_active ON meshnode_conflicts (table_no, key) WHERE active;
+CREATE INDEX meshnode_conflicts_waiting ON meshnode_conflicts (table_no) WHERE active = 2;
+CREATE INDEX meshnode_conflicts_rival ON meshnode_conflicts (rival) WHERE rival NOT NULL;
+CREATE INDEX meshnode_conflicts_joined ON meshnode_conflicts (joined) WHERE joined NOT NULL;
+CREATE TRIGGER meshnode_conflicts_removed AFTER DELETE ON meshnode_conflicts BEGIN
+    UPDATE meshnode_conflicts SET joined = NULL WHERE joined = old.id; END;
 """
 
 MIGRATIONS: Final = (

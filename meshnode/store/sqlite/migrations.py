@@ -7,7 +7,10 @@ The tables may live in an application's database, so the format number is stored
 from __future__ import annotations
 
 import re
-from typing import Final
+from collections.abc import Sequence
+from typing import Any, Final
+
+import msgspec
 
 from meshnode.errors import StoreError
 from meshnode.store.sqlite import row_hashes
@@ -18,14 +21,17 @@ FORMAT: Final = len(MIGRATIONS)
 OWN: Final = frozenset(re.findall(r"CREATE TABLE (\w+)", "".join(MIGRATIONS)))
 """The names of the node's tables."""
 
+FILE_CONFLICT_COLUMNS: Final = "id", "table_no", "key", "status", "active", "change", "recorded_ms", "detail"
+
 _ROW_HASHES_FORMAT: Final = 9
+_ONE_LEDGER_FORMAT: Final = 14
 _GATED_FORMAT: Final = 5
 _GATED_TRIGGER: Final = re.compile("meshnode_capture_[0-9]+_(insert|update|move|delete)")  # as named in format 5
 _GATE: Final = "WHEN NOT EXISTS (SELECT 1 FROM meshnode_gate) "
 
 
-def migrate(tx: Tx) -> None:
-    """Migrate the tables to `FORMAT`. Raises StoreError if the database is newer than this program."""
+def migrate(tx: Tx) -> bool:
+    """Migrate the tables to `FORMAT`, and return whether they had an older one. Raises StoreError if it is newer."""
     stored_format = format_of(tx)
     _check_not_newer(stored_format)
     if stored_format == _GATED_FORMAT:
@@ -36,8 +42,28 @@ def migrate(tx: Tx) -> None:
                 tx.execute(statement)
     if 0 < stored_format < _ROW_HASHES_FORMAT:
         row_hashes.build(tx)  # index the existing events, which SQL alone cannot decode
+    if stored_format < _ONE_LEDGER_FORMAT:
+        for values in tx.execute("SELECT * FROM meshnode_file_conflicts ORDER BY change"):
+            row = ledger_row(values)
+            sql = f"INSERT INTO meshnode_conflicts ({', '.join(row)}) VALUES ({', '.join('?' * len(row))})"  # noqa: S608
+            tx.execute(sql, list(row.values()))
+        tx.execute("DROP TABLE meshnode_file_conflicts")
     if stored_format < FORMAT:
         tx.execute("INSERT OR REPLACE INTO meshnode_meta (name, value) VALUES ('format', ?)", (FORMAT,))
+    return 0 < stored_format < FORMAT
+
+
+def ledger_row(values: Sequence[Any]) -> dict[str, Any]:
+    """Convert a row of `meshnode_file_conflicts`, which existed up to format 13, to one of `meshnode_conflicts`."""
+    row: dict[str, Any] = dict(
+        zip(FILE_CONFLICT_COLUMNS, values, strict=False), position=0, their_no=0, certain=1, watched=0
+    )
+    try:
+        detail = msgspec.msgpack.decode(row["detail"])
+        ranks = {"ours": detail["first"][0], "theirs": detail["second"][0]}
+        return row | ranks | {"column_name": detail["column"], "rival": detail.get("rival")}
+    except (ValueError, TypeError, LookupError, msgspec.DecodeError):  # `check` reports a damaged conflict
+        return row | {"ours": b"", "theirs": b""}
 
 
 def _ungate(tx: Tx) -> None:

@@ -16,10 +16,8 @@ FROM meshnode_tables WHERE registered = 1 ORDER BY 1 LIMIT ?""",
 SELECT coalesce(nullif(peers.name, ''), nullif(keyring.name, ''), lower(substr(hex(keyring.site), 1, 8)))
 FROM meshnode_keyring AS keyring LEFT JOIN meshnode_peers AS peers ON peers.site = keyring.site ORDER BY 1 LIMIT ?""",
     "conflicts": """\
-SELECT lower(substr(hex(id), 1, 8)) FROM (
-    SELECT id, change FROM meshnode_conflicts WHERE status = 'open'
-    UNION ALL SELECT id, change FROM meshnode_file_conflicts WHERE status = 'open'
-) ORDER BY change DESC LIMIT ?""",
+SELECT lower(substr(hex(id), 1, 8)) FROM meshnode_conflicts WHERE status = 'open' AND joined IS NULL
+ORDER BY change DESC LIMIT ?""",
     "notices": "SELECT CAST(no AS TEXT) FROM meshnode_notices WHERE acknowledged = 0 ORDER BY seq DESC LIMIT ?",
 }
 

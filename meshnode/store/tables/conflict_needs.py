@@ -1,8 +1,8 @@
 """Work out what unresolved conflicts need, so that each can still be resolved either way (profile §5.6, §24.2).
 
-Compaction, eviction, blob collection and downloads all ask here. There are two ledgers. The engine's names two events,
-and copies their values only if they are small. That of adopted files holds its values whole. In both, an attachment is
-only a description, and bringing back a deleted row takes values from the log.
+Compaction, eviction, blob collection and downloads all ask here. A conflict between events has their values only if
+they are small, and any other has its values whole. In both, an attachment is only a description, and bringing back a
+deleted row takes values from the log.
 
 An acknowledged conflict keeps its deleted rows, and the attachments that it describes. Its events stay only as heads
 (`row_heads.py`), for the devices that still list it.
@@ -32,17 +32,14 @@ from meshnode.store.tables.value_lookup import lookup_values
 from meshnode.store.tables.whole_rows import undeleted
 
 # `watched` is 1 until a later write or the user ends a conflict. `active` means that its row is hidden or invalid.
-_OF_ENGINE: Final = """
-    SELECT table_no, key, status = 'open', column_name, ours, theirs, our_value NOT NULL AND their_value NOT NULL,
-        derived, cells
-    FROM meshnode_conflicts WHERE watched = 1 AND (status = 'open' OR column_name IS NULL)"""
-_OF_FILES: Final = """
-    SELECT table_no, key, status = 'open', active FROM meshnode_file_conflicts
-    WHERE status = 'open' OR (active AND status = 'acknowledged')"""
+_UNRESOLVED: Final = """
+    SELECT table_no, key, status = 'open', active, watched, column_name, ours, theirs, cells,
+        our_value NOT NULL AND their_value NOT NULL, derived
+    FROM meshnode_conflicts
+    WHERE status = 'open' OR (watched AND column_name IS NULL) OR (active AND status = 'acknowledged')"""
 _STORED_VALUES: Final = """
-    SELECT table_no, key, our_value FROM meshnode_conflicts WHERE watched = 1
-    UNION ALL SELECT table_no, key, their_value FROM meshnode_conflicts WHERE watched = 1
-    UNION ALL SELECT table_no, key, detail FROM meshnode_file_conflicts WHERE status <> 'resolved' OR active"""
+    SELECT table_no, key, our_value, their_value, detail FROM meshnode_conflicts
+    WHERE watched OR active OR (detail NOT NULL AND status <> 'resolved')"""
 
 
 class _Conflict(NamedTuple):
@@ -136,7 +133,7 @@ class ConflictNeeds:
         return blobs_in(values) | (self._attachments_by_row.get(row, set()) if conflicts else set())
 
     def attachments(self) -> set[Blob]:
-        """Return the attachments that the ledgers describe. No event may refer to them any more, or yet."""
+        """Return the attachments that the ledger describes. No event may refer to them any more, or yet."""
         return set().union(*self._attachments_by_row.values())
 
     def _open_conflicts(self, row: RowId) -> list[_Conflict]:
@@ -152,21 +149,23 @@ class ConflictNeeds:
 
     @cached_property
     def _conflicts(self) -> dict[RowId, list[_Conflict]]:
-        """The conflicts of both ledgers, by row: the open ones, and acknowledged ones about a whole row."""
+        """The conflicts by row: the open ones, and acknowledged ones about a whole row."""
         by_row = defaultdict(list)
-        for table_no, key, is_open, column, ours, theirs, has_values, derived, cells in self._tx.execute(_OF_ENGINE):
-            sides = (ours, theirs, *_cell_ranks(cells))
-            by_row[table_no, key].append(_Conflict(bool(is_open), column, sides, bool(has_values), bool(derived)))
-        for table_no, key, is_open, active in self._tx.execute(_OF_FILES):
-            by_row[table_no, key].append(_Conflict(bool(is_open), hides_row=bool(active)))
+        for table_no, key, is_open, active, watched, column, *rest in self._tx.execute(_UNRESOLVED):
+            ours, theirs, cells, has_values, derived = rest
+            if watched:
+                found = _Conflict(is_open, column, (ours, theirs, *_cell_ranks(cells)), has_values, derived)
+            else:
+                found = _Conflict(is_open, hides_row=bool(active))
+            by_row[table_no, key].append(found)
         return dict(by_row)
 
     @cached_property
     def _attachments_by_row(self) -> dict[RowId, set[Blob]]:
         """The attachments that the conflicts' stored values describe, by row."""
         found: dict[RowId, set[Blob]] = {}
-        for table_no, key, encoded in self._tx.execute(_STORED_VALUES):
-            if isinstance(encoded, bytes) and (blobs := attachments_in(encoded)):
+        for table_no, key, *encoded in self._tx.execute(_STORED_VALUES):
+            if blobs := attachments_in(b"".join(each for each in encoded if isinstance(each, bytes))):
                 found.setdefault((table_no, key), set()).update(blobs)
         return found
 

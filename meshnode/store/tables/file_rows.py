@@ -87,7 +87,7 @@ def _hidden_rows(tx: Tx, table_no: int) -> str:
 def _conflicted_rows(table_no: int) -> str:
     """Return FROM and WHERE clauses. Each hidden row has an active conflict, as has one shown in an older version."""
     return (
-        "FROM main.meshnode_file_conflicts AS f CROSS JOIN main.meshnode_base AS b USING (table_no, key)"
+        "FROM main.meshnode_conflicts AS f CROSS JOIN main.meshnode_base AS b USING (table_no, key)"
         f" WHERE f.table_no = {table_no} AND f.active"
     )
 

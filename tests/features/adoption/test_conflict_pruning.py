@@ -8,17 +8,17 @@ from meshnode.store.sqlite import meta
 from meshnode.store.tables import queries
 
 
-def test_pruning_does_not_depend_on_which_numbers_the_engine_takes(tmp_path):
+def test_only_old_resolved_conflicts_are_deleted(tmp_path):
     (device,) = adopted(tmp_path, "CREATE TABLE t (id TEXT PRIMARY KEY, v)", "INSERT INTO t VALUES ('a', 0)", 1)
 
     def record(_, tx):
         table = queries.Table(tx, "main", "t")
         row = table.destination.no, table.get({"id": "a"}).key_bytes
-        statuses = {1: Status.OPEN, 2: Status.RESOLVED, 19_999: Status.RESOLVED, 20_001: Status.OPEN}
+        statuses = {1: Status.OPEN, 2: Status.RESOLVED, 19_999: Status.RESOLVED, 20_000: Status.OPEN}
         for change, status in statuses.items():
-            meta.write(tx, meta.NEXT_CONFLICT_CHANGE, change)  # the engine has taken the numbers in between
+            meta.write(tx, meta.NEXT_CONFLICT_CHANGE, change)
             version = file_conflicts.Version.local(device.bench.key.site, 0, change)
             file_conflicts.keep_value(tx, row, "v", version, version, 0, status=status)
 
     device.transact(record)
-    assert [each.change for each in device.conflicts(everything=True)] == [20_001, 19_999, 1]
+    assert [each.change for each in device.conflicts(everything=True)] == [20_000, 19_999, 1]

@@ -4,7 +4,6 @@ import pytest
 from support.working_copies import adopted, agreed, sync, with_profile
 
 from meshnode.engine.apply.local_changes import LocalChange
-from meshnode.engine.conflicts import conflict_store
 
 TAGS = """CREATE TABLE tag (id INTEGER PRIMARY KEY, name TEXT UNIQUE, color);
 CREATE TABLE note (id INTEGER PRIMARY KEY, body, tag REFERENCES tag);
@@ -238,10 +237,10 @@ def test_choosing_a_delete_over_one_edit_keeps_another_devices_later_edit_listed
     a.do("DELETE FROM t")
     c.do("UPDATE t SET y = 4")
     sync(*everyone)
-    a.resolve(*(each for each in a.bench.read(conflict_store.open_deletes) if "x" in each.cells), first=True)
+    a.resolve(*(each for each in a.open_deletes() if "x" in each.cells), first=True)
     assert agreed(everyone, "SELECT * FROM t") == []
     for device in everyone:
-        assert [list(each.cells) for each in device.bench.read(conflict_store.open_deletes)] == [["y"]]
+        assert [list(each.cells) for each in device.open_deletes()] == [["y"]]
 
 
 def test_a_parent_that_is_restored_from_two_edits_which_break_a_check_is_made_valid(tmp_path):

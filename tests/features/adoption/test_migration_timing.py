@@ -31,7 +31,7 @@ def pair(request, tmp_path):
 def contested(members):
     """Sync, and return the values in open conflicts."""
     sync(*members)
-    sql = "SELECT our_value, their_value FROM meshnode_conflicts WHERE status = 'open'"
+    sql = "SELECT our_value, their_value FROM meshnode_conflicts WHERE status = 'open' AND detail IS NULL"
     values = {cbor.decode_untrusted(each) for device in members for row in device.bench.sql(sql) for each in row}
     details = [each.detail for device in members for each in device.conflicts()]
     return values | {side.value for each in details for side in (each.first, each.second)}

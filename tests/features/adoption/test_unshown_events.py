@@ -258,7 +258,7 @@ def test_a_write_does_not_include_a_lost_value_whose_winner_has_yet_to_arrive(wr
     c.do(write)
     c.settle()
     sync(a, b, c)
-    authors = c.bench.sql("SELECT theirs FROM meshnode_conflicts WHERE status = 'open'")
+    authors = c.bench.sql("SELECT theirs FROM meshnode_conflicts WHERE status = 'open' AND detail IS NULL")
     assert {rank[SITE_OF_RANK] for (rank,) in authors} == {a.bench.key.site, b.bench.key.site}
 
 
@@ -271,6 +271,6 @@ def test_every_device_lists_an_edit_that_brings_back_a_deleted_row(tmp_path):
     b.do("UPDATE t SET price = 9 WHERE id = '1'")
     b.settle()
     assert agreed([a, b], "SELECT price, data FROM t WHERE id = '1'") == [(9, "x")]
-    ids = "SELECT id FROM meshnode_conflicts WHERE status = 'open'"
+    ids = "SELECT id FROM meshnode_conflicts WHERE status = 'open' AND detail IS NULL"
     assert a.bench.sql(ids) == b.bench.sql(ids)
     assert len(open_conflicts(a)) == len(open_conflicts(b)) == 1

@@ -113,7 +113,7 @@ def test_preferring_a_value_that_is_no_longer_stored_is_refused(bench: Bench) ->
     write(bench, 1, {"a": "x" * CONFLICT_VALUE_BYTES})
     bench.deliver([bench.event(2, 2000, {"id": 1}, {"a": "y"}), bench.event(2, 2001, {"id": 1}, {"b": "z"})])
     (conflict,) = ledger(bench)
-    acknowledge(bench.engine.context, conflict.id)
+    bench.engine.context.transact(lambda tx: acknowledge(tx, conflict))
     sweep = compaction(bench.engine.context, "main", "t")
     while sweep.step():
         pass
@@ -230,7 +230,8 @@ def test_one_member_cannot_displace_open_conflicts_with_another(bench: Bench, mo
     notice = bench.notices()["conflicts-dropped"]
     assert (notice.site, notice.count) == (site_key(2).site, 1)
     assert "dropped 3 " in notice.sample
-    acknowledge(bench.engine.context, ledger(bench)[3].id)
+    seen = ledger(bench)[3]
+    bench.engine.context.transact(lambda tx: acknowledge(tx, seen))
     write(bench, 9, {"a": 0})
     bench.deliver([bench.event(2, 2001, {"id": 9}, {"a": 2})])
     assert [each.status for each in ledger(bench)] == [Status.OPEN] * 5  # acknowledged ones are evicted first

@@ -241,7 +241,8 @@ def test_an_acknowledged_conflict_stays_closed_and_a_new_one_opens(pair: tuple[N
     right.time.now_ms += 1
     right.write("n1", "Oat milk")
     link(left, right)
-    acknowledge(left.context, ledger(left)[0].id)
+    conflict = ledger(left)[0]
+    left.context.transact(lambda tx: acknowledge(tx, conflict))
     assert unresolved(left) == []
     left.lose(left.backup())  # the peer's stream restarts from the beginning
     link(left, right)

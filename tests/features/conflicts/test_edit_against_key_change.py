@@ -3,9 +3,6 @@
 import pytest
 from support.working_copies import agreed, listed, open_conflicts, sync, with_profile
 
-from meshnode.engine.conflicts import conflict_store
-from meshnode.features.conflicts.causes import Entry
-
 pytestmark = pytest.mark.slow
 
 
@@ -20,7 +17,7 @@ def test_an_edit_of_the_only_column_does_not_keep_the_old_key(tmp_path, is_signe
         b.settle()
     b.receive(a)
     sync(a, b)
-    b.resolve(*b.bench.read(conflict_store.open_deletes), first=True)
+    b.resolve(*b.open_deletes(), first=True)
     assert agreed([a, b], "SELECT * FROM tags") == [("new", "blue")]
     assert open_conflicts(a, b) == []
 
@@ -77,7 +74,7 @@ def test_a_chosen_edit_of_a_hidden_duplicate_follows_the_key_change(tmp_path, se
         device.do(sql)
     sync(a, b)
     a.do("UPDATE tags SET name = 'job'")  # so that a restored duplicate would show
-    for entry in sorted(map(Entry.of, listed(members)), key=lambda each: each.row, reverse=True):
-        a.resolve(entry.record, first=entry.sides[0].is_write)
+    for entry in sorted(listed(members), key=lambda each: each.row, reverse=True):
+        a.resolve(entry, first=entry.sides[0].is_write)
         assert agreed(members, "SELECT * FROM tags") == [(9, "job", "blue")]
     assert (listed(members), a.query("SELECT color FROM tags")) == ([], [("blue",)])

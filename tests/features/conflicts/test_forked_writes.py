@@ -16,7 +16,7 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core import ancestry_periods
 from meshnode.engine.delivery.incarnation import resume
 from meshnode.engine.schema import merge_rules
-from meshnode.features.conflicts.causes import Causes, Entry
+from meshnode.features.conflicts.causes import Causes
 from meshnode.features.conflicts.sides import candidates
 from meshnode.model.tokens import lost_name, parent_name
 from meshnode.store.log import event_log
@@ -101,7 +101,7 @@ def test_a_summary_names_the_forked_device_once(fork, write, summary):
     lost.write({"a": 3})
     kept.write(write)
     losers_after_sync(*fork)
-    entry = Entry.of(peer.conflicts()[0])
+    entry = peer.conflicts()[0]
     with peer.engine.context.transaction() as tx:
         causes = Causes(tx, peer.engine.context.membership)
         assert causes.summary(entry).startswith(f"{causes.device(entry.write)} {summary}")
@@ -112,7 +112,7 @@ def test_a_card_calls_the_lost_value_the_first_although_it_is_signed_last(fork):
     lost.write({"a": 3})
     kept.write({"a": 9})
     losers_after_sync(*fork)
-    entry = Entry.of(peer.conflicts()[0])
+    entry = peer.conflicts()[0]
     with peer.engine.context.transaction() as tx:
         causes = Causes(tx, peer.engine.context.membership)
         versions = candidates(causes, *causes.groups([entry]))

@@ -49,7 +49,7 @@ def test_an_older_versions_edit_of_a_converted_cell_is_one_conflict(tmp_path):
     assert listed(members) == []
 
 
-def test_counting_reads_the_conflicts_only_after_one_has_changed(tmp_path):
+def test_counting_decodes_no_conflict(tmp_path):
     a, b = with_profile(tmp_path, SCHEMA, None, ROWS)
     a.do("DELETE FROM t")
     b.do("UPDATE t SET price = 7")
@@ -61,8 +61,8 @@ def test_counting_reads_the_conflicts_only_after_one_has_changed(tmp_path):
 
     with closing(Reader(a.bench.path, sqlite=sqlite3)) as reader:
         assert count(reader) == (3, 0)
-        with patch.object(conflict_store, "derived", wraps=conflict_store.derived) as derived:
-            assert (count(reader), derived.call_count) == ((3, 0), 0)
+        with patch.object(conflict_store, "select", wraps=conflict_store.select) as select:
+            assert (count(reader), select.call_count) == ((3, 0), 0)
         a.resolve(a.conflicts()[0], first=True)
         assert count(reader) == (2, 0)
 

@@ -2,8 +2,6 @@
 
 from support.working_copies import agreed, listed, sync, with_profile
 
-from meshnode.features.conflicts.causes import Entry
-
 SCHEMA = "CREATE TABLE t (id TEXT PRIMARY KEY, title, note); CREATE TABLE c (id TEXT PRIMARY KEY, t REFERENCES t)"
 ROWS = "INSERT INTO t VALUES ('k', 'title', 'note'), ('other', 1, 2)"
 DELETE = "DELETE FROM t WHERE id = 'k'"
@@ -31,7 +29,7 @@ def test_a_released_file_edits_a_cell_that_the_new_row_lacks(tmp_path):
     insert_again(b)
     a.receive(b)
     a.adopt()
-    assert {"note": "edited"} in [Entry.of(each).write.value for each in listed(members)]
+    assert {"note": "edited"} in [each.write.value for each in listed(members)]
 
 
 def test_a_restored_file_edits_a_row_that_its_device_has_deleted_and_another_has_edited(tmp_path):
@@ -43,7 +41,7 @@ def test_a_restored_file_edits_a_row_that_its_device_has_deleted_and_another_has
     sync(*members)
     a.put_back(backup)
     a.do("UPDATE t SET note = 'of a' WHERE id = 'k'")
-    edits = [Entry.of(each).write.value for each in listed(members)]
+    edits = [each.write.value for each in listed(members)]
     assert {"note": "of a"} in edits
     assert {"title": "of b"} in edits
     assert agreed(members, ROW) == []

@@ -3,7 +3,7 @@
 import pytest
 from support.working_copies import agreed, listed, with_profile
 
-from meshnode.features.conflicts.causes import Entry, Kind
+from meshnode.model.conflict import Kind
 
 pytestmark = pytest.mark.slow
 
@@ -33,10 +33,10 @@ def decide(device, *, keep):
     """Keep or delete the rows in conflict. Of two rows with one UNIQUE value, `keep` chooses row b."""
     device.time.now_ms += 1000
     while conflicts := listed([device]):
-        entry = Entry.of(conflicts[0])
+        entry = conflicts[0]
         first = entry.sides[0]
         is_first_kept = first.value["id"] == "b" if entry.kind is Kind.UNIQUE else first.is_write
-        device.resolve(entry.record, first=is_first_kept is keep)
+        device.resolve(entry, first=is_first_kept is keep)
 
 
 @pytest.mark.parametrize("keeps_first", [True, False])
@@ -80,8 +80,8 @@ def test_keeping_a_row_whose_edits_break_a_check_leaves_the_files_equal(chooser,
         device.do(sql)
         device.settle()
     listed([a, b, c])
-    entry = Entry.of(listed([members[chooser]])[0])
-    members[chooser].resolve(entry.record, first=entry.sides[0].is_write)
+    entry = listed([members[chooser]])[0]
+    members[chooser].resolve(entry, first=entry.sides[0].is_write)
     listed([a, b, c])
     for author in (a, b, c):
         absent.receive(author)

@@ -91,7 +91,7 @@ def test_the_values_are_kept_after_acknowledging_and_dropped_after_resolving(tmp
     write(b, ADD_CHILD)
     write(a, "DELETE FROM p WHERE id = 1")
     sync(a, b)
-    a.bench.sql("UPDATE meshnode_file_conflicts SET status = 'acknowledged'")
+    a.bench.sql("UPDATE meshnode_conflicts SET status = 'acknowledged' WHERE detail NOT NULL")
     assert compact(a) == 0
     b.resolve(*b.conflicts(), first=False)
     sync(a, b)

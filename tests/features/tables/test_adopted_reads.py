@@ -61,7 +61,7 @@ def test_reads_leave_out_hidden_rows_and_include_new_sql_writes(tmp_path, schema
         # A file hides a row some time after its change has entered the feed.
         with closing(LiveQuery([node.storage.file], select, (), Tag)) as live:
             for is_hidden, count in ((0, 3), (1, 2)):
-                sql(node.storage.file.path, f"UPDATE meshnode_file_conflicts SET active = {is_hidden}")
+                sql(node.storage.file.path, f"UPDATE meshnode_conflicts SET active = {is_hidden} WHERE detail NOT NULL")
                 assert len(live.poll() or ()) == count
 
         assert tags.delete_where({"name": "same"}).events == 1  # the hidden row takes its place
@@ -84,7 +84,7 @@ def test_reads_show_the_last_valid_version_that_a_file_keeps(tmp_path):
         sql(paths[0], "INSERT INTO spans VALUES ('a', 1, 5), ('b', 2, 5)")
         mesh.wait_synced(timeout_s=60)
         sql(paths[0], "UPDATE spans SET low = 8 WHERE id = 'a'")
-        node.until("SELECT 1 FROM meshnode_file_conflicts", timeout_s=60)
+        node.until("SELECT 1 FROM meshnode_conflicts WHERE detail NOT NULL", timeout_s=60)
 
         spans, shown = node.table("spans", Span), [Span("a", 1, 5), Span("b", 2, 5)]
         assert [spans.get(key) for key in "ab"] == shown == [Span(*row) for row in sql(path, "SELECT * FROM spans")]

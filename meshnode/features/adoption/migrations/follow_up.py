@@ -58,7 +58,7 @@ def _end_confirmed_sweeps(workspace: Workspace) -> None:
         has_sweeps = workspace.mesh.table(table.schema, table.name).sweeps
         for conflict in file_conflicts.undecided(workspace.tx, table.no, file_conflicts.VALUE) if has_sweeps else ():
             if workspace.provenance(table).is_confirmed(conflict.detail.column or "", conflict.detail.sweep):
-                file_conflicts.set_status(workspace.tx, conflict.id, Status.RESOLVED)
+                conflict_store.set_status(workspace.tx, conflict.id, Status.RESOLVED)
 
 
 def restore_edits(workspace: Workspace, state: FileState) -> None:

@@ -28,8 +28,9 @@ from msgspec.structs import replace
 
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import may_write, write_captured
+from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.schema.publishing import publish
-from meshnode.features.adoption import file_conflicts, questions
+from meshnode.features.adoption import questions
 from meshnode.features.adoption.file import app_file, peer_sql
 from meshnode.features.adoption.migrations.created_tables import is_same_file
 from meshnode.features.adoption.migrations.versions import Order, version_of
@@ -430,10 +431,7 @@ def _with_linked(origins: set[bytes], creations: list[Creation]) -> set[bytes]:
 
 
 def _has_open_conflicts(workspace: Workspace, table_no: int) -> bool:
-    """Return whether a table has an open conflict of either kind: between events, or in showing rows in the file."""
-    sql = "SELECT 1 FROM meshnode_conflicts WHERE table_no = ? AND status = 'open' LIMIT 1"
-    in_file = file_conflicts.page(workspace.tx, table_no=table_no, everything=False, limit=1)
-    return bool(in_file or workspace.tx.execute(sql, (table_no,)).fetchall())
+    return bool(conflict_store.page(workspace.tx, table_no=table_no, everything=False, limit=1))
 
 
 def _within_limit(objects: tuple[SchemaObject, ...]) -> tuple[SchemaObject, ...]:

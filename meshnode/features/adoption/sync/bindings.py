@@ -28,6 +28,7 @@ from meshnode.engine.core.missed_events import request_table_history
 from meshnode.engine.schema import registry
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import RegistrationError
+from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.paths import Root
 from meshnode.features.adoption.file.row_checks import RowChecks
 from meshnode.features.adoption.file.setup import Traces
@@ -322,10 +323,11 @@ def _has_valid_base(context: Context, tx: Tx, table_no: int, earlier: Binding, t
     return not gains_token
 
 
-def unbind(context: Context, tx: Tx, table_no: int, *, unregister: bool) -> None:
+def unbind(context: Context, tx: Tx, table_no: int, *, unregister: bool, keep_values: bool = False) -> None:
     """Stop showing a replicated table in a file. With `unregister`, its later events are held."""
     clear_base(tx, table_no)
-    for name in ("file_tables", "file_conflicts", "pending"):
+    file_conflicts.remove_table(tx, table_no, keep_values=keep_values)
+    for name in ("file_tables", "pending"):
         tx.execute(f"DELETE FROM meshnode_{name} WHERE table_no = ?", (table_no,))  # noqa: S608
     tx.adopted = context.adopted = pending_rows.adopted_tables(tx)  # refresh the cached set of bound tables
     if unregister:

@@ -12,8 +12,7 @@ from typing import Final
 import msgspec
 
 from meshnode.engine.apply.local_writes import write_captured
-from meshnode.engine.core.writer_state import Cache
-from meshnode.features.adoption import file_conflicts, repeated_conflicts
+from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference
 from meshnode.features.adoption.file.writer import Edit
 from meshnode.features.adoption.file_conflicts import Detail, Version
@@ -57,10 +56,6 @@ _TEXTS: Final = {
     Hidden.DUPLICATE: "merged with an equal row",
     Hidden.ORPHAN: "hidden: the row that it refers to is deleted, hidden or has not arrived",
 }
-
-
-class _ConflictCursor(Cache):
-    change = 0  # the last change that was searched for repeated conflicts
 
 
 class Plan(msgspec.Struct):
@@ -124,9 +119,6 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits
         # A row that now enters the file may be one that the application deleted during the gap.
         shown = (row for row, base in affected.after.items() if base is not None and not base.hidden)
         missed_deletes.record(workspace, gap, (row for row in shown if affected.before[row] is None))
-    # Close each conflict that offers the same choice as another, so that the user is asked only once.
-    cursor = workspace.context.cache(_ConflictCursor)
-    cursor.change = repeated_conflicts.close_repeated_values(tx, cursor.change)
     return result
 
 

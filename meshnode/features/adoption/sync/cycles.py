@@ -17,18 +17,19 @@ from typing import Final, TypeAlias
 from msgspec.structs import replace
 
 from meshnode.engine.apply.local_changes import LocalChange, View
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.ancestry_periods import periods
 from meshnode.errors import UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference, Values, differing
-from meshnode.features.adoption.file_conflicts import CYCLE, Detail, FileConflict, Version
 from meshnode.features.adoption.sync import base_rows, store_rows
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Role
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.signing_queue import SigningPage
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.ancestry import decode_untrusted
-from meshnode.model.conflict import Status
+from meshnode.model.conflict import Detail, Kind, Status, Version
 from meshnode.model.formatting import key_text
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import without_internal
@@ -83,7 +84,7 @@ def record(workspace: Workspace, before: Bases, after: Bases) -> None:
     tx = workspace.tx
     for table in workspace.tables.values():
         references = _self_references(table)
-        undecided = file_conflicts.undecided(tx, table.no, CYCLE) if references else []
+        undecided = file_conflicts.undecided(tx, table.no, Kind.CYCLE) if references else []
         known = {(each.row[1], each.detail.first.rank, each.detail.second.rank) for each in undecided}
         current = set()
         for reference in references:
@@ -96,7 +97,7 @@ def record(workspace: Workspace, before: Bases, after: Bases) -> None:
                 current.add(file_conflicts.add(tx, (table.no, key), with_undo, workspace.now_ms, *ranks))
         # Close the conflicts whose cycle has ended, and reopen any that was closed while one of its rows was hidden.
         for conflict_id in sorted(current ^ {each.id for each in undecided}):
-            file_conflicts.set_status(tx, conflict_id, Status.OPEN if conflict_id in current else Status.RESOLVED)
+            conflict_store.set_status(tx, conflict_id, Status.OPEN if conflict_id in current else Status.RESOLVED)
 
 
 def _conflicts(
@@ -127,7 +128,7 @@ def _conflicts(
             is_deliberate = not moved_in_cycle or any(set(each).intersection(cycle) for each in earlier)
         if not is_deliberate:
             (key, last), (other_key, other_move) = moves[0], other
-            yield key, Detail(CYCLE, last, other_move, text=_TEXT, rival=other_key)
+            yield key, Detail(Kind.CYCLE, last, other_move, text=_TEXT, rival=other_key)
 
 
 def _equal_moves(workspace: Workspace, row: RowId, reference: Reference, move: Version) -> list[Rank]:
@@ -149,7 +150,7 @@ def _is_deliberate(workspace: Workspace, reference: Reference, moves: Collection
     return False if last in cells and periods(workspace.context, workspace.tx).start(last) is not None else None
 
 
-def undo_move(workspace: Workspace, conflict: FileConflict, *, first: bool) -> list[LocalChange]:
+def undo_move(workspace: Workspace, conflict: Conflict, *, first: bool) -> list[LocalChange]:
     """Return the changes that give one side's row its former parent, unless the cycle has ended.
 
     `first` selects the row of the conflict's first side, which is the later move. Raises UsageError.

@@ -20,6 +20,7 @@ from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import MERGED, Values, differing, same_value
 from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.sync import key_changes, limits, store_rows
+from meshnode.features.adoption.sync.base_rows import Hidden
 from meshnode.features.adoption.sync.key_changes import Fate
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
@@ -65,7 +66,7 @@ def _list_missed_deletes(workspace: Workspace, row: RowId, deletes: list[Write])
         return
     site, table = workspace.context.site, workspace.tables[row[0]]
     merges = (each.detail for each in file_conflicts.of_row(workspace.tx, row))
-    stand_ins = (each.rival for each in merges if each.kind == file_conflicts.DUPLICATE and each.rival)
+    stand_ins = (each.rival for each in merges if each.kind == Hidden.DUPLICATE and each.rival)
     if any(isinstance(key_changes.trace(workspace, table, key), bytes) for key in stand_ins):
         return  # changing a row's key also deletes its hidden duplicates
     for own, other in permutations(deletes, 2):

@@ -66,12 +66,11 @@ def rows_with_new_choice(workspace: Workspace) -> Iterator[RowId]:
     for table in workspace.tables.values():
         if not workspace.mesh.table(table.schema, table.name).choices:
             continue
-        undecided = set(file_conflicts.undecided_keys(workspace.tx, table.no))
-        hidden = sorted(file_conflicts.hidden_keys(workspace.tx, table.no))
-        for key, base in base_rows.load(workspace.tx, table.no, hidden).items():
+        is_resolved = file_conflicts.hidden_keys(workspace.tx, table.no)
+        for key, base in base_rows.load(workspace.tx, table.no, sorted(is_resolved)).items():
             row = table.no, key
             # A choice of the rival may close an open conflict, and a choice of the hidden row may reopen a closed one.
-            if _choices(workspace, row, base.rival or b"") if key in undecided else is_disputed(workspace, row, base):
+            if is_disputed(workspace, row, base) if is_resolved[key] else _choices(workspace, row, base.rival or b""):
                 yield row
 
 
