@@ -281,8 +281,12 @@ def about_rows(tx: Queryable) -> list[Conflict]:
 
 
 def open_ranks(tx: Queryable) -> list[tuple[bytes, int, Rank, Rank]]:
-    """Return the ID, table number and both ranks of each listed, open conflict, which is quicker than reading it."""
-    return list(tx.execute(f"SELECT id, table_no, ours, theirs FROM meshnode_conflicts WHERE {_OPEN}"))  # noqa: S608
+    """Return the ID, table number and both ranks of each open conflict. A repeat has the ID of the listed one."""
+    sql = """
+        SELECT listed.id, own.table_no, own.ours, own.theirs FROM meshnode_conflicts AS own
+        JOIN meshnode_conflicts AS listed ON listed.id = coalesce(own.joined, own.id)
+        WHERE own.status = 'open' AND listed.status = 'open' AND listed.joined IS NULL"""
+    return list(tx.execute(sql))
 
 
 def watched_rows(tx: Queryable) -> Iterator[tuple[int, bytes]]:

@@ -8,7 +8,8 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from functools import cache, cached_property
-from typing import Any, Final
+from itertools import chain
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -17,9 +18,12 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import CorruptStateError, EnvelopeError, NotFoundError
 from meshnode.features.adoption import file_conflicts
+from meshnode.features.adoption.migrations.mesh_schema import MeshSchema
+from meshnode.features.adoption.migrations.versions import AppVersion
 from meshnode.features.conflicts import versions
 from meshnode.features.conflicts.value_display import brief
 from meshnode.model.conflict import ID_BYTES, Kind, Side
+from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.membership import Membership
 from meshnode.model.row_names import row_name, row_noun
 from meshnode.model.site import short_text
@@ -33,6 +37,13 @@ from meshnode.store.tables.row_family import RowFamily
 
 _NAMED_ROWS: Final = 3  # per table in a sentence
 _UNREADABLE: Final = (NotFoundError, CorruptStateError, EnvelopeError)  # none of these may hide a conflict
+
+
+class Migration(NamedTuple):
+    """An application's migration to one version, on any device."""
+
+    schema: str
+    version: AppVersion | None
 
 
 class Group(msgspec.Struct, frozen=True):
@@ -54,6 +65,10 @@ class Group(msgspec.Struct, frozen=True):
     @property
     def ids(self) -> list[str]:
         return [each.id.hex() for each in self.entries]
+
+
+def text_id(cause: object) -> str:
+    return blake3_256(ascii(cause).encode())[:ID_BYTES].hex()
 
 
 class Causes:
@@ -78,7 +93,7 @@ class Causes:
             hiding = self._hiding_conflict(root) if entry.kind is Kind.ORPHAN else None
             kind = (hiding or entry).kind
             cause = (root, entry.column, Kind.DELETE if kind is Kind.ORPHAN else kind)
-        return blake3_256(ascii(cause).encode())[:ID_BYTES].hex()
+        return text_id(cause)
 
     def groups(self, named: Sequence[Conflict]) -> list[Group]:
         """Return the groups of some conflicts, in their order, each with all the open conflicts of its cause."""
@@ -87,6 +102,30 @@ class Causes:
             if (group := by_group_id.get(self.group_id(entry))) is not None:
                 group[entry.id] = entry
         return [self._group(each) for each in by_group_id.values()]
+
+    def migration(self, entries: Iterable[Conflict]) -> Migration | None:
+        """Return the migration with which a side of one of a group's open conflicts was captured, or None."""
+        listed = [each for each in entries if each.is_open]
+        # A file that holds an edit back has no event for its own value. The repeat of that conflict has.
+        repeats = (x for each in listed if each.active for x in conflict_store.joined_with(self.tx, each.id))
+        found = (self.migration_at(x.table_no, (x.ours.rank, x.theirs.rank)) for x in chain(listed, repeats))
+        return next(filter(None, found), None)
+
+    def migration_at(self, table_no: int, ranks: Iterable[Rank]) -> Migration | None:
+        """Return the migration with which one of a table's writes was captured, preferring the later write."""
+        entry = self._tables.numbered(self.tx, table_no)
+        table = self._mesh and self._mesh.tables.get((entry.schema, entry.name))
+        for rank in sorted(ranks, reverse=True):
+            if table and (period := table.period(rank)) and period.starts_with(hlc_of_rank(rank)):
+                return Migration(entry.schema, period.version)
+        return None
+
+    @cached_property
+    def _mesh(self) -> MeshSchema | None:
+        try:
+            return MeshSchema(self.tx)
+        except _UNREADABLE:
+            return None
 
     def is_missing(self, row: RowId) -> bool:
         """Return whether a row is deleted, or hidden in its file."""

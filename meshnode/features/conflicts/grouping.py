@@ -1,4 +1,4 @@
-"""Decide which conflicts share a card: those with one cause, and the causes that lie between the same transactions.
+"""Decide which conflicts share a card: those of one cause, of one migration, or between the same transactions.
 
 A *run* is a transaction as far as the clocks of its events tell (`history.transactions`). This module does not load the
 engine.
@@ -12,7 +12,7 @@ from typing import Final
 
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
-from meshnode.features.conflicts.causes import Causes, Group
+from meshnode.features.conflicts.causes import Causes, Group, text_id
 from meshnode.features.history import transactions
 from meshnode.model.conflict import SITE_OF_RANK, Kind
 from meshnode.model.hlc import Rank, hlc_of_rank
@@ -28,14 +28,17 @@ def card_ids(causes: Causes, entries: Sequence[Conflict]) -> list[str]:
     for cause_id, entry in zip(cause_ids, entries, strict=True):
         by_cause[cause_id].append(entry)
     joined = _join(causes, by_cause)
+    for cause_id, of_cause in by_cause.items():
+        if migration := causes.migration(of_cause):
+            joined[cause_id] = text_id((migration.schema, migration.version and migration.version.id))
     return [joined[each] for each in cause_ids]
 
 
 def cards(causes: Causes, named: Sequence[Conflict]) -> list[list[Group]]:
-    """Return the groups of each card that has one of these conflicts, in their order."""
+    """Return the groups of each card that has one of these conflicts, in their order. A migration's stay apart."""
     groups = causes.groups(named)
     wanted = [causes.group_id(each.lead) for each in groups]
-    if others := _in_same_runs(causes.tx, groups):
+    if others := _in_same_runs(causes, groups):
         groups = causes.groups([*named, *others])
     by_cause = {causes.group_id(each.lead): each for each in groups}
     joined = _join(causes, {cause_id: each.entries for cause_id, each in by_cause.items()})
@@ -46,9 +49,10 @@ def cards(causes: Causes, named: Sequence[Conflict]) -> list[list[Group]]:
     return list(found.values())
 
 
-def _in_same_runs(tx: Tx, groups: Iterable[Group]) -> list[Conflict]:
+def _in_same_runs(causes: Causes, groups: Iterable[Group]) -> list[Conflict]:
     """Return the other open conflicts that may lie between the transactions of these groups."""
-    entries = [each for group in groups if all(map(_can_join, group.entries)) for each in group.entries]
+    tx = causes.tx
+    entries = [each for group in groups if _can_join(causes, group.entries) for each in group.entries]
     if not entries:
         return []
     runs = {_run(side.rank, each.row[0]) for each in entries for side in each.sides}
@@ -68,7 +72,7 @@ def _join(causes: Causes, by_cause: dict[str, list[Conflict]]) -> dict[str, str]
     joinable = {
         cause_id: entries
         for cause_id, entries in sorted(by_cause.items())
-        if all(_can_join(each) and not (each.kind is Kind.CELL and each.row in deleted) for each in entries)
+        if _can_join(causes, entries) and not any(each.kind is Kind.CELL and each.row in deleted for each in entries)
     }
     transaction_of = _transactions(causes.tx, (each for entries in joinable.values() for each in entries))
     adopted, first = pending_rows.adopted_tables(causes.tx), dict[object, str]()
@@ -81,11 +85,15 @@ def _join(causes: Causes, by_cause: dict[str, list[Conflict]]) -> dict[str, str]
     return joined
 
 
-def _can_join(entry: Conflict) -> bool:
-    """Return whether a conflict is open, and between the signed writes of two devices."""
-    first, second = entry.sides
-    is_signed = any(first.event_id) and any(second.event_id)
-    return entry.is_open and entry.kind in _JOINED_KINDS and is_signed and first.site != second.site
+def _can_join(causes: Causes, entries: Sequence[Conflict]) -> bool:
+    """Return whether a cause's conflicts are open, between the signed writes of two devices, and of no migration."""
+    return not causes.migration(entries) and all(
+        each.is_open
+        and each.kind in _JOINED_KINDS
+        and all(any(side.event_id) for side in each.sides)
+        and each.ours.site != each.theirs.site
+        for each in entries
+    )
 
 
 def _transactions(tx: Tx, entries: Iterable[Conflict]) -> dict[Rank, Rank]:

@@ -2,6 +2,7 @@
 
 import pytest
 from playwright.sync_api import expect
+from support.cookbook import execute
 from support.dashboard import Served, overflows, violations, visiting
 from support.nodes import PATIENCE_S, TABLE
 from support.separate import invite, separate, titles, write
@@ -86,3 +87,26 @@ def test_conflicts_are_decided_by_keyboard_and_a_draft_survives_a_refresh(browse
         page.get_by_role("link", name="Include resolved").press("Enter")
         expect(cards).to_have_count(3)
         expect(cards.filter(has_text="Milk")).to_contain_text("dismissed")
+
+
+def test_a_migrations_conflicts_are_one_card_from_which_each_can_be_opened(browser, apart, tmp_path):
+    paths, lap = [tmp_path / "other.db", tmp_path / "lap.db"], apart[1]
+    for each, path, rows in zip(apart, paths, ("INSERT INTO t VALUES (1, 1), (2, 2), (3, 3)", ""), strict=True):
+        execute(path, "CREATE TABLE t (id INTEGER PRIMARY KEY, price)", rows)
+        each.do(each.node.adopt_file(path))
+        reconnect(lap)
+    lap.do(lap.node.set_online(False))
+    execute(paths[1], "UPDATE t SET price = price * 100; PRAGMA user_version = 2")
+    execute(paths[0], "UPDATE t SET price = 7 + id")
+    for each in apart:
+        each.do(each.node.wait(timeout_s=0))
+    reconnect(lap)
+    with visiting(browser, lap) as (page, _):
+        page.goto(f"{lap.origin}/conflicts")
+        expect(page.locator(".case h3")).to_have_text(["The application's migration to version 2: 3 conflicts"])
+        page.get_by_text("Open one conflict").click()
+        assert violations(page) == []
+        page.locator(".case details a").first.click()
+        expect(page.locator(".case .side")).to_have_count(2)
+        page.get_by_role("button", name="Keep what is shown for all").click()
+        expect(page.get_by_text("No unresolved conflicts")).to_be_visible()

@@ -5,13 +5,18 @@ from contextlib import closing
 from unittest.mock import patch
 
 import pytest
+from support.older_formats import BACK_TO_FORMAT_13
 from support.working_copies import agreed, listed, migrate, sync, with_profile
 
 from meshnode.engine.apply.local_changes import UNSEEN, LocalChange, View
 from meshnode.engine.apply.local_writes import write_captured
 from meshnode.engine.conflicts import conflict_store
+from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.migrations import follow_up
 from meshnode.features.conflicts.conflict_queries import count_open
+from meshnode.features.conflicts.service import _find_conflict
+from meshnode.model.conflict import Status, Version
+from meshnode.runtime.engine import Engine
 from meshnode.store.sqlite.reader import Reader
 
 SCHEMA = "CREATE TABLE t (id TEXT PRIMARY KEY, name UNIQUE, price)"
@@ -49,11 +54,59 @@ def test_an_older_versions_edit_of_a_converted_cell_is_one_conflict(tmp_path):
     assert listed(members) == []
 
 
-def test_counting_decodes_no_conflict(tmp_path):
-    a, b = with_profile(tmp_path, SCHEMA, None, ROWS)
+def deleted_and_edited(folder):
+    """Return two devices on which three rows each have a derived conflict, joined with that of the hidden row."""
+    members = a, b = with_profile(folder, SCHEMA, None, ROWS)
     a.do("DELETE FROM t")
     b.do("UPDATE t SET price = 7")
     sync(a, b)
+    return members
+
+
+def ledger(device):
+    found = device.bench.read(lambda tx: list(conflict_store.read_all(tx)))
+    return {each.id: (each.status, each.detail, each.active, each.joined, each.recorded_ms) for each in found}
+
+
+def test_the_id_of_a_repeat_leads_to_the_listed_conflict(tmp_path):
+    members = a, _ = deleted_and_edited(tmp_path)
+    found = [a.bench.read(_find_conflict, each.id.hex()[:8]) for each in a.open_deletes()]
+    assert {each.id for each in found} == {each.id for each in listed(members)} == {x.id for x in a.conflicts()}
+    a.resolve(found[0], first=True)
+    assert (len(listed(members)), len(a.open_deletes()), agreed(members, "SELECT price FROM t")) == (2, 2, [(7,)])
+
+
+def test_a_repeat_is_listed_when_the_other_conflict_is_deleted(tmp_path):
+    a, _ = deleted_and_edited(tmp_path)
+    table_no = a.open_deletes()[0].table_no
+    a.transact(lambda _, tx: file_conflicts.remove_table(tx, table_no, keep_values=True))
+    assert [each.detail.kind for each in a.bench.read(conflict_store.about_rows)] == ["write"] * 3
+
+
+def test_a_value_that_is_kept_twice_is_listed_under_its_first_id(tmp_path):
+    (a,) = with_profile(tmp_path, SCHEMA, None, ROWS, count=1)
+    row = a.bench.sql("SELECT table_no, key FROM meshnode_base")[0]
+    for at, loser in enumerate((5, 5, 6)):
+        sides = [Version.local(a.bench.key.site, at, value) for value in (loser, 1)]
+        a.transact(lambda _, tx, at=at, sides=sides: file_conflicts.keep_value(tx, row, "price", *sides, at))
+    assert [(each.ours.value, each.recorded_ms) for each in listed([a])] == [(6, 2), (5, 0)]
+
+
+def test_format_13_keeps_ids_statuses_and_sequence_numbers(tmp_path):
+    a, _ = deleted_and_edited(tmp_path)
+    dismissed = a.conflicts()[0]
+    a.transact(lambda _, tx: conflict_store.set_status(tx, dismissed.id, Status.ACKNOWLEDGED))
+    before, cursor = ledger(a), a.bench.read(conflict_store.last_change)
+    with closing(sqlite3.connect(a.bench.path)) as db:
+        db.executescript(";".join([*BACK_TO_FORMAT_13, "UPDATE meshnode_meta SET value = 13 WHERE name = 'format'"]))
+    Engine.open(a.bench.engine.context.database, a.bench.engine.context.env, a.bench.key)
+    assert (ledger(a), a.bench.read(count_open)) == (before, (2, 0))
+    changed = a.bench.read(lambda tx: conflict_store.changed_after(tx, cursor - 1, 9, listed=True))
+    assert [(each.id, each.change) for each in changed] == [(dismissed.id, cursor)]
+
+
+def test_counting_decodes_no_conflict(tmp_path):
+    a, _ = deleted_and_edited(tmp_path)
 
     def count(reader):
         with reader.snapshot() as tx:

@@ -7,6 +7,7 @@ import pytest
 from support.adopted_homes import add_peer, adopted_home, conflicts, labels, select, sign, sync
 from support.damage import execute, overwrite, pages_of
 from support.nodes import loopback
+from support.older_formats import BACK_TO_FORMAT_13
 from support.verbs import call, done
 
 from meshnode import Node
@@ -119,3 +120,16 @@ def test_doctor_warns_of_the_wal_reset_bug_once_a_file_is_adopted(tmp_path, monk
     assert "can corrupt" in call(home, "doctor", "versions").out
     done(home, "release", str(app))
     assert "can corrupt" not in call(home, "doctor", "versions").out
+
+
+@pytest.mark.slow
+def test_a_damaged_store_of_format_13_keeps_the_values_that_only_its_file_had(tmp_path):
+    home, app = adopted_home(tmp_path)
+    store = home / "meshnode.db"
+    bypass_capture(app, "UPDATE items SET label = 'only in a conflict'")
+    done(home, "check", "--repair")
+    (before,) = conflicts(home)
+    execute(store, ";".join([*BACK_TO_FORMAT_13, "UPDATE meshnode_meta SET value = 13 WHERE name = 'format'"]))
+    overwrite(store, pages_of(store, "meshnode_base", "leaf")[0])
+    assert "rebuilt" in done(home, "check", "--repair").err
+    assert (before["id"], before["ours"]) in [(each["id"], each["ours"]) for each in conflicts(home)]

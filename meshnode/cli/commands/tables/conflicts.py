@@ -132,12 +132,12 @@ async def _resolve_by_cause(options: argparse.Namespace) -> list[SettleReceipt]:
         if not options.every:
             return await operations.settle_conflicts([options.id], choice=options.choose)
         conflicts = await operations.conflicts(options.table, content_id=options.content_id)
-        ids, receipts = [group[0].id for group in _by_cause(conflicts)], list[SettleReceipt]()
+        cards, receipts = _by_cause(conflicts), list[SettleReceipt]()
         with progress("Deciding", "done") as advance:
-            for start in range(0, len(ids), _CARDS_PER_CALL):
-                part = ids[start : start + _CARDS_PER_CALL]
-                receipts += await operations.settle_conflicts(part, choice=options.choose, prefer=options.prefer)
-                advance(len(receipts), len(ids), len(receipts))
+            for start in range(0, len(cards), _CARDS_PER_CALL):
+                ids = [each.id for card in cards[start : start + _CARDS_PER_CALL] for each in card]
+                receipts += await operations.settle_conflicts(ids, choice=options.choose, prefer=options.prefer)
+                advance(min(start + _CARDS_PER_CALL, len(cards)), len(cards), len(receipts))
         if len(conflicts) == CONFLICTS_PER_PAGE:
             print(f"These were the latest {len(conflicts):,} conflicts. Run it again for the rest.", file=sys.stderr)
         return receipts

@@ -41,12 +41,18 @@ async def _cards(web: Web, query: Query) -> Context:
     filters = {name: text for name, text in (("show", "all" if everything else ""), ("table", table or "")) if text}
     part = paginate(list(groups.values()), CARDS, PATH, {**filters, "page": query.get("page", "1")})
     ids_on_page = [each for ids in part.items for each in ids]
+    if query.get("id") in (
+        by_id := {each.id: each for each in conflicts}
+    ):  # one conflict of a migration's card was opened
+        ids_on_page = [query["id"]]
     undecided = [each for each in conflicts if each.status == "open"]
     return {
         "counts": (await web.reads.status()).conflicts,
         "cards": await web.operations.explain_conflicts(ids_on_page) if ids_on_page else [],
         "part": part,
-        "open_groups": list({each.group: each.id for each in undecided}.values()),  # one conflict id per open card
+        "by_id": by_id,
+        "open_ids": [each.id for each in undecided],
+        "open_groups": {each.group for each in undecided},
         "authors": _authors(undecided),
         "everything": everything,
         "table": table,

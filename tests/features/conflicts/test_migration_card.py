@@ -1,0 +1,54 @@
+"""The conflicts of one migration share a card, and each can still be decided by itself."""
+
+from contextlib import asynccontextmanager
+
+import pytest
+from support.cookbook import column, kitchen
+
+pytestmark = pytest.mark.slow
+
+SCHEMA = "CREATE TABLE t (id INTEGER PRIMARY KEY, price); CREATE TABLE u (id INTEGER PRIMARY KEY, price, name)"
+ROWS = "INSERT INTO t VALUES (1, 1), (2, 2), (3, 3), (4, 4); INSERT INTO u VALUES (1, 1, 'a'), (2, 2, 'b')"
+MIGRATION = "UPDATE t SET price = price * 100; UPDATE u SET price = price * 100; PRAGMA user_version = 2"
+EDITS = "UPDATE t SET price = 7 + id WHERE id < 4; UPDATE u SET price = 9 WHERE id = 1"
+PRICES = "SELECT price FROM t UNION ALL SELECT price FROM u"
+
+
+@asynccontextmanager
+async def migrated(folder):
+    """lap has edited four prices while desk converted them. Both have also changed a name before."""
+    async with kitchen(folder, SCHEMA, ROWS) as k:
+        await k.apart([f"UPDATE u SET name = '{name}' WHERE id = 2" for name in ("desk", "lap")])
+        await k.apart((MIGRATION, EDITS))
+        yield k
+
+
+def ids_of(conflicts, name):
+    return [each.id for each in conflicts if each.column == name]
+
+
+async def test_one_choice_keeps_what_is_shown_in_all_tables(tmp_path):
+    async with migrated(tmp_path) as k:
+        conflicts, before = await k.desk.conflicts(), column(k.paths[0], PRICES)
+        prices = ids_of(conflicts, "price")
+        assert (len(prices), len({each.group for each in conflicts})) == (4, 2)
+        card, other = await k.desk.explain_conflicts([*prices[:2], *ids_of(conflicts, "name")])
+        assert card.title == "The application's migration to version 2: 4 conflicts"
+        assert (sorted(card.conflicts), [each.name for each in card.choices]) == (sorted(prices), ["keep-all"])
+        assert "keep-all" not in [each.name for each in other.choices]
+
+        done, refused = await k.desk.settle_conflicts([prices[0], *other.conflicts], choice="keep-all")
+        assert (done.settled, sorted(done.conflicts), refused.settled) == (True, sorted(prices), False)
+        await k.sync()
+        assert [each.id for each in await k.desk.conflicts()] == other.conflicts
+        assert column(k.paths[0], PRICES) == before
+
+
+async def test_one_conflict_can_be_opened_and_decided_alone(tmp_path):
+    async with migrated(tmp_path) as k:
+        first, *rest = ids_of(await k.desk.conflicts(), "price")
+        (card,) = await k.desk.explain_conflicts([first])
+        assert (card.conflicts, len(card.sides), card.choices[-1].name) == ([first], 2, "keep-all")
+        (receipt,) = await k.desk.settle_conflicts([first], choice="current")
+        assert receipt.settled
+        assert sorted(ids_of(await k.desk.conflicts(), "price")) == sorted(rest)
