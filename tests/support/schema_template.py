@@ -38,13 +38,13 @@ def template() -> list[tuple[str, tuple[Any, ...]]]:
         return statements
 
 
-def migrate_from_template(tx: Tx) -> None:
+def migrate_from_template(tx: Tx) -> bool:
     """Replace `migrate`. Run the real one if the database is not empty, or if a test has changed the migrations."""
     if migrations.MIGRATIONS is not MIGRATIONS or tx.execute("SELECT 1 FROM sqlite_master LIMIT 1").fetchall():
-        migrate(tx)
-        return
+        return migrate(tx)
     for sql, parameters in template():
         tx.execute(sql, parameters)
+    return False
 
 
 @pytest.hookimpl(wrapper=True)

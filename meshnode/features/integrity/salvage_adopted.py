@@ -69,9 +69,11 @@ def _reset_state(row: dict[str, Any]) -> bytes | None:
 def older_conflicts(tx: Tx, source: Salvage) -> Iterator[dict[str, Any]]:
     """Yield the conflicts that had a table of their own up to format 13, as rows of the ledger."""
     if ("table", "meshnode_file_conflicts") in source.schema:
-        columns = ", ".join(migrations.FILE_CONFLICT_COLUMNS)  # `rows` takes the layout from a table of that name
-        tx.execute(f"CREATE TEMP TABLE meshnode_file_conflicts ({columns}, PRIMARY KEY (id)) WITHOUT ROWID")
-        yield from (migrations.ledger_row([*row.values()]) for row in source.rows(tx, "meshnode_file_conflicts"))
+        # `rows` takes the layout from a table of that name.
+        columns = "id PRIMARY KEY, table_no, key, status, active, change, recorded_ms, detail"
+        tx.execute(f"CREATE TEMP TABLE meshnode_file_conflicts ({columns}) WITHOUT ROWID")
+        for row in source.rows(tx, "meshnode_file_conflicts"):
+            yield row | migrations.detail_columns(row.get("detail")) | {"certain": 1, "watched": 0}
 
 
 def restore_old_queue(context: Context, tx: Tx, source: Salvage) -> None:

@@ -724,7 +724,7 @@ CREATE INDEX meshnode_large_events_due ON meshnode_large_events (position) WHERE
 CREATE TRIGGER meshnode_log_untracked AFTER DELETE ON meshnode_log BEGIN
     DELETE FROM meshnode_large_events WHERE position = old.position; END;
 
--- The ledger takes over the rows of meshnode_file_conflicts, which is then dropped (migrations.py).
+-- The ledger takes over the rows of meshnode_file_conflicts, whose details are then indexed (migrations.py).
 -- `detail` is null in a conflict between two events. `rival` is the key of the other row in the conflict.
 ALTER TABLE meshnode_conflicts ADD COLUMN detail BLOB;
 ALTER TABLE meshnode_conflicts ADD COLUMN rival BLOB;
@@ -732,6 +732,10 @@ ALTER TABLE meshnode_conflicts ADD COLUMN rival BLOB;
 ALTER TABLE meshnode_conflicts ADD COLUMN active INTEGER NOT NULL DEFAULT 0;
 -- The id of the conflict that is listed in place of this one (repeats.py)
 ALTER TABLE meshnode_conflicts ADD COLUMN joined BLOB;
+INSERT INTO meshnode_conflicts
+    (id, table_no, key, status, active, change, recorded_ms, detail, ours, theirs, position, their_no, certain, watched)
+    SELECT *, x'', x'', 0, 0, 1, 0 FROM meshnode_file_conflicts ORDER BY change;
+DROP TABLE meshnode_file_conflicts;
 DROP INDEX meshnode_conflicts_site;
 CREATE INDEX meshnode_conflicts_site ON meshnode_conflicts (their_no, status, no) WHERE derived = 0 AND detail IS NULL;
 DROP INDEX meshnode_conflicts_open;

@@ -7,7 +7,6 @@ The tables may live in an application's database, so the format number is stored
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
 from typing import Any, Final
 
 import msgspec
@@ -20,8 +19,6 @@ from meshnode.store.sqlite.formats import MIGRATIONS
 FORMAT: Final = len(MIGRATIONS)
 OWN: Final = frozenset(re.findall(r"CREATE TABLE (\w+)", "".join(MIGRATIONS)))
 """The names of the node's tables."""
-
-FILE_CONFLICT_COLUMNS: Final = "id", "table_no", "key", "status", "active", "change", "recorded_ms", "detail"
 
 _ROW_HASHES_FORMAT: Final = 9
 _ONE_LEDGER_FORMAT: Final = 14
@@ -43,27 +40,22 @@ def migrate(tx: Tx) -> bool:
     if 0 < stored_format < _ROW_HASHES_FORMAT:
         row_hashes.build(tx)  # index the existing events, which SQL alone cannot decode
     if stored_format < _ONE_LEDGER_FORMAT:
-        for values in tx.execute("SELECT * FROM meshnode_file_conflicts ORDER BY change"):
-            row = ledger_row(values)
-            sql = f"INSERT INTO meshnode_conflicts ({', '.join(row)}) VALUES ({', '.join('?' * len(row))})"  # noqa: S608
-            tx.execute(sql, list(row.values()))
-        tx.execute("DROP TABLE meshnode_file_conflicts")
+        found = tx.execute("SELECT no, detail FROM meshnode_conflicts WHERE detail NOT NULL")
+        sql = "UPDATE meshnode_conflicts SET (ours, theirs, column_name, rival) = (?, ?, ?, ?) WHERE no = ?"
+        tx.executemany(sql, [(*detail_columns(detail).values(), no) for no, detail in found])
     if stored_format < FORMAT:
         tx.execute("INSERT OR REPLACE INTO meshnode_meta (name, value) VALUES ('format', ?)", (FORMAT,))
     return 0 < stored_format < FORMAT
 
 
-def ledger_row(values: Sequence[Any]) -> dict[str, Any]:
-    """Convert a row of `meshnode_file_conflicts`, which existed up to format 13, to one of `meshnode_conflicts`."""
-    row: dict[str, Any] = dict(
-        zip(FILE_CONFLICT_COLUMNS, values, strict=False), position=0, their_no=0, certain=1, watched=0
-    )
+def detail_columns(packed: Any) -> dict[str, Any]:
+    """Return the ledger's columns that a file's conflict had only inside its `detail`, up to format 13."""
     try:
-        detail = msgspec.msgpack.decode(row["detail"])
-        ranks = {"ours": detail["first"][0], "theirs": detail["second"][0]}
-        return row | ranks | {"column_name": detail["column"], "rival": detail.get("rival")}
+        detail = msgspec.msgpack.decode(packed)
+        values = detail["first"][0], detail["second"][0], detail["column"], detail.get("rival")
     except (ValueError, TypeError, LookupError, msgspec.DecodeError):  # `check` reports a damaged conflict
-        return row | {"ours": b"", "theirs": b""}
+        values = b"", b"", None, None
+    return dict(zip(("ours", "theirs", "column_name", "rival"), values, strict=True))
 
 
 def _ungate(tx: Tx) -> None:

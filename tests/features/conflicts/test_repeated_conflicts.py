@@ -16,7 +16,6 @@ from meshnode.features.adoption.migrations import follow_up
 from meshnode.features.conflicts.conflict_queries import count_open
 from meshnode.features.conflicts.service import _find_conflict
 from meshnode.model.conflict import Status, Version
-from meshnode.runtime.engine import Engine
 from meshnode.store.sqlite.reader import Reader
 
 SCHEMA = "CREATE TABLE t (id TEXT PRIMARY KEY, name UNIQUE, price)"
@@ -99,7 +98,7 @@ def test_format_13_keeps_ids_statuses_and_sequence_numbers(tmp_path):
     before, cursor = ledger(a), a.bench.read(conflict_store.last_change)
     with closing(sqlite3.connect(a.bench.path)) as db:
         db.executescript(";".join([*BACK_TO_FORMAT_13, "UPDATE meshnode_meta SET value = 13 WHERE name = 'format'"]))
-    Engine.open(a.bench.engine.context.database, a.bench.engine.context.env, a.bench.key)
+    a.restart()
     assert (ledger(a), a.bench.read(count_open)) == (before, (2, 0))
     changed = a.bench.read(lambda tx: conflict_store.changed_after(tx, cursor - 1, 9, listed=True))
     assert [(each.id, each.change) for each in changed] == [(dismissed.id, cursor)]
