@@ -445,10 +445,10 @@ def _conflict(row: Sequence[Any]) -> Conflict:
         if packed is not None:
             detail, more = msgspec.msgpack.decode(packed, type=Detail), {"change": change, "joined": joined}
             return Conflict.of(conflict_id, (table_no, key), detail, Status(status), recorded_ms, active=active, **more)
-        sides = _side(ours, our_value, cells), _side(theirs, their_value, cells)
-        of_events = int(position), int(their_no), bool(certain), str(reason), bool(is_watched), bool(is_derived)
+        ours, theirs = _side(ours, our_value, cells), _side(theirs, their_value, cells)
+        of_events = position, their_no, bool(certain), reason, bool(is_watched), bool(is_derived)
         return Conflict(
-            conflict_id, table_no, key, column, *sides, Status(status), recorded_ms, change, joined, *of_events
+            conflict_id, table_no, key, column, ours, theirs, Status(status), recorded_ms, change, joined, *of_events
         )
     except (CodecError, msgspec.DecodeError, ValueError, TypeError) as error:
         raise CorruptStateError(f"a conflict in the database cannot be read: {error}; {REPAIR_ADVICE}") from error
