@@ -171,7 +171,7 @@ class Causes:
         """Return the first deleted or hidden parent that a row cannot do without, or None."""
         try:
             needed = (parent for reference, parent in self.family.parents(row) if reference.on_delete != "SET NULL")
-            return next(filter(self.is_missing, needed), None)
+            return next((each for each in needed if each != row and self.is_missing(each)), None)  # it may be its own
         except _UNREADABLE:
             # Damaged data must not keep the conflict from being listed.
             return None

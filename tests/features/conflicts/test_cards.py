@@ -38,6 +38,17 @@ async def test_one_choice_brings_back_a_parent_with_its_children(tmp_path, order
         assert k.agreed(FOLDERS)[2:] == ["Drinks", "Juices in Drinks", "Teas in Drinks"]
 
 
+async def test_row_that_refers_to_itself_is_not_named_as_its_missing_parent(tmp_path):
+    schema = """
+        CREATE TABLE cameras (id INTEGER PRIMARY KEY, name);
+        CREATE TABLE photos (
+            id INTEGER PRIMARY KEY, name, camera REFERENCES cameras ON DELETE CASCADE, leader REFERENCES photos)"""
+    async with kitchen(tmp_path, schema, "INSERT INTO cameras VALUES (1, 'D700')") as k:
+        await k.apart(("DELETE FROM cameras", "INSERT INTO photos VALUES (7, 'Dawn', 1, 7)"))
+        (conflict,) = await k.lap.conflicts()
+        assert conflict.summary.endswith("which belongs to the camera “D700” that desk deleted.")
+
+
 async def test_preferring_an_edit_restores_the_children_even_after_eviction(tmp_path, monkeypatch):
     async with kitchen(tmp_path) as k:
         await k.apart((CLASHES["Bread"][0], "UPDATE recipes SET servings = 10 WHERE id = 1"))

@@ -250,10 +250,11 @@ def _cause_side(workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRo
     """Return the second side of a hidden row's conflict: the row shown instead, its parent's delete, or its own."""
     table = workspace.tables[row[0]]
     cause, values = stored, None
+    parents = ((workspace.parent_table(each), parent_key(workspace, each, base.mesh_row)) for each in missing)
     if base.rival is not None and (rival := store_rows.load(workspace.tx, table, base.rival)):
         cause, values = rival, without_internal(rival.values)
-    elif missing and (key := parent_key(workspace, missing[0], base.mesh_row)):
-        cause = store_rows.load(workspace.tx, workspace.parent_table(missing[0]), key) or stored
+    elif parent := next(((each, key) for each, key in parents if key and (each.no, key) != row), None):
+        cause = store_rows.load(workspace.tx, *parent) or stored
     if base.hidden is Hidden.UNIQUE and base.rival is not None:  # the write that first gave it the unique value
         return Version(unique_choices.claim_rank(workspace, (table.no, base.rival), cause), values)
     # A rival is dated by its last write to a unique column. A parent that is only hidden has no tombstone.
