@@ -63,7 +63,7 @@ def describe(host: Host, path: Path, proposal: Proposal, *, dry_run: bool) -> Ad
         roots={root: options.roots.get(root, "") for root in root_names(profile)},
         creates=list(profile.create),
         folders=[os.path.normpath(path.parent / each) for each in profile.folders],
-        ignore=ignore_lines(path) if profile.folders else [],
+        ignore=[*ignore_lines(path), *catalog.shipped_keys(profile).ignore] if profile.folders else [],
         whole_recommended=is_first and options.chosen.profile == Profile(),
     )
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from meshnode.errors import RegistrationError, UsageError
+from meshnode.features.adoption import companion
 from meshnode.features.adoption.file import (
     app_file,
     index_order,
@@ -19,6 +20,7 @@ from meshnode.features.adoption.file import (
 )
 from meshnode.features.adoption.file.missing_parents import MissingParent, missing_parents
 from meshnode.features.adoption.file.tables import AppTable
+from meshnode.features.adoption.profiles import catalog
 from meshnode.features.adoption.questions import flags
 from meshnode.model.formatting import pluralize, quoted
 from meshnode.model.profiles import Profile
@@ -133,7 +135,8 @@ def check_references(db: sqlite3.Connection, choice: Choice, references: Mapping
 
 
 def replace_warnings(db: sqlite3.Connection, choice: Choice, options: FileOptions) -> list[str]:
-    """Warn about local tables that refer to synced ones, before the mesh's rows replace the file's."""
+    """Warn about local tables that refer to synced ones, whose rows the mesh's will replace. Raises UsageError."""
+    companion.check_replaceable(db, options.profile)
     links = missing_parents(db, choice.local, [table.name for table in choice.tables], options.profile)
     text = (
         f"rows in the local tables {', '.join(sorted({each.table for each in links}))} refer to rows that are "
@@ -171,10 +174,4 @@ def _unsynced_data(db: sqlite3.Connection, path: Path, tables: Sequence[AppTable
         for column, example in nearby_files.named_files(db, path, tables).items()
         if not profile.folders  # otherwise `adopt` already lists the folders to copy
     ]
-    if synced_folder := nearby_files.file_sync_tool(path):
-        tool, folder = synced_folder
-        advice = "move the database out of that folder"
-        if tool in nearby_files.CAN_IGNORE:
-            advice += f", or have {tool} ignore {path.name} with its -wal, -shm and -journal files"
-        warnings.append(f"{tool} seems to sync {folder}, and two tools that sync one database can corrupt it: {advice}")
-    return warnings
+    return warnings + nearby_files.sync_tool_warnings(path, catalog.shipped_keys(profile).ignore)

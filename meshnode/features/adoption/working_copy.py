@@ -31,7 +31,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from meshnode.errors import REPAIR_ADVICE, BusyError, MeshError, StoreError
-from meshnode.features.adoption import file_only_values, undeclared_references
+from meshnode.features.adoption import companion, file_only_values, undeclared_references
 from meshnode.features.adoption.file import (
     app_file,
     checkout_schema,
@@ -468,6 +468,7 @@ class WorkingCopy:
                 raise StoreError(f"the database {self._path} refuses a change: {min(rejected.values())}")
             self._rejected.update(rejected)
             return False
+        companion.follow_ids(db, edits, tables, session.options.profile)
         # Record a notice if the edits have paths under a root folder that this device has not set.
         self._roots.report_missing(plan.edits)
         if unlinked:

@@ -22,7 +22,7 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.schema import registry
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import BusyError, MeshError, NotFoundError, RegistrationError, StoreError, UsageError
-from meshnode.features.adoption.file.nearby_files import file_sync_tool, ignore_lines
+from meshnode.features.adoption.file.nearby_files import sync_tool_warnings
 from meshnode.features.adoption.service import AdoptionService
 from meshnode.features.retention.maintenance import log_deferred
 from meshnode.features.whole_files import snapshots, state, status, version_table, writing
@@ -237,11 +237,7 @@ def _read(home: Path, path: Path) -> Reading | None:
 
 def _preview(path: Path, reading: Reading | None, graph: Graph) -> AdoptedView:
     warnings = [text for head in graph.heads[:1] if (text := status.unrelated_warning(str(path), reading, head))]
-    if found := file_sync_tool(path):
-        warnings.append(
-            f"{found[0]} seems to sync {found[1]}, and two tools that sync one database can corrupt it: have it ignore "
-            + ", ".join(ignore_lines(path))
-        )
+    warnings += sync_tool_warnings(path)
     is_exposed = os.name == "posix" and path.exists() and bool(path.stat().st_mode & (stat.S_IRGRP | stat.S_IROTH))
     return AdoptedView(
         database=str(path),

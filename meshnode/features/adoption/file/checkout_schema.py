@@ -102,7 +102,8 @@ def _load(db: sqlite3.Connection, definitions: Mapping[str, str], triggers: Iter
     db.execute("SAVEPOINT meshnode_schema")
     try:
         db.execute("PRAGMA writable_schema = ON")
-        db.execute("DELETE FROM main.sqlite_master WHERE type = 'trigger'")
+        for _, name, _ in db.execute("PRAGMA database_list").fetchall():  # a companion may be attached
+            db.execute(f"DELETE FROM {name}.sqlite_master WHERE type = 'trigger'")  # noqa: S608
         db.executemany(
             "INSERT INTO main.sqlite_master (rowid, type, name, tbl_name, rootpage, sql)"
             " VALUES (?, 'trigger', ?, ?, 0, ?)",

@@ -30,7 +30,7 @@ _SYNC_MARKS: Final = {
     "MEGA": (".megaignore",),
 }
 # The tools whose ignore rules are known to cover a file that they already sync. Those of Dropbox do not.
-CAN_IGNORE: Final = ("Syncthing", "Nextcloud or ownCloud")
+_CAN_IGNORE: Final = ("Syncthing", "Nextcloud or ownCloud")
 _SYNC_FOLDERS: Final = {
     "Dropbox": r"Dropbox( \(.*\)|-.*)?",
     "OneDrive": r"OneDrive( - .*|-.*)?",
@@ -40,7 +40,15 @@ _SYNC_FOLDERS: Final = {
 }
 
 
-def file_sync_tool(path: Path) -> tuple[str, Path] | None:
+def sync_tool_warnings(path: Path, also_ignored: Iterable[str] = ()) -> list[str]:
+    """Return a warning if another tool seems to sync the database's folder."""
+    tool, folder = _file_sync_tool(path) or ("", None)
+    advice = f", or have {tool} ignore {', '.join([*ignore_lines(path), *also_ignored])}" if tool in _CAN_IGNORE else ""
+    risk = f"{tool} seems to sync {folder}, and two tools that sync one database can corrupt it"
+    return [f"{risk}: move the database out of that folder{advice}"] if tool else []
+
+
+def _file_sync_tool(path: Path) -> tuple[str, Path] | None:
     """Return the tool that seems to sync a folder above the database, and that folder."""
     for folder in path.resolve().parents:
         for tool, pattern in _SYNC_FOLDERS.items():

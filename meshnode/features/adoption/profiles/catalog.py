@@ -9,6 +9,7 @@ from importlib import resources
 from pathlib import Path
 from typing import Final
 
+from msgspec import convert
 from msgspec.structs import replace
 
 from meshnode.errors import NotFoundError, UsageError
@@ -33,6 +34,11 @@ def shipped() -> dict[str, Profile]:
     return {name: toml_format.parse(text, name) for name, text in _shipped_texts().items()}
 
 
+def shipped_keys(profile: Profile) -> toml_format.ShippedKeys:
+    """Return the unpublished keys of this release's profile with the same name."""
+    return convert(load_toml(_shipped_texts().get(profile.name, "")), toml_format.ShippedKeys)
+
+
 def recognize(db: sqlite3.Connection) -> Profile | None:
     """Return the shipped profile for a file, or None."""
     return next((each for each in shipped().values() if not fit.missing_sign(db, each.recognize)), None)
@@ -41,7 +47,7 @@ def recognize(db: sqlite3.Connection) -> Profile | None:
 def untested_tables(db: sqlite3.Connection, options: FileOptions) -> str:
     """Return a warning if the file has tables that its shipped profile was not tested with, or an empty string."""
     profile = options.profile
-    if not (tested := load_toml(_shipped_texts().get(profile.name, "")).get(toml_format.TESTED)):
+    if not (tested := shipped_keys(profile).tested_tables):
         return ""
     names = [
         quoted(name)

@@ -7,14 +7,32 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
+from msgspec import Struct
+
 from meshnode.errors import UsageError
 from meshnode.features.adoption.profiles.mistakes import KeyPath, ProfileError, checked
 from meshnode.model.profiles import Profile
 from meshnode.util.toml_text import load_toml
 
-TESTED: Final = "tested_tables"
-"""A shipped profile's record of its tests. It is no part of `Profile`, since 0.2.0 refuses one with an unknown key."""
 _ENDINGS: Final = ("", "]", "]}", "]}]")  # what may still be open at the end of a line
+
+
+class Companion(Struct, frozen=True):
+    """A column of ids in a second database. `where` is SQL that selects the rows which refer to the table `?1`."""
+
+    file: str
+    table: str
+    column: str
+    where: str
+
+
+class ShippedKeys(Struct, frozen=True):
+    """The keys that only shipped profiles have. They are not published, since 0.2.0 refuses an unknown key."""
+
+    tested_tables: tuple[str, ...] = ()
+    lookup_tables: tuple[str, ...] = ()  # the application adds a row when it needs one, and deletes unused ones
+    ignore: tuple[str, ...] = ()  # patterns for further files that no file-sync tool may copy
+    companion: Companion | None = None
 
 
 def parse(text: str, source: str = "the profile") -> Profile:
@@ -23,9 +41,8 @@ def parse(text: str, source: str = "the profile") -> Profile:
         data = load_toml(text + "\n")  # without a line break, an error in the last line has no line number
     except ValueError as error:
         raise UsageError(f"{source} is not valid TOML: {error}") from error
-    data.pop(TESTED, None)
     with naming_lines(text, source):
-        return checked(data)
+        return checked({key: value for key, value in data.items() if key not in ShippedKeys.__struct_fields__})
 
 
 @contextmanager

@@ -19,6 +19,7 @@ that the constraint reads in one changeset, so whichever of two concurrent repai
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from functools import cached_property
 from itertools import pairwise
 
 from meshnode.engine.apply.local_changes import LocalChange
@@ -30,6 +31,7 @@ from meshnode.errors import UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference, Rule, Values, differing
 from meshnode.features.adoption.file_conflicts import Version
+from meshnode.features.adoption.profiles import catalog
 from meshnode.features.adoption.sync import (
     base_rows,
     id_clashes,
@@ -55,7 +57,7 @@ from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import without_internal
 from meshnode.store.log import event_log, watermarks
-from meshnode.store.tables import row_heads, token_keys, whole_rows
+from meshnode.store.tables import adopted_files, row_heads, token_keys, whole_rows
 from meshnode.store.tables.deleted_values import DeletedValues
 from meshnode.store.tables.pending_rows import RowId, by_table
 from meshnode.store.tables.value_lookup import load_side
@@ -286,8 +288,8 @@ class Repairs:
     def _restore_parents(self, row: RowId, base: BaseRow, missing: list[Reference]) -> None:
         """Bring back the deleted parents of a row, if this device made it refer to them."""
         workspace, site = self._workspace, self._workspace.context.site
-        # The schema wants the child to go with its parent.
-        if any(reference.on_delete == "CASCADE" for reference in missing):
+        # The schema wants the child to go with its parent, unless that was deleted only for being unused.
+        if any(each.on_delete == "CASCADE" and each.parent not in self._lookup_tables for each in missing):
             return
         for reference in missing:
             table = workspace.parent_table(reference)
@@ -311,7 +313,14 @@ class Repairs:
             except MissingValuesError:
                 self.postponed.add(row)
             else:
-                self._changes[parent_row] = self._conflict_with_delete(parent_row, parent, tombstone, changes)
+                if reference.parent not in self._lookup_tables:  # otherwise the user has nothing to decide
+                    changes = self._conflict_with_delete(parent_row, parent, tombstone, changes)
+                self._changes[parent_row] = changes
+
+    @cached_property
+    def _lookup_tables(self) -> tuple[str, ...]:
+        file = next(each for each in adopted_files.read_all(self._workspace.tx) if each.no == self._workspace.file_no)
+        return catalog.shipped_keys(file.options.profile).lookup_tables
 
     def _was_restored(self, parent: RowId, since: Rank) -> bool:
         """Return whether a deleted row has come back since a write. Its next delete may be a user's answer to that."""
