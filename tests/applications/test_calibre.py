@@ -1,17 +1,17 @@
 """calibre on two devices, through its own database API and Check Library, with Syncthing for the books."""
 
 import pytest
-from support.applications import Device, adopt, apart, assert_settled, new_and_used, two_devices
+from support.applications import IN_DEBIAN, Device, adopt, apart, assert_settled, new_and_used, two_devices
 from support.nodes import until
 from support.syncthing import syncthing
 
-pytestmark = pytest.mark.needs("calibre-debug")
+from meshnode.errors import UsageError
 
 
 class Calibre(Device):
     database = "library/metadata.db"
     driver = "calibre_library.py"
-    interpreter = ("calibre-debug",)
+    interpreter = (*IN_DEBIAN, "calibre-debug")
 
     def paths(self):
         library = self.file.parent
@@ -40,11 +40,13 @@ async def test_metadata_merges(devices, used):
             f"add('Christabel', 'Coleridge', **{shared}); library.remove_books([books()['Scan']], permanent=True)",
             "edit('Moby-Dick', tags=['sea'], comments='A great book on whales', identifiers={'gutenberg': '2701'})",
             "library.saved_search_add('best', 'rating:5'); highlight('Moby-Dick', 'white whale')",
+            "count_pages('Moby-Dick', 600)",
         )
         await b.do(
             f"add('Ballads', 'Wordsworth', 'Coleridge', **{shared}); rename('publisher', 'Harpers', 'Harper')",
             "edit('Moby-Dick', tags=['sea', 'unread', 'classic'], comments='A long book on whaling')",
             "library.saved_search_add('poems', 'tags:verse'); highlight('Moby-Dick', 'right whale')",
+            "count_pages('Moby-Dick', 610)",
         )
 
     for device in a, b:
@@ -62,6 +64,31 @@ async def test_metadata_merges(devices, used):
             **({"Typee": {"authors": ["Melville"], "tags": ["sea"], "rating": 6}} if used else {}),
         }
         assert (view["searches"], view["highlights"]) == (["best", "poems"], ["right whale", "white whale"])
+    await assert_settled(a, b)
+
+
+async def test_notes_stay_with_their_items(devices):
+    a, b = devices
+    await a.do("add('Emma', 'Austen', tags=['satire'], publisher='Murray'); add_columns(shelves='text')")
+    view = await b.do(
+        "add('Ivanhoe', 'Scott', tags=['knights'], publisher='Constable'); note('authors', 'Scott', 'A lawyer')",
+        "note('tags', 'knights', 'In armor'); note('publisher', 'Constable', 'In Edinburgh')",
+    )
+    if view["notes"] is None:
+        pytest.skip("calibre has notes since version 7")
+    with pytest.raises(UsageError, match="use `--existing merge`"):
+        await b.node.adopt_file(b.file, existing="replace")
+    await adopt(a, b, used=True)
+
+    async with apart(a, b):  # both add an author and a shelf, and the second device's rows merge into the first's
+        await a.do("add('Christabel', 'Coleridge', shelves=['hall'])")
+        await b.do(
+            "add('Ballads', 'Coleridge', shelves=['hall'])",
+            "note('authors', 'Coleridge', 'A poet'); note('#shelves', 'hall', 'Drafty')",
+        )
+    view = await b.do("assert [each['id'] for each in library.search_notes('lawyer')]")
+    merged = {"Scott": "A lawyer", "knights": "In armor", "Constable": "In Edinburgh"}
+    assert view["notes"] == {**merged, "Coleridge": "A poet", "hall": "Drafty"}
     await assert_settled(a, b)
 
 
@@ -131,10 +158,10 @@ async def test_two_libraries_with_custom_columns_merge_once_the_second_has_remov
 @pytest.mark.needs("root", "ip", "syncthing")
 async def test_syncthing_carries_the_books_and_ignores_the_database(devices):
     a, b = devices
-    await a.do("add('Emma', 'Austen')")
+    await a.do("add('Emma', 'Austen'); note('authors', 'Austen', 'A novelist')")
     await b.do()
     adopted = await adopt(a, b)
-    inodes = [each.file.stat().st_ino for each in devices]  # Syncthing would replace the file
+    inodes = {file: file.stat().st_ino for each in devices for file in each.file.parent.rglob("*.db")}
 
     async def files_arrived():
         return a.paths() == b.paths()
@@ -150,5 +177,5 @@ async def test_syncthing_carries_the_books_and_ignores_the_database(devices):
     for device in a, b:
         view = await device.do()
         assert (view["texts"], view["problems"]) == (texts, {})
-    assert [each.file.stat().st_ino for each in devices] == inodes
+    assert {file: file.stat().st_ino for file in inodes} == inodes  # Syncthing would have replaced a database
     await assert_settled(a, b)

@@ -1,15 +1,16 @@
 """GnuCash on two devices, through its own engine and Check & Repair."""
 
-import pytest
-from support.applications import Device, adopt, agreed, apart, assert_settled, new_and_used, two_devices
+import sqlite3
+from contextlib import closing
 
-pytestmark = pytest.mark.needs("gnucash")
+import pytest
+from support.applications import IN_DEBIAN, Device, adopt, agreed, apart, assert_settled, new_and_used, two_devices
 
 
 class GnuCash(Device):
     database = "household.gnucash"
     driver = "gnucash_book.py"
-    interpreter = ("/usr/bin/python3",)  # the bindings come from the system's package
+    interpreter = (*IN_DEBIAN, "/usr/bin/python3")  # the bindings come from the system's package
 
 
 @pytest.fixture
@@ -46,8 +47,12 @@ async def test_accounts_and_transactions_merge(devices, used):
     assert view["account_notes"] == {"Travel": "keep receipts", **({"Bank": "joint"} if used else {})}
     others = {name: ["", f"{name}.pdf"] for name in ["Train", "Bus", *["Lamp"] * used]}
     assert view["payments"] == {"March rent": ["12", "Rent.pdf"], **others}
-    # Each book has its own keys for the root of its scheduled transactions, and for its group of settings.
-    of_two_books = [("write", "books", "root_template_guid"), ("write", "slots", "guid_val")]
+    # Each book has its own key for its group of settings.
+    of_two_books = [("write", "slots", "guid_val")]
+    # So it has for the root of its scheduled transactions, which can merge only since version 5 gives it a row.
+    with closing(sqlite3.connect(a.file)) as db:
+        if not db.execute("SELECT 1 FROM accounts WHERE name = 'Template Root'").fetchall():
+            of_two_books.insert(0, ("write", "books", "root_template_guid"))
     await assert_settled(a, b, conflicts=of_two_books * used)
 
 

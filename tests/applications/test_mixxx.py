@@ -1,9 +1,8 @@
 """Mixxx's library on two devices with different music folders, through its window."""
 
-import sys
-
 import pytest
 from support.applications import (
+    IN_DEBIAN,
     ISOLATED,
     Device,
     adopt,
@@ -20,7 +19,7 @@ class Mixxx(Device):
     database = ".mixxx/mixxxdb.sqlite"
     roots = (("music", "Music"),)
     driver = "mixxx_window.py"
-    interpreter = (*ISOLATED, sys.executable)
+    interpreter = (*ISOLATED, *IN_DEBIAN, "/usr/bin/python3")
 
     def copy_in(self, *names):
         (self.folder / "Music").mkdir(exist_ok=True)
@@ -46,11 +45,12 @@ async def test_each_file_is_one_track_with_the_cues_of_both_devices(devices, use
     b.copy_in("new", "one", *["two"] * (not used))
 
     async with apart(a, b):
-        await a.do("one", "hotcue 1", "queue", "crate Party")
-        await b.do("one", "star", "hotcue 2", "queue", "crate Party")  # the second star, if Mixxx sees the first
+        await a.do("one", "hotcue 1", "play", "queue", "crate Party")
+        await b.do("one", "star", "hotcue 2", "play", "queue", "crate Party")  # a second star, if the first arrived
 
     view = await a.do("one", "star")
     assert view["tracks"] == [["new", 0, []], ["one", 3, [1, 2]], *[["own", 0, [2]]] * used, ["two", 0, []]]
+    assert view["plays"] == {"one": 2}
     assert view["crates"] == ["Old", *["Own"] * used, "Party"]
     assert [position for position, _ in view["queue"]] == [1, 2]
     await sync(a, b)

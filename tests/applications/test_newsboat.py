@@ -1,16 +1,14 @@
 """newsboat on two devices that fetch one feed from a file."""
 
 import pytest
-from support.applications import Device, adopt, apart, assert_settled, new_and_used, two_devices
-
-pytestmark = pytest.mark.needs("newsboat")
+from support.applications import IN_DEBIAN, Device, adopt, apart, assert_settled, new_and_used, two_devices
 
 
 class Newsboat(Device):
     database = "cache.db"
 
     async def newsboat(self, *arguments):
-        return await self.run("newsboat", "--url-file=urls", f"--cache-file={self.file}", *arguments)
+        return await self.run(*IN_DEBIAN, "newsboat", "--url-file=urls", f"--cache-file={self.file}", *arguments)
 
     async def fetch(self, *articles):
         items = "".join(

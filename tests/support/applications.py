@@ -20,6 +20,8 @@ APPS_PYTHON = os.environ.get("APPS_PYTHON", sys.executable)  # has the applicati
 DRIVERS = Path(__file__).parents[1] / "applications" / "drivers"
 # Runs a program without a network, and ends all that it started together with it.
 ISOLATED = ("unshare", "--net", "--ipc", "--pid", "--kill-child")
+# Runs a program from the Debian release that `.ci/applications` has installed, or else from this machine.
+IN_DEBIAN = (Path(__file__).parents[2] / ".ci" / "in-debian", root) if (root := os.environ.get("APPS_CHROOT")) else ()
 
 new_and_used = pytest.mark.parametrize("used", [False, True], ids=["new", "used"])
 
@@ -69,8 +71,9 @@ async def adopt(a, b, *, used=False):
     """Adopt both files with only their roots, and the answer that a used file needs. Return the first result."""
     adopted = await a.node.adopt_file(a.file, roots=a.root_folders)
     await sync(a, b)
-    await b.node.adopt_file(b.file, roots=b.root_folders, existing="merge" if used else None)
+    second = await b.node.adopt_file(b.file, roots=b.root_folders, existing="merge" if used else None)
     await sync(a, b)
+    assert not (untested := [each for each in adopted.warnings + second.warnings if "not tested" in each]), untested
     return adopted
 
 

@@ -45,6 +45,26 @@ def highlight(title, text):
     library.merge_annotations_for_book(books()[title], "TXT", [annotation])
 
 
+def note(field, name, text):
+    """Write a note on an author, a tag or the like, if this version has notes."""
+    if hasattr(library, "set_notes_for"):
+        library.set_notes_for(field, library.get_item_id(field, name), text)
+
+
+def notes():
+    """Return the notes by the names of their items, or None if this version has none."""
+    if not hasattr(library, "notes_for"):
+        return None
+    items = ((field, item) for field, ids in library.get_all_items_that_have_notes().items() for item in ids)
+    return {library.get_item_name(*each): library.notes_for(*each) for each in items}
+
+
+def count_pages(title, pages):
+    """Save a page count, as calibre 9 does in the background."""
+    if hasattr(library, "set_pages"):
+        library.set_pages(books()[title], pages, algorithm=1, format="TXT", format_size=pages)
+
+
 def describe(book):
     fields = {name: library.field_for(name, book) for name in (*FIELDS, *library.field_metadata.custom_field_keys())}
     fields["tags"] = sorted(fields["tags"])
@@ -63,6 +83,7 @@ view = {
     "texts": {title: (library.format(book, "TXT") or b"").decode() for title, book in books().items()},
     "searches": library.saved_search_names(),
     "highlights": sorted(each["text"] for each in library.search_annotations("whale")),
+    "notes": notes(),
     "problems": check_library(),
 }
 database.close()

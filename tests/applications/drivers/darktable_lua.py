@@ -1,4 +1,4 @@
-"""Run Lua statements from stdin in darktable. Print each photo's rating, title, red label and exported brightness."""
+"""Run Lua statements from stdin in darktable. Print each photo's camera, rating, title, red label and brightness."""
 
 import json
 import sys
@@ -10,7 +10,7 @@ LUA = """
 package.cpath = "%s"
 local dt = require("darktable")("--disable-opencl", "--conf", "write_sidecar_files=never")
 local pictures = os.getenv("HOME") .. "/Pictures/"
-local function photo(name) return dt.database.import(pictures .. name .. ".pfm") end
+local function photo(name) return dt.database.import(pictures .. name .. ".jpg") end
 local function render(image)
     dt.new_format("pfm"):write_image(image, "rendered.pfm")
     local pixels = io.open("rendered.pfm", "rb"):read("a")
@@ -19,7 +19,8 @@ end
 %s
 for _, image in ipairs(dt.database) do
     assert(image.path .. "/" == pictures and image.group_leader == image)
-    print("photo", image.filename, image.rating, image.title, image.red, string.format("%%.2f", render(image)))
+    local brightness = string.format("%%.2f", render(image))
+    print("photo", image.filename, image.exif_model, image.rating, image.title, image.red, brightness)
 end
 """
 

@@ -12,6 +12,7 @@ from gnucash.gnucash_business import Customer
 address = f"sqlite3://{sys.argv[1]}"
 if not Path(sys.argv[1]).exists():
     session = Session(address, SessionOpenMode.SESSION_NEW_STORE)
+    session.book.get_root_account()  # GnuCash 5 does not save a book that has nothing in it
     session.save()
     session.end()
 session = Session(address)  # fails if the book is locked

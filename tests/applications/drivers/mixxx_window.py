@@ -6,6 +6,7 @@ The first line names a track to load. Mixxx cannot list its library, so that is 
 import json
 import sqlite3
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import x11
@@ -16,6 +17,9 @@ SHORTCUTS = """
 stars_up s
 hotcue_1_set 1
 hotcue_2_set 2
+repeat r
+start_play p
+start_stop o
 [Library]
 AutoDjAddBottom q
 [Playlist]
@@ -31,12 +35,29 @@ QUEUE = """
     SELECT entry.position, title FROM PlaylistTracks AS entry JOIN library ON library.id = track_id
     WHERE playlist_id = (SELECT id FROM Playlists WHERE name = 'Auto DJ') ORDER BY 1
 """
+HISTORY = "SELECT count(*) FROM PlaylistTracks JOIN Playlists ON Playlists.id = playlist_id WHERE hidden = 2"
 
 file = Path(sys.argv[1])
+
+
+def history_length():
+    with closing(sqlite3.connect(file)) as db:
+        return db.execute(HISTORY).fetchone()[0]
+
+
+def play():
+    """Play the loaded track in a loop, until Mixxx has counted it."""
+    before = history_length()
+    x11.xdotool("key", "r")
+    x11.until(lambda: x11.xdotool("key", "p") and history_length() > before)
+    x11.xdotool("key", "o")
+
+
 if is_first_start := not file.exists():
     file.parent.mkdir()
     file.with_name("mixxx.cfg").write_text(
-        "[Config]\nVersion 2.3.3\nResizableSkin LateNight\n\n[Library]\nRescanOnStartup 1\n"
+        "[Config]\nVersion 2.3.3\nResizableSkin LateNight\nshow_menubar_hint 0\nhide_menubar 0\n\n"
+        "[Library]\nRescanOnStartup 1\n"
     )
     file.with_name("Custom.kbd.cfg").write_text(SHORTCUTS)
     Path(".asoundrc").write_text("pcm.!default { type null }\n")
@@ -49,6 +70,10 @@ with x11.running("mixxx", "--safeMode", "--logLevel", "debug", *tracks):
     x11.until(lambda: all(text in x11.LOG.read_text() for text in ready))
     for action in lines[1:]:
         x11.focus("Mixxx$")
+        x11.xdotool("key", "Escape")  # leaves the search box
+        if action == "play":
+            play()
+            continue
         if action == "queue":
             x11.xdotool("key", "n")
         x11.xdotool("key", KEYS.get(action, "ctrl+shift+n"))
@@ -63,6 +88,7 @@ found = db.execute(TRACKS).fetchall()
 assert all(Path(path).parent.samefile("Music") for _, _, path, _ in found)
 view = {
     "tracks": [[title, rating, json.loads(cues)] for title, rating, _, cues in found],
+    "plays": dict(db.execute("SELECT title, timesplayed FROM library WHERE timesplayed")),
     "crates": [name for (name,) in db.execute("SELECT name FROM crates ORDER BY 1")],
     "queue": db.execute(QUEUE).fetchall(),
 }
