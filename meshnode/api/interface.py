@@ -565,8 +565,8 @@ class Operations:
     async def explain_conflicts(self, conflict_ids: Sequence[str]) -> list[ConflictCard]:
         """Explain conflicts for a person: what happened, how the versions differ, and what each choice would do.
 
-        A card covers all the open conflicts that have one cause, or are between the same transactions. Returns at most
-        100 cards, and changes nothing.
+        A card covers all the open conflicts that have one cause, or are between the same transactions. Several
+        conflicts of one migration give a card for all of them. Returns at most 100 cards, and changes nothing.
         """
 
     @operation("conflicts", raises=(NotFoundError, RegistrationError, MembershipError, IdentityError), waits=True)

@@ -39,7 +39,7 @@ _COLUMNS: Final = (
     "id, table_no, key, column_name, ours, our_value, position, theirs, their_value, their_no, certain, status, reason,"
     " watched, recorded_ms, change, derived, cells, detail, rival, active, joined"
 )
-_LISTED: Final = "status <> 'agreed' AND joined IS NULL"
+_LISTED: Final = "status <> 'agreed' AND (joined IS NULL OR status = 'resolved')"  # subscribers must see a repeat end
 _OPEN: Final = "status = 'open' AND joined IS NULL"
 _TRIMMED: Final = "derived = 0 AND detail IS NULL"
 _RESOLVED_KEPT: Final = 10_000  # changes after which a resolved conflict with a `Detail` is deleted

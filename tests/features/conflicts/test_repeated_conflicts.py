@@ -89,6 +89,8 @@ def test_a_value_that_is_kept_twice_is_listed_under_its_first_id(tmp_path):
         sides = [Version.local(a.bench.key.site, at, value) for value in (loser, 1)]
         a.transact(lambda _, tx, at=at, sides=sides: file_conflicts.keep_value(tx, row, "price", *sides, at))
     assert [(each.ours.value, each.recorded_ms) for each in listed([a])] == [(6, 2), (5, 0)]
+    changed = a.bench.read(lambda tx: conflict_store.changed_after(tx, 0, 9, listed=True))
+    assert [each.status for each in changed] == [Status.OPEN, Status.RESOLVED, Status.OPEN]
 
 
 def test_format_13_keeps_ids_statuses_and_sequence_numbers(tmp_path):
