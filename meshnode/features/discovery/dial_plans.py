@@ -12,7 +12,6 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 
 from meshnode.errors import CloseCode, MalformedError, MeshError, TransportError
 from meshnode.features.discovery.dial_plan import DialPlan
@@ -23,10 +22,10 @@ from meshnode.model.iroh_address import IrohAddress, parse_iroh_address_untruste
 from meshnode.model.transports import PUBLIC_RELAYS, TRANSPORT_HYPERSWARM, TRANSPORT_IROH, TRANSPORT_QUIC
 from meshnode.net.host.addresses import Address, parse_address
 from meshnode.net.host.static_peers import parse_peer
-from meshnode.net.quic.happy_eyeballs import STAGGER_S
+from meshnode.net.transport.happy_eyeballs import STAGGER_S, race
 from meshnode.net.transport.interface import Route, Tunnel
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.tasks import ChangeNotifier, cancel_and_wait
+from meshnode.util.tasks import ChangeNotifier
 
 LAN_HEAD_START_S = 1.0  # lets a LAN path connect before iroh is tried
 logger = logging.getLogger("meshnode.net")
@@ -229,32 +228,22 @@ class Dialer:
             self.wake()
 
     async def _race(self, attempt: Attempt) -> tuple[DialAddress, bytes]:
-        """Dial the addresses with staggered starts and return the first that succeeds.
-
-        No further address is started while an authenticated one is pending, since it would only add a duplicate link.
-        """
-        waiting = list(attempt.addresses)
-        running: dict[asyncio.Task[bytes], DialAddress] = {}
-        authenticated: set[DialAddress] = set()
+        """Return the first address that connects and its site, or raise the most informative error."""
         errors: list[TransportError] = []
-        try:
-            while waiting or running:
-                if waiting and authenticated.isdisjoint(running.values()):
-                    address = waiting.pop(0)
-                    dial = self._dial(address, attempt.expect_site, partial(authenticated.add, address))
-                    running[asyncio.ensure_future(dial)] = address
-                # No timeout is needed once all have started: each dial has a handshake timeout.
-                limit = self._stagger_s if waiting and authenticated.isdisjoint(running.values()) else None
-                done, _ = await asyncio.wait(running, timeout=limit, return_when=asyncio.FIRST_COMPLETED)
-                for task in done:
-                    address = running.pop(task)
-                    error = TransportError("dial cancelled") if task.cancelled() else task.exception()
-                    if error is None:
-                        return address, task.result()
-                    errors.append(self._attribute_error(attempt, address, _as_transport_error(address, error)))
-        finally:
-            await cancel_and_wait(*running)
-        raise _most_informative(errors)
+
+        async def dial(address: DialAddress, on_proven: Callable[[], None]) -> tuple[DialAddress, bytes] | None:
+            try:
+                return address, await self._dial(address, attempt.expect_site, on_proven)
+            except asyncio.CancelledError:
+                errors.append(TransportError(f"{address.label}: dial cancelled"))
+                raise
+            except Exception as error:
+                errors.append(self._attribute_error(attempt, address, _as_transport_error(address, error)))
+                return None
+
+        if (found := await race(attempt.addresses, dial, self._stagger_s)) is None:
+            raise _most_informative(errors)
+        return found
 
     def _attribute_error(self, attempt: Attempt, address: DialAddress, error: TransportError) -> TransportError:
         """Drop the close code if a different site answered, so that it does not prolong the target's backoff."""

@@ -34,7 +34,6 @@ from meshnode.net.mdns.announcement import attestation_opener
 from meshnode.net.mdns.announcement_cache import DiscoveredSite
 from meshnode.net.mdns.discovery import DISCOVERY_NOTICE, Discovery
 from meshnode.net.mdns.responder import AnnouncedService
-from meshnode.net.transport.interface import Route
 from meshnode.net.transport.link import Link
 from meshnode.net.transports import Transports
 from meshnode.runtime.storage import wall_ms
@@ -157,16 +156,6 @@ class PeerDiscovery:
         if self._discovery is not None:
             # An announcement that could not be verified may be a new member's.
             self._discovery.recheck()
-
-    def linked(self, site: bytes, route: Route) -> None:
-        self.plans.linked(site, route)
-
-    def record_inbound_address(self, site: bytes, address: Address) -> None:
-        """Remember the address from which a site connected."""
-        self.plans.quic.record_inbound_address(site, address)
-
-    def redial(self, site: bytes) -> None:
-        self.plans.redial(site)
 
     def unlinked(self, site: bytes, code: CloseCode | None, why: str, *, ours: bool) -> None:
         """Record that a site's last link ended. `ours` is True if this node closed it."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import secrets
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -24,11 +23,12 @@ from meshnode.net.mdns.announcement_cache import DiscoveredSite
 from meshnode.net.mdns.discovery import Discovery
 from meshnode.net.quic.certificates import EndpointIdentity
 from meshnode.net.transport.config import ALPN_PAIRING, Admission, EndpointConfig
+from meshnode.net.transport.happy_eyeballs import race
 from meshnode.net.transport.link import Link
 from meshnode.net.transports import Transports
 from meshnode.runtime.bootstrap import SEED_BYTES
 from meshnode.runtime.storage import wall_ms
-from meshnode.util.tasks import ChangeNotifier, cancel_and_wait
+from meshnode.util.tasks import ChangeNotifier
 
 ROUND_S = 1.0  # interval between attempts on one address
 DIAL_S = 4.0  # timeout per address
@@ -82,23 +82,11 @@ class InviterSearch:
     async def reach(self) -> Link:
         while True:
             change = self._found.listen()
-            link = await self._race(list(self._addresses))
+            link = await race(self._addresses, lambda address, _: self._try_dial(address), stagger_s=0)
             if link is not None:
                 return link
             # Retry after ROUND_S, or as soon as mDNS finds an address.
             await self._found.wait(change, ROUND_S)
-
-    async def _race(self, addresses: list[DialAddress]) -> Link | None:
-        """Dial all addresses at once. Return the first connection, or None if every attempt fails."""
-        tasks = [asyncio.ensure_future(self._try_dial(address)) for address in addresses]
-        try:
-            for finished in asyncio.as_completed(tasks):
-                link = await finished
-                if link is not None:
-                    return link
-            return None
-        finally:
-            await cancel_and_wait(*tasks)
 
     async def _try_dial(self, address: DialAddress) -> Link | None:
         """Dial one address, or record the failure and return None. Raises PairingError if the inviter refuses."""

@@ -269,7 +269,7 @@ class Network:
         for driver in list(self._drivers.values()):
             if change.scope:
                 driver.send_bye(CloseCode.DONE, "reconnecting after a scope change")
-                self._discovery.redial(driver.peer)
+                self._discovery.plans.redial(driver.peer)
             else:
                 # Frames that are already staged stay valid only if the policy excludes nothing new.
                 driver.policy_changed(widened=not change.narrowed)
@@ -281,7 +281,7 @@ class Network:
         for driver in list(self._drivers.values()):
             if driver.peer != keep:
                 driver.send_bye(CloseCode.DONE, "reconnecting after a clock change")
-                self._discovery.redial(driver.peer)
+                self._discovery.plans.redial(driver.peer)
         await self.membership_changed()
         self.log_grew()
 
@@ -304,7 +304,7 @@ class Network:
                 driver.wake()
                 wanted.discard(driver.peer)
         for site in wanted:
-            self._discovery.redial(site)
+            self._discovery.plans.redial(site)
         await self.ask()
 
     async def ask(self) -> None:
@@ -393,7 +393,7 @@ class Network:
         """Wait for the jobs of replaced links, because two sessions on one stream would cause reconnects."""
         if driver.link.closed:
             return  # `_on_session_end` has already run, so the peer must not be marked as connected
-        self._discovery.linked(driver.peer, driver.link.route)
+        self._discovery.plans.linked(driver.peer, driver.link.route)
         leaving = [other.stopped() for other in self._closing if other.peer == driver.peer]
         if leaving:
             with suppress(TimeoutError):
@@ -436,7 +436,7 @@ class Network:
     def _save_inbound_address(self, driver: SessionDriver) -> None:
         """Remember the peer's source address, at which it can also be dialed."""
         address = parse_address(driver.link.remote_address)
-        self._discovery.record_inbound_address(driver.peer, address)
+        self._discovery.plans.quic.record_inbound_address(driver.peer, address)
         self._save_address(driver.peer, address)
 
     def _on_commit(self, driver: SessionDriver, result: CommitResult) -> None:
@@ -495,7 +495,7 @@ class Network:
         if self._membership.retired(self.settings.key.site) is None and is_first_claim:
             text = f"{short_text(peer)} says that this device was retired, but has not sent proof"
             self._spawn(self._record_retirement_claim(peer, text))
-            self._discovery.redial(peer)
+            self._discovery.plans.redial(peer)
 
     async def _finish_session(self, driver: SessionDriver) -> None:
         """Wait for a closed connection's store jobs, then record when the peer was last seen."""

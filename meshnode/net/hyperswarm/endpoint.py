@@ -68,7 +68,7 @@ class HyperswarmEndpoint(Multiplexer):
         if tunnel not in self._site_behind:
             raise TransportError(_TUNNEL_CLOSED)
         try:
-            return await self._connect(tunnel, ALPN_SYNC, None, self._config.handshake_s, on_proven)
+            return await self._connect(tunnel, ALPN_SYNC, None, self.config.handshake_s, on_proven)
         except TimeoutError:
             raise TransportError("no answer through the Hyperswarm tunnel") from None
 

@@ -14,7 +14,7 @@ from meshnode.limits import LABEL_BYTES
 from meshnode.net.iroh.library import close_info_untrusted, describe, stream_error
 from meshnode.net.iroh.streams import CHUNK_BYTES, IrohSideStream, SendQueue
 from meshnode.net.transport.config import EndpointConfig
-from meshnode.net.transport.interface import CloseInfo, Deadline, Route, SideStream, Sink, closed_error
+from meshnode.net.transport.interface import CloseInfo, Route, SideStream, Sink, closed_error
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.tasks import ChangeNotifier, cancel_and_wait
 
@@ -59,7 +59,6 @@ class IrohConnection:
         self._on_ended = on_ended
         self._raw: iroh.Connection | None = None
         self._liveness: Liveness | None = None
-        self._deadline = Deadline()
         self._control, self._events = SendQueue(self._notify_send_progress), SendQueue(self._notify_send_progress)
         self._control.put(greeting)
         self._control_stream: iroh.BiStream | None = None
@@ -134,7 +133,6 @@ class IrohConnection:
         assert self._raw is not None
         assert self._control_stream is not None
         self.sink, self.usable = sink, True
-        self.cancel_deadline()
         if not self.opened_by_us:  # a dialer has been writing since its greeting
             self._writers.append(self._spawn(self._control.run(self._control_stream.send())))
         self._writers.append(self._spawn(self._events.run_lazily(self._raw.open_uni)))
@@ -176,15 +174,6 @@ class IrohConnection:
 
     def abandon(self, reason: str) -> None:
         self._end(CloseInfo(None, reason, local=True))
-
-    def abandon_after(self, seconds: float, reason: str) -> None:
-        self._deadline.set(seconds, lambda: self.abandon(reason))
-
-    def close_after(self, seconds: float, code: CloseCode, reason: str) -> None:
-        self._deadline.set(seconds, lambda: self.close(code, reason))
-
-    def cancel_deadline(self) -> None:
-        self._deadline.cancel()
 
     # --- Receiving.
 
@@ -311,7 +300,6 @@ class IrohConnection:
             self._ending.set_result(ending)
 
     def _notify_ended(self, ending: CloseInfo) -> None:
-        self.cancel_deadline()
         if self._liveness is not None:
             self._liveness.stop()
         for stream in self._side_streams:

@@ -23,7 +23,7 @@ from meshnode.model.site import SiteKey
 from meshnode.model.transports import TRANSPORT_IROH
 from meshnode.net.iroh.connection import IrohConnection
 from meshnode.net.iroh.library import bind, describe, relay_urls
-from meshnode.net.transport.authentication import Authenticator
+from meshnode.net.transport.authentication import Authenticator, await_dial
 from meshnode.net.transport.binding import authenticate_binding_untrusted, spki_digest
 from meshnode.net.transport.config import ALPN_SYNC, IrohOptions
 from meshnode.net.transport.link import Link
@@ -87,15 +87,10 @@ class IrohEndpoint:
             self._start(connection, self._connect(connection, address, alpn))
         seconds = self._authenticator.config.handshake_s
         try:
-            async with asyncio.timeout(seconds):
-                return await opened
+            return await await_dial(opened, seconds, connection.close)
         except TimeoutError:
             cause = "the peer is offline, or neither a relay nor a direct path reaches it"
             raise TransportError(f"{address.label}: no answer within {seconds:g} s: {cause}") from None
-        finally:
-            # After a timeout or a cancellation, the handshake would otherwise go on.
-            if not opened.done() or opened.cancelled():
-                connection.close(CloseCode.DONE, "the connection attempt was cancelled")
 
     async def close(self, code: CloseCode = CloseCode.SHUTTING_DOWN, reason: str = "shutting down") -> None:
         """Close every link with `code`, leave the relay and release the port."""

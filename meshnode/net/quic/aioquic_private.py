@@ -184,10 +184,6 @@ class MutualConnection(QuicConnection):
         stream = self._streams.get(stream_id)
         return 0 if stream is None else len(stream.sender._buffer)
 
-    def reorder_bytes(self) -> int:
-        """Return the number of bytes buffered out of order. The receive window bounds it."""
-        return sum(len(stream.receiver._buffer) for stream in self._streams.values())
-
     @property
     def proven_address(self) -> NetworkAddress | None:
         """The peer's current address, or None until the path is validated (RFC 9000 §8.2)."""

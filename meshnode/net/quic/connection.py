@@ -25,11 +25,10 @@ skips that, and sends nothing.
 from __future__ import annotations
 
 import asyncio
-from typing import Protocol
+from typing import TYPE_CHECKING
 
 from aioquic.quic import events
 from aioquic.quic.exceptions import QuicError
-from cryptography import x509
 
 from meshnode.errors import CloseCode
 from meshnode.limits import LABEL_BYTES, LINK_MOVE_S
@@ -38,58 +37,25 @@ from meshnode.net.quic.driver import Driver
 from meshnode.net.quic.error_messages import APPLICATION_ERROR, describe_quic_error
 from meshnode.net.quic.keepalive import Keepalive
 from meshnode.net.quic.side_streams import SideStreams, StreamEvent
-from meshnode.net.transport.config import EndpointConfig
-from meshnode.net.transport.interface import CloseInfo, Deadline, Route, SideStream, Sink, close_code_of
+from meshnode.net.transport.interface import CloseInfo, SideStream, Sink, close_code_of
 from meshnode.net.udp.datagram_socket import address_text, host_of
 from meshnode.net.udp.source_address import Address
+
+if TYPE_CHECKING:
+    from meshnode.net.quic.multiplexer import Multiplexer
 
 _CONTROL = 0  # the first bidirectional stream of the QUIC client
 _CLIENT_EVENTS, _SERVER_EVENTS = 2, 3  # the first unidirectional stream of either side
 _CONFIRM_S = 1.0  # how long a refusing dialer waits for handshake confirmation before closing
 
 
-class Owner(Protocol):
-    def send_all(self, flight: list[tuple[bytes, Address]]) -> None:
-        """Send datagrams in order."""
-
-    def schedule(self, connection: Connection) -> None:
-        """Schedule the connection's `process` for this wake-up."""
-
-    def add_connection_id(self, connection: Connection, connection_id: bytes) -> None:
-        """Route datagrams with this id to the connection."""
-
-    def remove_connection_id(self, connection: Connection, connection_id: bytes) -> None:
-        """Stop routing this id."""
-
-    def on_handshake_untrusted(self, connection: Connection, certificates: list[x509.Certificate], alpn: str) -> None:
-        """Authenticate the peer after the TLS handshake, then accept or refuse it."""
-
-    def confirmed(self, connection: Connection) -> None:
-        """Handle the peer's acceptance of an outgoing connection."""
-
-    def ended(self, connection: Connection, ending: CloseInfo) -> None:
-        """Handle the close. The connection's ids stay routed until `release`."""
-
-    def release(self, connection: Connection) -> None:
-        """Forget the connection."""
-
-
 class Connection:
     """An incoming or outgoing connection, from its first datagram until its ids are released."""
 
-    def __init__(
-        self,
-        quic: MutualConnection,
-        owner: Owner,
-        config: EndpointConfig,
-        address: Address,
-        route: Route,
-        *,
-        opened_by_us: bool,
-    ) -> None:
+    def __init__(self, quic: MutualConnection, owner: Multiplexer, address: Address, *, opened_by_us: bool) -> None:
         self.quic = quic
         self.opened_by_us = opened_by_us
-        self.route = route
+        self.route = owner.route
         self.address = address  # the peer's; it can change through migration (RFC 9000 §9)
         self.sink: Sink | None = None
         self.ending: CloseInfo | None = None
@@ -100,12 +66,11 @@ class Connection:
             (_CLIENT_EVENTS, _SERVER_EVENTS) if opened_by_us else (_SERVER_EVENTS, _CLIENT_EVENTS)
         )
         self._owner = owner
-        self._config = config
+        self._config = owner.config
         self._loop = asyncio.get_running_loop()
         self.begun = self._loop.time()
-        self.keepalive = Keepalive(quic, self._wake, config.keep_alive_s)
+        self.keepalive = Keepalive(quic, self._wake, self._config.keep_alive_s)
         self._driver = Driver(quic, send=owner.send_all, wake=self._wake, broken=self.abandon)
-        self._deadline = Deadline()
         self._next_move_report_at = 0.0  # earliest time to report another address change
         self._handshake_bytes = 0
         self._handshaken = False
@@ -146,17 +111,6 @@ class Connection:
         self.quic.rerouted()
         self._wake()
 
-    def abandon_after(self, seconds: float, reason: str) -> None:
-        """Abandon the connection unless it becomes usable within `seconds`."""
-        self._deadline.set(seconds, lambda: self.abandon(reason))
-
-    def close_after(self, seconds: float, code: CloseCode, reason: str) -> None:
-        """Close the connection after `seconds` unless `cancel_deadline` is called."""
-        self._deadline.set(seconds, lambda: self.close(code, reason))
-
-    def cancel_deadline(self) -> None:
-        self._deadline.cancel()
-
     def abandon(self, reason: str) -> None:
         """Drop the connection without sending anything, because the peer is unauthenticated or gone."""
         self._end(CloseInfo(None, reason, local=True))
@@ -166,7 +120,6 @@ class Connection:
         """Mark the connection as mutually authenticated and deliver its streams to `sink`."""
         self.sink = sink
         self.usable = True
-        self.cancel_deadline()
         self.keepalive.start()
 
     def close_now(self, code: CloseCode, reason: str) -> None:
@@ -227,7 +180,7 @@ class Connection:
         if self.opened_by_us and not self.quic.confirmed:
             # Wait for handshake confirmation. Before it, the peer would see only a generic application error.
             self._deferred_close = (code, reason)
-            self._deadline.set(_CONFIRM_S, self._send_deferred_close)
+            self._loop.call_later(_CONFIRM_S, self._send_deferred_close)
         else:
             self._driver.transmit()
             self.quic.close(error_code=int(code), reason_phrase=reason)
@@ -278,7 +231,7 @@ class Connection:
             and not self.usable
             and (self.quic.confirmed or self._received_by_stream or self._opened_streams)
         ):
-            self._owner.confirmed(self)
+            self._owner.authenticator.confirmed(self)
         if self._received_by_stream and self.sink is not None:
             chunks, self._received_by_stream = self._received_by_stream, {}
             self.sink.received_untrusted(
@@ -378,14 +331,13 @@ class Connection:
         if self.ending is not None:
             return
         self.ending = ending
-        self.cancel_deadline()
         self.keepalive.stop()
         self._received_by_stream.clear()
         self._control_backlog.clear()
         self._side_streams.ended(ending)
         if self.sink is not None:
             self.sink.ended(ending)
-        self._owner.ended(self, ending)
+        self._owner.authenticator.ended(self, ending)
 
     def _release(self) -> None:
         """Cancel the connection's timer, and have the endpoint stop routing datagrams to it."""

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 
 from meshnode.errors import CloseCode, TransportError
 from meshnode.net.host.resolver import HostResolver
 from meshnode.net.host.socket_errors import describe_socket_error
 from meshnode.net.quic.certificates import EndpointIdentity
-from meshnode.net.quic.happy_eyeballs import first_link
 from meshnode.net.quic.multiplexer import Multiplexer
 from meshnode.net.transport.authentication import Authenticator
 from meshnode.net.transport.config import (
@@ -22,6 +21,7 @@ from meshnode.net.transport.config import (
     OnNotice,
 )
 from meshnode.net.transport.counters import EndpointCounts
+from meshnode.net.transport.happy_eyeballs import STAGGER_S, race
 from meshnode.net.transport.interface import Route
 from meshnode.net.transport.link import Link
 from meshnode.net.udp.datagram_socket import DatagramSocket, address_text, open_socket, resolve
@@ -113,13 +113,29 @@ class Endpoint(Multiplexer):
 
         `on_proven` is called once the peer is authenticated, before any duplicate link is resolved.
         """
-        seconds = timeout or self._config.handshake_s
+        seconds = timeout or self.config.handshake_s
         addresses = await resolve(self._socket.raw, host, port, self._resolver, seconds)
+        stagger_s = min(STAGGER_S, seconds / 2 / len(addresses))  # the last attempt gets at least half of the timeout
+        failures: list[TransportError] = []
 
-        def dial_one(address: Address, left_s: float, prove: Callable[[], None]) -> Awaitable[Link]:
-            return self._dial_one(address, alpn, expect_site, left_s, prove)
+        async def attempt(address: Address, hold_others: Callable[[], None]) -> Link | None:
+            def prove() -> None:
+                hold_others()
+                if on_proven is not None:
+                    on_proven()
 
-        return await first_link(addresses, dial_one, seconds, on_proven)
+            left_s = seconds - stagger_s * addresses.index(address)
+            try:
+                return await self._dial_one(address, alpn, expect_site, left_s, prove)
+            except TransportError as error:
+                if error.code is not None:  # a refusal ends the race
+                    raise
+                failures.append(error)
+                return None
+
+        if (link := await race(addresses, attempt, stagger_s)) is None:
+            raise failures[-1]
+        return link
 
     async def close(self, code: CloseCode = CloseCode.SHUTTING_DOWN, reason: str = "shutting down") -> None:
         """Close every link with `code` and release the port."""

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from itertools import count
+from contextlib import suppress
 
 from meshnode.net.quic.aioquic_private import MutualConnection
-
-_KEEPALIVE_ID = 0
+from meshnode.util.tasks import ChangeNotifier
 
 
 class Keepalive:
@@ -21,8 +20,8 @@ class Keepalive:
         self._loop = asyncio.get_running_loop()
         self._received_at = self._loop.time()
         self._timer: asyncio.TimerHandle | None = None
-        self._waiting: dict[int, asyncio.Future[bool]] = {}
-        self._numbers = count(_KEEPALIVE_ID + 1)
+        self._last_ping = self._last_answered = 0  # the highest PING numbers
+        self._changed = ChangeNotifier()
         self._stopped = False
 
     def record_received(self) -> None:
@@ -35,16 +34,12 @@ class Keepalive:
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()
-        for answer in self._waiting.values():
-            if not answer.done():
-                answer.set_result(False)
-        self._waiting.clear()
+        self._changed.notify()
 
     def answered(self, number: int) -> None:
-        """Complete the PING that the peer acknowledged. Nobody waits for a keep-alive, or for a PING that timed out."""
-        answer = self._waiting.pop(number, None)
-        if answer is not None and not answer.done():
-            answer.set_result(True)
+        """Record an acknowledged PING, which also answers all earlier ones."""
+        self._last_answered = max(self._last_answered, number)
+        self._changed.notify()
 
     @property
     def unanswered_s(self) -> float:
@@ -53,26 +48,22 @@ class Keepalive:
 
     async def ping(self, seconds: float) -> bool:
         """Return whether the peer acknowledges a PING within `seconds`."""
-        if self._stopped:
-            return False
-        number = next(self._numbers)
-        answer: asyncio.Future[bool] = self._loop.create_future()
-        self._waiting[number] = answer
-        self._quic.send_ping(number)
-        self._wake()
-        try:
+        number = self._send_ping()
+        with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
-                return await answer
-        except TimeoutError:
-            return False
-        finally:
-            self._waiting.pop(number, None)
+                await self._changed.until(lambda: self._stopped or self._last_answered >= number)
+        return self._last_answered >= number
+
+    def _send_ping(self) -> int:
+        self._last_ping += 1
+        self._quic.send_ping(self._last_ping)
+        self._wake()
+        return self._last_ping
 
     def _on_timer(self) -> None:
         """Send a keep-alive if nothing has arrived for a whole interval, and set the next timer."""
         wait = self._interval_s - (self._loop.time() - self._received_at)
         if wait <= 0:
-            self._quic.send_ping(_KEEPALIVE_ID)
-            self._wake()
+            self._send_ping()
             wait = self._interval_s
         self._timer = self._loop.call_later(wait, self._on_timer)

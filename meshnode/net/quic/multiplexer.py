@@ -28,8 +28,8 @@ from meshnode.net.quic.admission import CONNECTION_ID_BYTES, HandshakeAdmission
 from meshnode.net.quic.aioquic_private import MutualConnection, configuration
 from meshnode.net.quic.certificates import EndpointIdentity, authenticate_untrusted
 from meshnode.net.quic.connection import Connection
-from meshnode.net.transport.authentication import Authenticator
-from meshnode.net.transport.interface import CloseInfo, Route
+from meshnode.net.transport.authentication import Authenticator, await_dial
+from meshnode.net.transport.interface import Route
 from meshnode.net.transport.link import Link
 from meshnode.net.udp.datagram_socket import address_text
 from meshnode.net.udp.segmentation import Datagram
@@ -50,7 +50,7 @@ class Multiplexer(ABC):
         self.identity = identity
         self.authenticator = authenticator
         self.counts = authenticator.counts
-        self._config = authenticator.config
+        self.config = authenticator.config
         self._loop = asyncio.get_running_loop()
         self._by_id: dict[bytes, Connection] = {}
         self._connections: dict[Connection, None] = {}
@@ -60,7 +60,7 @@ class Multiplexer(ABC):
         self._alpns = list(alpns)  # accepted on incoming connections
         self._probe_mtu = False
         self._closed = False
-        self._admission = HandshakeAdmission(self.send_all, self._loop.time, self._config.retry_from)
+        self._admission = HandshakeAdmission(self.send_all, self._loop.time, self.config.retry_from)
 
     @abstractmethod
     def _transmit(self, flight: Sequence[Datagram]) -> None: ...
@@ -84,7 +84,7 @@ class Multiplexer(ABC):
         if self._turn_due is not None:
             self._turn_due.cancel()
 
-    # --- The `Owner` protocol, called by connections.
+    # --- Called by connections.
 
     def send_all(self, flight: Sequence[Datagram]) -> None:
         self.counts.datagrams_sent += len(flight)
@@ -113,13 +113,6 @@ class Multiplexer(ABC):
             self.authenticator.on_authentication_failed(connection, error)
         else:
             self.authenticator.on_authenticated(connection, peer, alpn, self.identity.spki)
-
-    def confirmed(self, connection: Connection) -> None:
-        """Report that the peer has accepted a connection that this node dialed."""
-        self.authenticator.confirmed(connection)
-
-    def ended(self, connection: Connection, ending: CloseInfo) -> None:
-        self.authenticator.ended(connection, ending)
 
     def release(self, connection: Connection) -> None:
         """Stop routing datagrams to a connection that has finished closing."""
@@ -220,26 +213,20 @@ class Multiplexer(ABC):
         opened = self.authenticator.track_dial(connection, expect_site, on_proven)
         quic.connect(address, now=self._loop.time())
         self.schedule(connection)
-        try:
-            async with asyncio.timeout(seconds):
-                return await opened
-        finally:
-            # After a timeout or a cancellation, the handshake would otherwise go on.
-            if not opened.done() or opened.cancelled():
-                connection.close_now(CloseCode.DONE, "the connection attempt was cancelled")
+        return await await_dial(opened, seconds, connection.close_now)
 
     def _configuration(self, alpns: list[str], *, is_client: bool) -> QuicConfiguration:
         return configuration(
             self.identity,
             is_client=is_client,
             alpns=alpns,
-            idle_s=self._config.idle_s,
-            window=self._config.window_bytes,
+            idle_s=self.config.idle_s,
+            window=self.config.window_bytes,
             probe_mtu=self._probe_mtu,
         )
 
     def _add_connection(self, quic: MutualConnection, address: Address, *, opened_by_us: bool) -> Connection:
-        connection = Connection(quic, self, self._config, address, self.route, opened_by_us=opened_by_us)
+        connection = Connection(quic, self, address, opened_by_us=opened_by_us)
         self._connections[connection] = None
         self.add_connection_id(connection, quic.host_cid)
         return connection

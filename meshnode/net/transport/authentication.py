@@ -27,6 +27,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 
 import msgspec
 
@@ -58,6 +59,16 @@ class _Authenticated(msgspec.Struct, frozen=True):
     own_spki: bytes
 
 
+async def await_dial(opened: asyncio.Future[Link], seconds: float, close: Callable[[CloseCode, str], None]) -> Link:
+    """Wait for a dial's link. After a TimeoutError or a cancellation, `close` keeps the handshake from going on."""
+    try:
+        async with asyncio.timeout(seconds):
+            return await opened
+    finally:
+        if not opened.done() or opened.cancelled():
+            close(CloseCode.DONE, "the connection attempt was cancelled")
+
+
 class Authenticator:
     """Creates a link for each accepted connection and closes the others with the appropriate code."""
 
@@ -81,6 +92,7 @@ class Authenticator:
         self._admit = admit
         self._on_link = on_link
         self._unadmitted: dict[Connection, None] = {}
+        self._deadlines: dict[Connection, asyncio.TimerHandle] = {}  # until a connection is admitted
         self._dials: dict[Connection, _Dial] = {}
         self._awaiting_confirmation: dict[Connection, _Authenticated] = {}
         self._links: dict[Connection, Link] = {}
@@ -119,7 +131,7 @@ class Authenticator:
             else:
                 oldest.abandon("dropped for a newer handshake")
         self._unadmitted[connection] = None
-        connection.abandon_after(self.config.handshake_s, "the handshake took too long")
+        self._set_deadline(connection, self.config.handshake_s, None, "the handshake took too long")
 
     def track_dial(
         self, connection: Connection, site: bytes | None, on_proven: Callable[[], None] | None
@@ -175,6 +187,7 @@ class Authenticator:
 
     def ended(self, connection: Connection, ending: CloseInfo) -> None:
         """Forget a closed connection and fail its pending dial. Without a link, count it as a failed handshake."""
+        self._cancel_deadline(connection)
         was_unadmitted = connection in self._unadmitted
         self._unadmitted.pop(connection, None)
         self._awaiting_confirmation.pop(connection, None)
@@ -231,26 +244,33 @@ class Authenticator:
         if link.admitted:
             self._register_member_link(link)
         elif link.alpn in PAIRING_ALPNS:
-            connection.close_after(self.config.pairing_s, CloseCode.NOT_AUTHENTICATED, "pairing timed out")
+            self._set_deadline(connection, self.config.pairing_s, CloseCode.NOT_AUTHENTICATED, "pairing timed out")
             self._hand_over(link)
         elif proven.admission is Admission.RETIRED:  # the node sends the retirement records before closing
-            connection.close_after(self.config.introduce_s, CloseCode.RETIRED, _RETIRED)
+            self._set_deadline(connection, self.config.introduce_s, CloseCode.RETIRED, _RETIRED)
             self._post_refused(connection, proven.peer, CloseCode.RETIRED, _RETIRED)
             self._hand_over(link)
         else:
-            connection.close_after(
-                self.config.introduce_s,
-                CloseCode.NOT_A_MEMBER,
-                "not a member, and no membership records were presented",
-            )
+            reason = "not a member, and no membership records were presented"
+            self._set_deadline(connection, self.config.introduce_s, CloseCode.NOT_A_MEMBER, reason)
             self._hand_over(link)
 
     def _register_member_link(self, link: Link) -> None:
         """Lift the time limit for non-members from a link, and let it become the site's live one."""
-        link.connection.cancel_deadline()
+        self._cancel_deadline(link.connection)
         self._unadmitted.pop(link.connection, None)
         self.on_member(link)
         self.links.enter(link)
+
+    def _set_deadline(self, connection: Connection, seconds: float, code: CloseCode | None, reason: str) -> None:
+        """Close a connection with `code` after `seconds`, or abandon it if that is None. Replaces its last deadline."""
+        self._cancel_deadline(connection)
+        end = connection.abandon if code is None else partial(connection.close, code)
+        self._deadlines[connection] = asyncio.get_running_loop().call_later(seconds, end, reason)
+
+    def _cancel_deadline(self, connection: Connection) -> None:
+        if (timer := self._deadlines.pop(connection, None)) is not None:
+            timer.cancel()
 
     def _hand_over(self, link: Link) -> None:
         """Give a link to the node, or tell it that one it has is now live. Then complete the dial, if any."""

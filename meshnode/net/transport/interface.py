@@ -6,8 +6,6 @@ as a `Link` or closes it. Nothing above the link depends on the transport.
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable
 from enum import StrEnum
 from typing import NamedTuple, Protocol
 
@@ -54,22 +52,6 @@ def close_code_of(number: int) -> CloseCode | None:
 
 def closed_error(ending: CloseInfo) -> TransportError:
     return TransportError(f"connection closed: {ending.reason}", ending.code)
-
-
-class Deadline:
-    """Runs one action later. Setting another replaces it."""
-
-    def __init__(self) -> None:
-        self._timer: asyncio.TimerHandle | None = None
-
-    def set(self, seconds: float, action: Callable[[], None]) -> None:
-        self.cancel()
-        self._timer = asyncio.get_running_loop().call_later(seconds, action)
-
-    def cancel(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
 
 
 class Route(StrEnum):
@@ -216,12 +198,3 @@ class Connection(Protocol):
 
     def abandon(self, reason: str) -> None:
         """Drop the connection without a close code, because the peer is unauthenticated or gone."""
-
-    def abandon_after(self, seconds: float, reason: str) -> None:
-        """Abandon the connection unless it becomes usable within `seconds`."""
-
-    def close_after(self, seconds: float, code: CloseCode, reason: str) -> None:
-        """Close the connection after `seconds` unless `cancel_deadline` is called."""
-
-    def cancel_deadline(self) -> None:
-        """Cancel a pending `abandon_after` or `close_after`."""

@@ -85,7 +85,7 @@ async def running(*, answers: bool) -> AsyncIterator[Rig]:
         port=4747, links=lambda: [rig.link], link_to=lambda site: rig.link, rerouted=rig.rerouted
     )
     rig.finder.start(endpoint, [PEER.site], {PEER.site: [OLD.text()]})
-    rig.finder.linked(PEER.site, Route.LAN)
+    rig.finder.plans.linked(PEER.site, Route.LAN)
     try:
         async with asyncio.timeout(LIMIT_S):
             yield rig

@@ -192,7 +192,7 @@ async def test_a_gap_costs_no_more_than_the_window() -> None:
                 if peer.find(events.ConnectionTerminated):
                     break
             assert (await ending(peer)).error_code == QuicErrorCode.FLOW_CONTROL_ERROR
-            assert connection.quic.reorder_bytes() <= window
+            assert sum(len(each.receiver._buffer) for each in connection.quic._streams.values()) <= window
         await still_listens(here)
 
 
