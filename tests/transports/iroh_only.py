@@ -24,7 +24,8 @@ from meshnode.features.pairing.invite_format import parse_invite_untrusted
 from meshnode.model.iroh_address import IrohAddress
 from meshnode.model.record import seal_binding
 from meshnode.net.host.addresses import Address
-from meshnode.net.iroh import endpoint, library
+from meshnode.net.iroh import library
+from meshnode.net.transport import network_change
 from meshnode.net.transport.config import ALPN_SYNC, IrohOptions
 from meshnode.net.transport.interface import CloseInfo, Route
 from meshnode.util.private_files import write_private
@@ -129,8 +130,8 @@ async def test_a_peer_that_does_not_greet_is_dropped(streams):
 
 async def test_a_network_change_binds_again_unless_a_connection_survives(monkeypatch):
     monkeypatch.setattr(IrohStation, "relays", ("http://127.0.0.1:9",))
-    monkeypatch.setattr(endpoint, "_SURVIVAL_S", PATIENCE_S)
-    monkeypatch.setattr(endpoint, "_ROUTE_DELAY_S", 0)
+    monkeypatch.setattr(network_change, "_SURVIVAL_S", PATIENCE_S)
+    monkeypatch.setattr(network_change, "_ROUTE_DELAY_S", 0)
     async with station(ALICE) as alice, station(CAROL) as carol:
         socket, opened = alice.endpoint.transports.iroh.socket, asyncio.Event()
         open_socket = socket.open
