@@ -54,7 +54,7 @@ async def _serve_bare(_: int) -> None:
     """Run aioquic's own server. It answers each announced byte count with one byte and its CPU time."""
 
     async def count(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with suppress(asyncio.IncompleteReadError):  # the client has finished
+        with suppress(ConnectionError):  # the client has finished
             while True:
                 left = int.from_bytes(await reader.readexactly(8), "big")
                 while left:
