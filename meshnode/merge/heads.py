@@ -47,6 +47,12 @@ class Kind(Enum):
     ANNOTATION = auto()
 
 
+class Shown(NamedTuple):
+    """Names the write that an author saw in a cell, by the start of its rank."""
+
+    clock: bytes
+
+
 class Write(msgspec.Struct, eq=False):
     """One event of a row, with its columns under their current names."""
 
@@ -65,6 +71,12 @@ class Write(msgspec.Struct, eq=False):
     def claim(self, column: str | None) -> Claim | None:
         """Return the write's claim about a column, or else its general one. None means that it has no ancestry."""
         return None if self.claims is None else self.claims.get(column, self.claims[None])
+
+    def is_version(self, column: str, seen: object) -> bool:
+        """Return whether this is the upsert that an author saw in a column, given as `Shown` or by its value."""
+        if self.kind is not Kind.UPSERT or not self.is_logged or column not in self.cells:
+            return False
+        return self.rank.startswith(seen.clock) if isinstance(seen, Shown) else same_value(self.cells[column], seen)
 
     def is_mergeable(self, column: str) -> bool:
         """Return whether this is an edit or a write-back under a merge rule (`merge/edits.py`)."""

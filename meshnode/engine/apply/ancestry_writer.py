@@ -42,7 +42,7 @@ from meshnode.merge.heads import KEY_ONLY, Kind, RowHeads, Write
 from meshnode.merge.rows import RowState, merge_events
 from meshnode.model import ancestry
 from meshnode.model.ancestry import NOTHING, PREVIOUS_WRITE, UNKNOWN_WRITE, Claim, Claims, Ranges, reading_of
-from meshnode.model.conflict import SITE_OF_RANK, same_value
+from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event, encode_key
 from meshnode.model.hlc import CLOCK_BYTES, Rank
 from meshnode.model.schema_records import MergeRule
@@ -391,12 +391,8 @@ def _seen_writes(heads: RowHeads, column: str | None, view: View) -> list[Write]
         shown = view.stale[column]
         if shown is DELETED:
             return [each for each in heads.heads(column) if each.kind is Kind.DELETE]
-        # The view has only the outdated value that the author saw, so find the latest replaced write with that value.
-        for write in heads.history(column):
-            has_value = write.kind is Kind.UPSERT and write.is_logged and column in write.cells
-            if has_value and write is not winner and same_value(write.cells[column], shown):
-                return [write]
-        return []
+        replaced = (each for each in heads.history(column) if each is not winner)
+        return [each for each in replaced if each.is_version(column, shown)][:1]
     if winner is None:  # the cell shows null: a lost value can arrive before the write that it lost to
         return [each for each in heads.heads(column) if each.cells.get(column) is None]
     # Seeing the winner also covers concurrent writes that add nothing to it, such as those of the same value.

@@ -19,7 +19,8 @@ UNSEEN: Final = object()
 class View(msgspec.Struct, frozen=True):
     """What the author of a write had seen of its row. By default that is the current values, and no conflict."""
 
-    stale: Mapping[str, Any] = {}  # the columns whose current version it had not seen, with the values that it had
+    # The columns whose current version it had not seen, each with the write that it had (`Shown`), or else that value.
+    stale: Mapping[str, Any] = {}
     sees_conflicts: bool = False  # the write ends the conflicts about the row, and about its columns without a rule
     settles: frozenset[bytes] = frozenset()  # the IDs of further conflicts that it ends
     merges: frozenset[bytes] = frozenset()  # in a write-back, the IDs of the conflicts whose edits it has applied

@@ -14,16 +14,15 @@ adoption therefore continues by itself.
 | Released | `adopt`, and it lacks the mark | Adopted  | `UNIDENTIFIED`: a backup, or another database  |
 
 The user's `--existing` overrides the last column. The *mark* is a random `PRAGMA schema_version`, by which a released
-file is recognized.
+file is recognized. Its base is kept, so that adopting it again finds exactly what the application has changed.
 """
 
 from __future__ import annotations
 
 import os
 import sqlite3
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
-from itertools import islice
 from pathlib import Path
 
 import msgspec
@@ -39,8 +38,8 @@ from meshnode.features.adoption.file.setup import Catalog
 from meshnode.features.adoption.file.tables import AppTable
 from meshnode.features.adoption.migrations import announce, stated_renames
 from meshnode.features.adoption.profiles import changes, fit, selection
-from meshnode.features.adoption.session import Host
-from meshnode.features.adoption.sync import base_rows, bindings
+from meshnode.features.adoption.session import Host, is_expected
+from meshnode.features.adoption.sync import bindings
 from meshnode.features.adoption.sync.bindings import Scan
 from meshnode.features.adoption.sync.workspace import mesh_schema
 from meshnode.features.adoption.table_choice import Choice
@@ -56,7 +55,7 @@ from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.connection import allow_schema_edits
 from meshnode.store.sqlite.database import BUSY_MS, Tx, no_fault
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import adopted_files, pending_rows
+from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import (
     AdoptedFile,
     CaptureGap,
@@ -67,9 +66,7 @@ from meshnode.store.tables.adopted_files import (
     Question,
 )
 from meshnode.store.tables.definition import quote
-from meshnode.store.tables.pending_rows import RowId
 
-_MOST_HIDDEN = 256  # rows that a release remembers; with more, no row counts as shown
 _BUSY_S = BUSY_MS / 1000
 _MERGE_WARNING = (
     "a merge adds rows to every device's file, and cannot see ids inside text or JSON, or numbering that only the "
@@ -297,18 +294,22 @@ def release(host: Host, path: Path, file: AdoptedFile | None) -> list[str]:
     never adopted the file, as with a copy from another device.
     """
 
-    def job(context: Context, tx: Tx, checksum: int = 0) -> tuple[list[str], int]:
-        """Release the file in the store. Return the tables that stop replicating, and the mark for the file."""
+    def job(context: Context, tx: Tx, checksum: int = 0, *, is_current: bool = False) -> tuple[list[str], int]:
+        """Release the file in the store. Return the tables that stop replicating, and the mark for the file.
+
+        The base is kept if it `is_current`: the file is where the last round left it, apart from new writes.
+        """
         assert file is not None
         if file.state.released:
             return [], file.state.released_mark
         names = []
         state = _released_state(context, tx, file, checksum)
         for no, binding in bindings.read_bindings(tx, file.no).items():
-            if binding.name not in file.options.created:  # a table of `table add` goes on syncing without the file
+            is_own = binding.name not in file.options.created  # a table of `table add` goes on syncing without the file
+            if is_own:
                 names.append(context.tables.numbered(tx, no).text)
                 announce.announce_removal(context, tx, no)
-            stop_showing(context, tx, no, unregister=binding.name not in file.options.created)
+            stop_showing(context, tx, no, unregister=is_own, mark=state.released_mark if is_own and is_current else 0)
         adopted_files.save(tx, file.path, file.options, state)
         return sorted(names), state.released_mark
 
@@ -320,7 +321,8 @@ def release(host: Host, path: Path, file: AdoptedFile | None) -> list[str]:
             if _old_store_mesh(db, path) and file is None:
                 raise StoreError(f"the database {path} belongs to another node: release it there")
             checksum = setup.schema_checksum(app_file.read_catalog(db), options.created)
-            tables, mark = ([], 0) if file is None else host.transact(partial(job, checksum=checksum))
+            is_current = file is not None and not file.state.planned and is_expected(db, file.state)
+            tables, mark = host.transact(partial(job, checksum=checksum, is_current=is_current)) if file else ([], 0)
             was_adopted = app_file.read_stamp(db) is not None
             # Drop the tables that `table add` created, unless this is no longer the adopted file.
             for name in options.created if was_adopted else ():
@@ -333,36 +335,22 @@ def release(host: Host, path: Path, file: AdoptedFile | None) -> list[str]:
 
 
 def _released_state(context: Context, tx: Tx, file: AdoptedFile, checksum: int) -> FileState:
-    """Return the record by which a later adoption recognizes the file, and knows which events it has shown."""
-    now_ms = context.env.wall_ms()
-    state = FileState(released=True, released_ms=now_ms, released_schema=checksum)
+    """Return the record by which a later adoption recognizes the file, and knows whether it was migrated."""
+    now_ms = max(context.env.wall_ms(), context.clock.physical)  # events may be dated ahead, as after a rebuild
+    state = FileState(released=True, released_ms=now_ms, released_schema=checksum, version=file.state.version)
     # A file whose rows were never matched is no copy of the mesh's, and must not be recognized as one.
     if all(each.scan is not Scan.MATCH for each in bindings.read_bindings(tx, file.no).values()):
         state.released_mark = setup.new_mark(context.env.random_bytes(4))
-    # The events before `released_position` count as shown, except in the hidden rows. If in doubt, none does.
-    hidden = frozenset(islice(_hidden_rows(tx, file.no), _MOST_HIDDEN))
-    is_behind = bool(file.state.waiting) or pending_rows.exist(tx, file.no) or len(hidden) == _MOST_HIDDEN
-    state.released_position = 0 if is_behind else context.next_position
-    # From now on, writes to these tables are not captured.
-    latest_ms = max(now_ms, context.clock.physical)  # events may be dated ahead, as after a rebuild
-    state.gap = CaptureGap([*file.options.tables], latest_ms, latest_ms, state.released_position or None, hidden)
+    state.gap = CaptureGap([*file.options.tables], now_ms, now_ms)  # in case the base is gone by then
     return state
 
 
-def _hidden_rows(tx: Tx, file_no: int) -> Iterator[RowId]:
-    """Yield the store's rows that a conflict keeps out of this file."""
-    tables = bindings.read_bindings(tx, file_no)
-    for row in file_conflicts.active_rows(tx):
-        if row[0] in tables and (base := base_rows.get(tx, row)) and base.hidden:
-            yield row
-
-
-def stop_showing(context: Context, tx: Tx, table_no: int, *, unregister: bool) -> None:
+def stop_showing(context: Context, tx: Tx, table_no: int, *, unregister: bool, mark: int = 0) -> None:
     """Detach a table from its file, but keep the conflicts that may have the only copy of a value.
 
-    With `unregister`, the table also stops replicating on this device.
+    With `unregister`, the table also stops replicating on this device. With a `mark`, its base is kept.
     """
-    bindings.unbind(context, tx, table_no, unregister=unregister, keep_values=True)
+    bindings.unbind(context, tx, table_no, unregister=unregister, keep_values=True, mark=mark)
 
 
 def _options(before: FileOptions, request: Request, *, is_new: bool) -> FileOptions:
@@ -511,8 +499,8 @@ def _note_origin(state: FileState, released: AdoptedFile | None, file: _FileFact
         state.was_ahead = file.stamp_mesh == mesh_id  # it has synced elsewhere, and may have rows that we lack
     elif released is not None and file.has_mark:
         state.existing = Existing.EDITED  # any writes since its release were not captured
-        state.released_ms, state.released_position = released.state.released_ms, released.state.released_position
-        state.gap = released.state.gap
+        state.released_ms, state.released_mark = released.state.released_ms, released.state.released_mark
+        state.version, state.gap = released.state.version, released.state.gap
     elif released is not None:  # a file was released at this path, but this may be another one
         state.existing = Existing.UNIDENTIFIED
 

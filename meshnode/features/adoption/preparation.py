@@ -32,7 +32,7 @@ from meshnode.features.adoption.migrations import announce, empty_file, table_se
 from meshnode.features.adoption.migrations.mesh_schema import MeshTable
 from meshnode.features.adoption.profiles import fit, sharing
 from meshnode.features.adoption.questions import flags
-from meshnode.features.adoption.session import FileChangedError, Session
+from meshnode.features.adoption.session import FileChangedError, Session, is_expected
 from meshnode.features.adoption.sync import bindings, missed_deletes
 from meshnode.features.adoption.sync.bindings import BoundTable, Scan
 from meshnode.features.adoption.sync.workspace import Workspace
@@ -86,7 +86,7 @@ class Preparation:
                 raise FileChangedError  # a profile has just arrived that forbids using the file while it is open
             if session.state.planned is not None:  # a checkout was interrupted
                 session.resolve_plan(committed=stamp is not None and stamp.position == session.state.planned)
-            expected = session.is_expected(db)
+            expected = is_expected(db, session.state)
             is_migrating = expected and self._is_migrating(db, catalog)
             # The usual case: nothing has changed.
             if expected and not (to_create or is_migrating) and self._prepared == (catalog, session.options):
@@ -368,6 +368,9 @@ class Preparation:
     ) -> None:
         """Discard the base, because the file is new, restored or someone else's, and give the file a new position."""
         session, known = self._session, state.position
+        if stamp is None and state.existing is Existing.EDITED and state.released_mark:  # `bind` finds its kept base
+            state.position = session.next_position(workspace, known)
+            return
         # A store from a backup may still wait to match a file that has synced since.
         is_ahead_of_store = (
             stamp is not None and stamp.position.file_id == known.file_id and stamp.position.count > known.count
@@ -383,8 +386,8 @@ class Preparation:
             is_from_other_device = stamp is not None and stamp.position.file_id != known.file_id
             if is_from_other_device or is_ahead_of_store:  # it may have rows that the store has yet to receive
                 state.awaits_peer = state.was_ahead = True
-            state.modified_ms = state.released_ms = 0
-            state.released_position = state.gap = None
+            state.modified_ms = state.released_ms = state.released_mark = 0
+            state.gap = None
             # Matching must ignore the notes that were captured under the old base.
             state.note_before_match = state.note_before_match if matching else state.note
         state.modified_ms = state.modified_ms or app_file.modified_ms(session.path)

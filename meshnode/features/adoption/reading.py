@@ -20,8 +20,10 @@ from itertools import count, islice
 from operator import length_hint
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from meshnode.features.adoption import backups, questions
-from meshnode.features.adoption.file import app_file, id_blocks, key_notes, repeated_keys
+from meshnode.features.adoption.file import app_file, id_blocks, key_notes, repeated_keys, setup
 from meshnode.features.adoption.file.app_file import FileRow
 from meshnode.features.adoption.file.key_notes import Key
 from meshnode.features.adoption.file.undeclared import Suspects
@@ -64,6 +66,8 @@ class FileReader:
         self._session = session
         self._db = db
         self._migrated: VersionChanged | None = None
+        # A released file's writes have no notes to date them.
+        self._released_edits_ms = session.state.modified_ms if session.state.existing is Existing.EDITED else None
         self._suspects = Suspects(db, session.options.profile)
 
     def capture(self, newest: tuple[int, float] | None) -> bool:
@@ -81,7 +85,7 @@ class FileReader:
         if migration is not None:
             self._confirm_deletions(scans)
             migration.study_new_columns()
-            self._migrated = VersionChanged(migration.exact, Seeds()) if migration.changes_version else None
+            self._migrated = VersionChanged(session.saw_migration, Seeds()) if migration.changes_version else None
         rows = sum(app_file.count_rows(db, table.app) for table in session.tables if table.no in scans)
         if scans:
             session.host.progress("reading", 0, rows)
@@ -96,14 +100,17 @@ class FileReader:
                 state.missing = Missing.ASK  # the user's answer about missing rows applies only once
                 bindings.finish_scans(workspace.tx, session.file_no, scans)
             state.note, state.recount = newest, recount
-            if Scan.MATCH in scans.values():  # matching is done, so reset the answers and facts that guided it
+            if self._released_edits_ms and state.gap:  # a kept base has shown the deletes
+                compared = {table.app.name for table in session.tables if scans.get(table.no) is Scan.REBUILT}
+                state.gap = replace(state.gap, tables=[name for name in state.gap.tables if name not in compared])
+            if Scan.MATCH in scans.values() or self._released_edits_ms:  # reset the answers that guided the comparison
                 if state.existing in (Existing.MERGE, Existing.NEW):
                     # This file had none of the mesh's rows to delete.
                     state.gap = None
                 for table_no in scans:
                     former_births.remove(workspace.tx, table_no)
                 state.existing, state.awaits_peer, state.pristine = Existing.COPY, False, False
-                state.note_before_match = state.released_position = None
+                state.note_before_match = None
                 state.was_ahead = False
 
         if migration is None:
@@ -129,7 +136,7 @@ class FileReader:
             self._back_up()
         if matched:
             # Matching starts without a base, but needs the signing queue to tell which noted writes are events already.
-            session.run(lambda workspace: bindings.clear_base(workspace.tx, *matched, keep_queue=True))
+            session.run(lambda workspace: file_rows.clear_base(workspace.tx, *matched, keep_queue=True))
         after, recount = session.state.captured_to, []
         noted = app_file.noted_tables(db, after)
         self.changed = [each for each in session.tables if each.app.number in noted or each.no in scans]
@@ -162,6 +169,10 @@ class FileReader:
     def _scan(self, table: BoundTable, reason: Scan) -> None:
         """Compare every row of a table with its base."""
         self._follow_new_roots(table)
+        if self._released_edits_ms and table.is_numbered and self._migrated is None and setup.reuses_ids(table.app):
+            for page in self._pages(app_file.all_rows(self._db, table.app, last_first=True)):
+                if not self._session.run(lambda workspace: self._capture(workspace, table).read_reused_ids(page)):  # noqa: B023
+                    break
         self.capture_rows(table, app_file.all_rows(self._db, table.app))
         # A rebuild drops rows without triggers. In any other scan, a missing row without a note is no delete.
         if reason is Scan.REBUILT and self._session.state.missing is not Missing.RESTORE:
@@ -200,6 +211,9 @@ class FileReader:
                 if missing > max(UNCONFIRMED_DELETES, shown // 2):
                     raise questions.about_missing_rows(table.app.name, missing, shown)
 
+    def _capture(self, workspace: Workspace, table: BoundTable) -> Capture:
+        return Capture(workspace, table, self._migrated, self._released_edits_ms)
+
     def capture_rows(self, table: BoundTable, rows: Iterable[FileRow], moved: Collection[Key] = ()) -> None:
         """Capture rows, and then the deletion of those that REPLACE has removed to make room for them.
 
@@ -208,7 +222,7 @@ class FileReader:
 
         def read(workspace: Workspace, rows: list[FileRow]) -> list[FileRow]:
             rows = [path_spellings.as_in_base(workspace, table, row) for row in rows]
-            return Capture(workspace, table, self._migrated).read(rows, moved)
+            return self._capture(workspace, table).read(rows, moved)
 
         def read_later(rows: list[FileRow], workspace: Workspace, _state: FileState) -> None:
             others = read(workspace, rows)

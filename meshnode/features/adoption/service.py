@@ -155,6 +155,7 @@ class AdoptionService:
                 )
             await self._stop_following(known.no)
             try:
+                known = await self._find(path)  # as the last round has left it
                 tables = await host.run(lambda: lifecycle.release(host, path, known))
             finally:
                 await self._refresh()

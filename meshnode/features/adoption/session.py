@@ -63,6 +63,15 @@ class FileChangedError(Exception):
     """The file was migrated, restored or replaced since it was prepared, so the round must start again."""
 
 
+def is_expected(db: sqlite3.Connection, state: FileState) -> bool:
+    """Return whether a file continues from where capture and checkout left it."""
+    stamp, note = app_file.read_stamp(db), state.note
+    if stamp is None or stamp.position != state.position:
+        return False
+    # Compare the note's time as well as its number, which a restored file may have used again.
+    return note is None or app_file.last_note(db, note[0]) == note
+
+
 class Session:
     """The attributes are copies of the store's state as of the last call."""
 
@@ -179,19 +188,11 @@ class Session:
 
     # --- Positions
 
-    def is_expected(self, db: sqlite3.Connection) -> bool:
-        """Return whether the file continues from where capture and checkout left it."""
-        stamp, note = app_file.read_stamp(db), self.state.note
-        if stamp is None or stamp.position != self.state.position:
-            return False
-        # Compare the note's time as well as its number, which a restored file may have used again.
-        return note is None or app_file.last_note(db, note[0]) == note
-
     @contextmanager
     def verified(self, db: sqlite3.Connection, *, write: bool = False) -> Iterator[None]:
         """Hold a transaction of the file. Raise FileChangedError unless it sees the file that was prepared."""
         with app_file.transaction(db, write=write):
-            if app_file.schema_version(db) != self.schema_version or not self.is_expected(db):
+            if app_file.schema_version(db) != self.schema_version or not is_expected(db, self.state):
                 raise FileChangedError
             if self.read_version(db) != self.file_version:
                 raise FileChangedError

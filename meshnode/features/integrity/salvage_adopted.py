@@ -57,11 +57,6 @@ def _reset_state(row: dict[str, Any]) -> bytes | None:
         state.awaits_peer = True
         # The file may have synced rows that the rebuilt store lacks, so one peer may not be enough.
         state.was_ahead = True
-        # The rebuilt log has other positions, so they no longer say what a released file has shown.
-        if state.released_position:
-            state.released_position = 0
-        if state.gap is not None:
-            state.gap = msgspec.structs.replace(state.gap, position=None)
         return msgspec.msgpack.encode(state)
     return None
 

@@ -22,7 +22,7 @@ from meshnode.features.adoption.sync.workspace import mesh_schema
 from meshnode.model.tokens import plain_name
 from meshnode.store.log import changes
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import adopted_files, row_states, token_keys
+from meshnode.store.tables import adopted_files, file_rows, row_states, token_keys
 from meshnode.store.tables.adopted_files import Existing
 from meshnode.store.tables.definition import ReplicatedTable, quote
 
@@ -70,7 +70,7 @@ def start_over(context: Context, tx: Tx, table_nos: Collection[int]) -> None:
         numbers = [number for number in bindings.read_bindings(tx, file.no) if number in table_nos]
         for number in numbers:
             # Forget how the file's rows correspond to the store's, so that the next scan matches them again.
-            bindings.clear_base(tx, number)
+            file_rows.clear_base(tx, number)
             bindings.set_scan(tx, file.no, Scan.MATCH, only=number)
             former_births.save(tx, number, _later_inserts(context, tx, number))
             _empty_table(context, tx, number)

@@ -47,6 +47,7 @@ _MESH_KEYS: Final = (
     "cut_summed_to_*",
     "deletes_complete_to_*",
     "erased_writes_*",
+    "kept_binding_*",
     "former_horizon_*",
     "iroh_record_*",
     "blob_peer_*",

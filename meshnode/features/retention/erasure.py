@@ -42,6 +42,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, known_sites
 from meshnode.store.tables import (
     adopted_files,
+    file_rows,
     merge_queue,
     row_heads,
     row_states,
@@ -182,6 +183,8 @@ def _forget_row(
     was_visible = remove_row(context, tx, entry, destination, key_bytes, key)
     search_index.erase_deleted(tx, destination)
     adopted_files.request_erasure(tx, destination.no)  # an adopted file must be vacuumed too
+    if destination.no not in context.adopted:  # a released file may have left its base
+        file_rows.clear_base(tx, destination.no)
     remove_changes(tx, destination.no, key_bytes)
     conflict_store.remove_row(tx, destination.no, key_bytes)
     merge_queue.remove(tx, destination.no, key_bytes)

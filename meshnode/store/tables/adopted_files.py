@@ -175,8 +175,6 @@ class CaptureGap(msgspec.Struct, frozen=True):
     tables: list[str]
     synced_ms: int  # the last checkout before it
     noticed_ms: int
-    position: int | None = None  # the file had shown the log up to here, if that is known
-    hidden: frozenset[tuple[int, bytes]] = frozenset()  # except for these rows
 
 
 class FileState(msgspec.Struct, kw_only=True):
@@ -202,11 +200,9 @@ class FileState(msgspec.Struct, kw_only=True):
     schema_generation: int = 0  # of the members' schema records, when those rows were last tried
     schema_digest: bytes = b""  # `MeshSchema.digest` at that time
     seen_conflict: int = 0  # the last change to the engine's conflicts that was searched for migrated values
-    was_history_arriving: bool = False  # a catch-up had yet to bring its history during that search
     missing: Missing = Missing.ASK
     released: bool = False  # `release` has ended its adoption
     released_ms: int = 0
-    released_position: int | None = None  # the file had shown the log up to here; an earlier release did not record it
     released_mark: int = 0  # the schema cookie that `release` gave the file, by which it is recognized
     released_schema: int = 0  # a checksum of its schema at that time
     problem: str = ""  # why the file is paused, for the user

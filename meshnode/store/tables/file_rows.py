@@ -9,11 +9,15 @@ from typing import Any, Final
 
 import msgspec
 
+from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.tables import adopted_files
 
 KEY_CLAIMS: Final = b"\x00"
 """The prefix of the claims to a primary key. Each row that a file shows holds one."""
+
+KEPT_BINDING: Final = "kept_binding_{}"
+"""The key in `meshnode_meta`, by table number, that says which released file the table's base describes."""
 
 HOLDER: Final = 0
 """The role of the row that holds a claim."""
@@ -36,6 +40,16 @@ class _BaseRow(msgspec.Struct, array_like=True):
 
 _decode = msgspec.msgpack.Decoder(_BaseRow).decode
 _decode_values = msgspec.msgpack.Decoder(dict[str, Any], ext_hook=lambda _code, data: UnreadableText(data)).decode
+
+
+def clear_base(tx: Tx, *table_nos: int, keep_queue: bool = False) -> None:
+    """Forget what a file holds of these tables. With `keep_queue`, remember which rows were not signed yet."""
+    numbers = ", ".join(map(str, table_nos))
+    for table_no in table_nos:
+        meta.remove(tx, KEPT_BINDING.format(table_no))
+    for name in ("base", "undo") if keep_queue else ("base", "undo", "unsigned"):
+        tx.execute(f"DELETE FROM meshnode_{name} WHERE table_no IN ({numbers})")  # noqa: S608
+    tx.execute(f"DELETE FROM meshnode_claims WHERE row_table_no IN ({numbers})")  # noqa: S608
 
 
 def shown_condition(tx: Tx, table_no: int, key: str) -> str:

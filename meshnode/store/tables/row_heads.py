@@ -13,7 +13,6 @@ from meshnode.merge.heads import KEY_ONLY, Kind, RowHeads, Write
 from meshnode.merge.rows import RowState
 from meshnode.model import ancestry
 from meshnode.model.ancestry import Claim, Claims, Periods
-from meshnode.model.conflict import same_value
 from meshnode.model.event import Cell, Event
 from meshnode.model.hlc import RANK_BYTES, Rank, hlc_of_rank
 from meshnode.model.tokens import with_lost_values, without_internal
@@ -109,7 +108,7 @@ class HeadReader:
         )
 
     def back_to(self, key: bytes, state: RowState, ranks: Collection[Rank], values: Mapping[str, object]) -> RowHeads:
-        """Return the heads of `among`, with the history back to the latest replaced write of each of these values.
+        """Return the heads of `among`, with the history back to the replaced write that each of `values` names.
 
         That history is complete if it has a delete or a write without ancestry, whose claims depend on earlier events.
         """
@@ -119,8 +118,8 @@ class HeadReader:
             if write.kind is Kind.DELETE or write.claims is None:
                 return self.of_history(key, state)
             events.append(event)
-            for name in missing.keys() & write.cells if write.kind is Kind.UPSERT else ():
-                if write.rank < state.columns.get(name, b"") and same_value(write.cells[name], missing[name]):
+            for name in missing.keys() & write.cells:
+                if write.rank < state.columns.get(name, b"") and write.is_version(name, missing[name]):
                     del missing[name]
             if not missing:
                 break

@@ -217,20 +217,6 @@ def has_bulk_update(db: sqlite3.Connection, after: int) -> bool:
     return len(updates) == _BULK_NOTES or len(set(updates)) < len(updates)  # the notes of one statement share a time
 
 
-def largest_update(db: sqlite3.Connection, table: AppTable, after: int) -> tuple[int, bool]:
-    """Return the most rows that one statement has updated since this note, and whether the table has other notes.
-
-    SQLite reads the clock once for a statement, however long it runs.
-    """
-    statements = (
-        f"SELECT sum(kind = {WRITTEN}) AS updated, count(*) AS noted"  # noqa: S608
-        " FROM meshnode_notes WHERE seq > ? AND tbl = ? GROUP BY at"
-    )
-    sql = f"SELECT coalesce(max(updated), 0), total(noted) FROM ({statements})"  # noqa: S608
-    updated, noted = db.execute(sql, (after, table.number)).fetchall()[0]
-    return updated, noted > updated
-
-
 def noted_tables(db: sqlite3.Connection, after: int) -> set[int]:
     """Return the numbers of the tables that have notes after this one."""
     return {number for (number,) in db.execute("SELECT DISTINCT tbl FROM meshnode_notes WHERE seq > ?", (after,))}
@@ -275,9 +261,9 @@ def read_row(db: sqlite3.Connection, table: AppTable, key: Sequence[Any]) -> Val
     return table.paths.in_mesh(dict(zip(table.names, rows[0], strict=True)))
 
 
-def all_rows(db: sqlite3.Connection, table: AppTable) -> Iterator[FileRow]:
+def all_rows(db: sqlite3.Connection, table: AppTable, *, last_first: bool = False) -> Iterator[FileRow]:
     """Yield a table's rows, one for each key."""
-    for row in db.execute(f"{table.select} NOT INDEXED {table.without_repeats}"):
+    for row in db.execute(f"{table.select} NOT INDEXED {table.without_repeats}{' ORDER BY 1 DESC' * last_first}"):
         values = dict(zip(table.names, row, strict=True))
         yield FileRow(table.key_in_mesh(row[: len(table.key)]), table.paths.in_mesh(values))
 

@@ -118,7 +118,6 @@ def _definition(
             renamed_from=binding.renamed.get(name, ""),
             filler=binding.fillers.get(name),
             rewritten_by=tuple(binding.rewritten_by.get(name, ())),
-            swept_by=tuple(binding.swept_by.get(name, ())),
             filled_ms=binding.filled.get(name, _NOT_FILLED)[0],
             filled_all=binding.filled.get(name, _NOT_FILLED)[1],
         )
@@ -140,9 +139,8 @@ def _definition(
         answers=tuple((name, each) for name in app.names if isinstance(each := answers.get(name), str)),
         marks_key_changes=True,
         key_collations=app.uniques[0].collated_columns,
-        # These two are decisions about conflicts, not part of the schema, so carry them over.
+        # These are decisions about conflicts, not part of the schema, so carry them over.
         choices=earlier.file.choices if earlier and earlier.file else (),
-        harmless=earlier.file.harmless if earlier and earlier.file else (),
     )
     return TableDefinition(table.schema, table.name, tuple(key), tuple(others), file)
 

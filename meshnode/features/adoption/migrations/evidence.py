@@ -1,14 +1,13 @@
 """Record how a snapshot with a migration changed each column, so that members can compare their migrations.
 
-A migration's values must not overwrite users' edits, so two patterns are recorded: fillers, and sweeps such as
-`SET price = price * 100`.
+A migration's values must not overwrite users' edits, and an unmigrated edit must not overwrite a converted value. So
+the fillers of new columns are recorded, and the columns that were rewritten, as by `SET price = price * 100`.
 """
 
 from __future__ import annotations
 
-import math
 import sqlite3
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
@@ -28,75 +27,18 @@ _PAGE_ROWS: Final = 256
 _BLANK: Final = ("", 0, b"")
 
 
-class _ColumnChange:
-    """How the values of one column have changed in a snapshot."""
-
-    def __init__(self) -> None:
-        self.rows = 0
-        self._factor = math.nan
-        self._old_values: set[Any] = set()  # up to two
-
-    def add(self, old: Any, new: Any) -> None:
-        """Count one row's change, and check whether it has the same factor as all before it."""
-        factor = _factor(old, new)
-        # NaN says that the rows disagree. No factor is close to NaN, so it stays.
-        agrees = self.rows == 0 or math.isclose(self._factor, factor, rel_tol=1e-14)
-        self._factor = factor if agrees else math.nan
-        self.rows += 1
-        if len(self._old_values) < 2:
-            self._old_values.add(old)
-
-    @property
-    def is_scaled(self) -> bool:
-        """Whether one factor explains all changes. Any change to a single value has a factor, so it takes two."""
-        return len(self._old_values) > 1 and math.isfinite(self._factor)
-
-
-def record_rewrites(
-    workspace: Workspace, table: BoundTable, version: AppVersion, largest_update: int, *, has_other_notes: bool
-) -> bool:
-    """Remember the columns that the migration to `version` changed. Return whether a sweep may hide a user's writes.
-
-    A column is swept if one statement has updated every row, or if one factor explains all its changes.
-
-    `largest_update` is the most rows that one statement has updated, and `has_other_notes` says whether the table had
-    other writes too.
-    """
-    binding = bindings.read_binding(workspace.tx, table.no)
-    rows = file_rows.count_shown(workspace.tx, table.no)
-    changes = defaultdict[str, _ColumnChange](_ColumnChange)
-    has_edits = False
-    inserted = 0
+def record_rewrites(workspace: Workspace, table: BoundTable, version: AppVersion) -> None:
+    """Remember the columns whose values the migration to `version` has changed."""
+    binding, changed = bindings.read_binding(workspace.tx, table.no), Counter[str]()
     for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
         if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
-            has_edits |= bool(base.unsigned.written)
-            # These changed together with this migration. The postponed ones did with an earlier one.
-            for name in set(base.unsigned.unproven).difference(base.unsigned.postponed):
-                changes[name].add(base.values.get(name), base.mesh_row.get(name))
-        elif not base.hidden:
-            inserted += 1
-
-    def with_version(versions: dict[str, list[bytes]], names: list[str]) -> dict[str, list[bytes]]:
-        return {**versions, **{name: [*versions.get(name, []), version.id][-_VERSIONS_KEPT:] for name in sorted(names)}}
-
-    # One changed row among several is more likely an edit than a rewrite.
-    rewritten = [name for name, each in changes.items() if name not in binding.added and each.rows >= min(2, rows)]
-    scaled = [name for name, each in changes.items() if each.is_scaled]
-    swept = list(changes) if largest_update >= max(2, rows - inserted) else scaled
-    after = replace(
-        binding,
-        rewritten_by=with_version(binding.rewritten_by, rewritten),
-        swept_by=with_version(binding.swept_by, swept),
-    )
-    bindings.save(workspace.tx, table.no, workspace.file_no, after)
-    # Edits, inserts and other statements are signs of a user. A common factor rules out the last of these.
-    return bool(swept) and (has_edits or inserted > 0 or (has_other_notes and swept != scaled))
-
-
-def _factor(old: Any, new: Any) -> float:
-    """Return `new / old`, or NaN unless both are non-zero numbers."""
-    are_numbers = isinstance(old, int | float) and isinstance(new, int | float)
-    return new / old if are_numbers and old and new else math.nan
+            # The postponed columns changed with an earlier migration.
+            changed.update(set(base.unsigned.unproven).difference(base.unsigned.postponed, binding.added))
+    least = file_rows.count_shown(workspace.tx, table.no, 2)  # one changed row among several is more likely an edit
+    rewritten_by = dict(binding.rewritten_by)
+    for name in sorted(name for name, rows in changed.items() if rows >= least):
+        rewritten_by[name] = [*rewritten_by.get(name, []), version.id][-_VERSIONS_KEPT:]
+    bindings.save(workspace.tx, table.no, workspace.file_no, replace(binding, rewritten_by=rewritten_by))
 
 
 def find_filler(db: sqlite3.Connection, table: AppTable, name: str, known: Sequence[Any], *, is_fresh: bool) -> Any:

@@ -142,7 +142,7 @@ def _keep(workspace: Workspace, table: BoundTable, key: bytes, column: str, rank
     if isinstance(first[column], LargeValue):  # only its hash is in the event, and the content is gone
         return []
     # There is no edit to sign. The view is used only to build the events that record the conflict.
-    view = FileView(workspace, (table.no, key), stored, {}, [])
+    view = FileView(workspace, (table.no, key), stored, [])
     second = Version(stored.state.columns[column], stored.values[column])
     view.add_conflict(column, Version(rank, first[column]), second, [column])
     return view.changes()

@@ -39,11 +39,9 @@ class MeshTable:
     def __init__(self, versions: Versions) -> None:
         self.by_site: dict[bytes, TableDefinition] = {}
         self.fillers: dict[str, dict[bytes, ColumnDefinition]] = {}  # by column and site, if a migration filled it
-        self.sweeps: dict[str, dict[bytes, set[bytes]]] = {}  # who updated the whole column, by column and version id
         self.rewritten_by: dict[str, set[AppVersion]] = {}  # the versions that changed each column's values
         self.answers: dict[str, str] = {}  # the table that each undeclared reference leads to, or ""
         self.choices: dict[bytes, list[Choice]] = {}  # about UNIQUE clashes, by the hash of the two rows' keys
-        self.harmless: dict[bytes, list[bytes]] = {}  # the members that have proved each conflict to lose no edit
         self._versions = versions
 
     def add(self, site: bytes, definition: TableDefinition) -> None:
@@ -55,13 +53,9 @@ class MeshTable:
             if len(choice) == CHOICE.size:
                 pair, number, version = CHOICE.unpack(choice)
                 self.choices.setdefault(pair, []).append(Choice(site, number, version))
-        for conflict in definition.file.harmless if definition.file else ():
-            self.harmless.setdefault(conflict, []).append(site)
         for column in definition.columns:
             if column.filler is not None:
                 self.fillers.setdefault(column.name, {})[site] = column
-            for version_id in column.swept_by:
-                self.sweeps.setdefault(column.name, {}).setdefault(version_id, set()).add(site)
             for version in filter(None, map(self._versions.by_id.get, column.rewritten_by)):
                 self.rewritten_by.setdefault(column.name, set()).add(version)
 

@@ -22,7 +22,7 @@ from meshnode.features.adoption.profiles.changes import declare_merge_rules
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync import base_rows, bindings, limits
 from meshnode.features.adoption.sync.base_rows import Action
-from meshnode.features.adoption.sync.bindings import BoundTable, Scan
+from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import NAME_BYTES
 from meshnode.model.policy import TableClass
@@ -31,7 +31,6 @@ from meshnode.store.tables.adopted_files import FileState, Queue
 
 RECENT_MS: Final = 2000  # a migration may commit its writes this long before it records the version
 _DUE_QUIET_S: Final = 0.75  # another member has a later version, so a migration is likely
-_PROMPT_MS: Final = 10_000  # a migration that is captured later than this may be mixed with a user's writes
 
 
 def version_delay_s(session: Session, db: sqlite3.Connection) -> float:
@@ -61,32 +60,11 @@ class Migration:
         # These names may be published, so leave out those that are too long or, as bytes, not UTF-8.
         names = (name for name in schema.application_tables(db) if isinstance(name, str))
         self._table_names = [name for name in names if 0 < len(name.encode()) <= NAME_BYTES]
-        after = session.state.captured_to
-        tables = session.tables if self.changes_version else ()
-        # By table: the most rows that one statement has updated, and whether the table had other writes.
-        self._updates = {table.no: app_file.largest_update(db, table.app, after) for table in tables}
-        self.exact = self._is_exact()
 
     def study_new_columns(self) -> None:
         """Store the former name or the filler of each new column."""
         for table in self._with_new_columns:
             self._analyze_new_columns(table)
-
-    def _is_exact(self) -> bool:
-        """Return whether the snapshot seems to hold only a migration's writes. A user may still have typed.
-
-        The node must have been running, have captured it promptly, and find no row that was written twice.
-        """
-        session, db = self._session, self._db
-        after = session.state.captured_to
-        if not (self.changes_version and session.saw_migration):
-            return False
-        is_prompt = session.now_ms - (app_file.first_note_ms(db, after) or session.now_ms) < _PROMPT_MS
-        # A rebuilt table has lost its triggers, so any notes for it are from writes before the migration.
-        watched = {each.app.number for each in session.tables if session.bindings[each.no].scan is not Scan.REBUILT}
-        if not (is_prompt and app_file.noted_tables(db, after) <= watched):
-            return False
-        return not any(app_file.has_repeated_notes(db, table.app, after) for table in session.tables)
 
     def finish(self, workspace: Workspace, state: FileState) -> None:
         """Make the snapshot's version the file's, and publish it before any event is signed at it."""
@@ -94,9 +72,7 @@ class Migration:
         after = clock = workspace.context.clock
         if version is not None and self.changes_version:
             for table in session.tables:
-                updated, others = self._updates[table.no]
-                if evidence.record_rewrites(workspace, table, AppVersion.of(version), updated, has_other_notes=others):
-                    self.exact = False  # a user seems to have written too
+                evidence.record_rewrites(workspace, table, AppVersion.of(version))
             # Changesets that were signed just before the version changed may be the migration's too.
             after = min([clock, *(before for before, at_ms in session.signed if workspace.now_ms - at_ms < RECENT_MS)])
             session.signed.clear()
@@ -108,9 +84,8 @@ class Migration:
         until_ms = max(workspace.now_ms, clock.physical + 1) if migrated or created else 0
         for table in self._with_new_columns:
             evidence.record_fillers(workspace, table, until_ms)
-        # The period is not exact if it includes earlier changesets, which a user may have written.
-        change = VersionChange(session.file_no, version, after, migrated, until_ms, self.exact and after == clock)
-        announce.announce_version(workspace, replace(change, created=created, dropped=dropped))
+        change = VersionChange(session.file_no, version, after, migrated, until_ms, created=created, dropped=dropped)
+        announce.announce_version(workspace, change)
         declare_merge_rules(workspace, session.options, state)
         announce.announce_tables(workspace, session.options, session.creations)
         state.table_names = self._table_names

@@ -1,12 +1,11 @@
 """Judge a table's events from the viewpoint of one file: by the version at which they were written, and by their cause.
 
-docs/internals/working-copies.md has the rules that use these answers. A `seems_` answer is a guess. It may choose the
-value that is shown, but never justifies leaving out a conflict.
+A `seems_` answer is a guess. It may choose the value that is shown, but never justifies leaving out a conflict.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import Any
 
 from meshnode.features.adoption.file.tables import is_time_or_random, same_value
@@ -15,6 +14,7 @@ from meshnode.features.adoption.migrations.versions import AppVersion, Order, Ve
 from meshnode.merge.rows import RowState
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.model.tokens import is_internal
 
 
 class Provenance:
@@ -62,43 +62,10 @@ class Provenance:
                     return True
         return False
 
-    def awaits_author(self, rank: Rank) -> bool:
-        """Return whether an event's author has yet to migrate to the file's version."""
-        return self._versions.compare(self._table.version_at(rank[SITE_OF_RANK]), self._own) is Order.OLDER
-
-    def own_sweep(self, column: str, site: bytes) -> bytes | None:
-        """Return the id of the file's version if this site's migration to it swept a column, or else None."""
-        return self._sweep(column, site, self._own)
-
-    def sweep_of(self, column: str, rank: Rank) -> bytes | None:
-        """Return the id of the version whose sweep wrote an event, or None if another statement may have."""
-        is_exact = column in self._table.sweeps and self.came_with_exact_migration(rank)
-        return self._sweep(column, rank[SITE_OF_RANK], self._version(rank)) if is_exact else None
-
-    def is_confirmed(self, column: str, sweep: bytes | None) -> bool:
-        """Return whether two devices have swept a column, so that no user did it. `sweep` is the version's id."""
-        return sweep is not None and len(self._table.sweeps.get(column, {}).get(sweep, ())) > 1
-
     def came_with_migration(self, rank: Rank) -> bool:
         """Return whether an event was captured together with a migration. It may still be something a user typed."""
         period = self._table.period(rank)
         return period is not None and period.starts_with(hlc_of_rank(rank))
-
-    def came_with_exact_migration(self, rank: Rank) -> bool:
-        """Return whether an event was captured together with a migration, and with no sign of other writes."""
-        period = self._table.period(rank)
-        return period is not None and period.change.exact and period.starts_with(hlc_of_rank(rank))
-
-    def is_generated(self, column: str, rank: Rank, value: Any) -> bool:
-        """Return whether a value is known to be a migration's. It may still be a converted edit."""
-        return self.is_confirmed(column, self.sweep_of(column, rank)) or self.is_filler(column, rank, value)
-
-    def seems_generated(self, column: str, rank: Rank, value: Any) -> bool:
-        """Return whether a value is more likely a migration's than a user's."""
-        # A migration rewrote this column, and the event was captured with it, with no sign of a user's writes.
-        if self.came_with_exact_migration(rank) and self._version(rank) in self._table.rewritten_by.get(column, ()):
-            return True
-        return self.seems_filler(column, rank, value) or self.is_generated(column, rank, value)
 
     def is_filler(self, column: str, rank: Rank, value: Any) -> bool:
         """Return whether an event is known to have only filled a new column."""
@@ -125,17 +92,15 @@ class Provenance:
         varying = sum(each.filled_all and is_time_or_random(each.filler) for each in defined)
         return len(agreeing) > 1 or (varying > 1 and is_time_or_random(value))
 
-    def gained_since_release(self, site: bytes, columns: Iterable[str]) -> list[str]:
-        """Return those of `columns` that a site's file lacked when `meshnode release` stopped syncing it.
+    def is_default(self, column: str, value: Any) -> bool:
+        """Return whether a value is null, or the column's default at some member."""
+        columns = (each for definition in self._table.by_site.values() for each in definition.columns)
+        return value is None or any(each.name == column and same_value(value, each.default) for each in columns)
 
-        A file that is adopted again has never shown the mesh's values in these columns. The site's removed table
-        definition lists the columns that it had, so the result is empty once the site publishes a new definition.
-        """
-        definition = self._table.by_site.get(site)
-        if definition is None or not definition.removed:
-            return []
-        had = {column.name for column in definition.columns}
-        return [name for name in columns if name not in had]
+    def columns_beyond(self, own: Container[str]) -> set[tuple[bytes, str]]:
+        """Return the site and name of each column that a member has, except those in `own`."""
+        columns = ((site, each.name) for site, table in self._table.by_site.items() for each in table.columns)
+        return {(site, name) for site, name in columns if name not in own and not is_internal(name)}
 
     def left_null(self, state: RowState, columns: Iterable[str]) -> list[str]:
         """Return those of `columns` that no event has written, although an author of the row has them.
@@ -150,10 +115,6 @@ class Provenance:
     def fillers(self, column: str) -> list[Any]:
         """Return the values with which members' migrations have filled a column, in the same order on every device."""
         return [each.filler for _, each in sorted(self._table.fillers.get(column, {}).items())]
-
-    def _sweep(self, column: str, site: bytes, version: AppVersion | None) -> bytes | None:
-        """Return a version's id if a site's migration to it swept the column, or else None."""
-        return version.id if version and site in self._table.sweeps.get(column, {}).get(version.id, ()) else None
 
     def _version(self, rank: Rank) -> AppVersion | None:
         """Return the version at which an event was written, or None if its author has published none."""

@@ -46,7 +46,7 @@ from meshnode.model.profiles import match
 from meshnode.model.record import READER
 from meshnode.model.schema_records import MAX_ORIGINS, MAX_SQL_BYTES, ORIGIN_BYTES, Creation, SchemaObject
 from meshnode.store.log import schema_records
-from meshnode.store.tables import pending_rows, row_states
+from meshnode.store.tables import file_rows, pending_rows, row_states
 from meshnode.store.tables.adopted_files import Existing, FileState, RuntimeTable
 from meshnode.store.tables.queries import key_of
 
@@ -240,7 +240,7 @@ class RuntimeTables:
                 is_own_drop = binding.scan is not Scan.MATCH  # the node sets MATCH before it drops a table itself
                 if is_own_drop and may_write(workspace.context):
                     write_captured(workspace.context, workspace.tx, _deletes(workspace, no))
-                bindings.clear_base(workspace.tx, no)
+                file_rows.clear_base(workspace.tx, no)
                 bindings.set_scan(workspace.tx, workspace.file_no, Scan.NONE, only=no)
         state.runtime_tables.update({name: _as_dropped(state.runtime_tables[name]) for name in names})
         self._publish(workspace, state)

@@ -85,6 +85,7 @@ class Versions:
             self._periods.setdefault((site, change.file), []).append(Period(version, change))
             self.count += 1
         self.created = set[str]().union(*self._created.values())  # in any member's file
+        self.has_migrations = any(each.change.migrated for periods in self._periods.values() for each in periods)
         # Alembic keeps only the latest revision, so its order is known only from the migrations that members ran.
         self._upgrades: list[tuple[AppVersion, AppVersion]] = []
         self._orders: dict[tuple[AppVersion, AppVersion], Order] = {}

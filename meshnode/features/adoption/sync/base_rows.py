@@ -7,7 +7,7 @@ Base rows are indexed by claim, which finds its holder, the hidden rows that wan
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum, StrEnum
 from typing import Any, NamedTuple
 
@@ -50,12 +50,12 @@ class Unsigned(msgspec.Struct, array_like=True):
     action: Action
     written: list[str] = []  # the columns that the application is known to have written
     unproven: list[str] = []  # columns that may be outdated rather than written, so the mesh's value wins
-    exact: bool = False  # those columns changed only in snapshots that showed no sign of typing
+    watched: bool = False  # the node saw the migration change them, so a user is unlikely to have typed them
     postponed: list[str] = []  # those of them that an earlier migration changed, and the latest did not
     nulls: list[str] = []  # cells of a found row that the mesh left null, which the file may not have seen
     new_key: bytes | None = None  # for a delete that was a key change: the row that continues this one
     was_postponed: bool = False  # an earlier part of this change was postponed, so checkouts have run without the row
-    reverted: list[str] = []  # cells of a found row in which the file has replaced a value that it had shown
+    cleared: list[str] = []  # null cells of a found row that the application has written, so it may have cleared them
 
 
 class Role(IntEnum):
@@ -87,7 +87,20 @@ class BaseRow(msgspec.Struct, array_like=True, omit_defaults=True):
     disturbed: bool = False  # while it was decided, a clash hid it for a time at least, or its key was mapped
     merged: bool = False  # it is a duplicate by a `merge` rule, so it need not equal its rival
     local: Values = {}  # what the file had in its local columns when the row was hidden
-    seen_dropped: dict[str, bytes] = {}  # the clock of the write that the file had in each column that it has lost
+    other_clocks: dict[str, bytes] = {}  # see `clocks`
+    usual_clock: bytes = b""  # that of the other cells in `values`
+
+    @property
+    def clocks(self) -> dict[str, bytes]:
+        """The start of the rank of the write that each cell shows, or showed before its column was dropped."""
+        clocks = dict.fromkeys(self.values, self.usual_clock) | self.other_clocks
+        return {name: clock for name, clock in clocks.items() if clock}
+
+    def set_clocks(self, clocks: Mapping[str, bytes]) -> None:
+        """Record which writes the cells show. Call it whenever `values` gains a cell."""
+        usual = self.usual_clock = min(clocks.values(), default=b"")  # the insert has written most cells
+        self.other_clocks = {name: b"" for name in self.values if usual and name not in clocks}
+        self.other_clocks |= {name: each for name, each in clocks.items() if each != usual or name not in self.values}
 
     @property
     def mesh_row(self) -> Values:

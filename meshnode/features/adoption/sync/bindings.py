@@ -37,13 +37,15 @@ from meshnode.model.collations import Collation, fold_case
 from meshnode.model.profiles import Ids, TableProfile
 from meshnode.model.tokens import plain_name, token_column, token_name
 from meshnode.store.log import schema_records
+from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import pending_rows, token_keys
-from meshnode.store.tables.adopted_files import AdoptedFile, FileOptions
+from meshnode.store.tables.adopted_files import AdoptedFile, Existing, FileOptions
 from meshnode.store.tables.affinity import Affinity, affinity_of
 from meshnode.store.tables.definition import Column, quote
 from meshnode.store.tables.eligibility import table_exists
+from meshnode.store.tables.file_rows import KEPT_BINDING, clear_base
 
 UNWATCHED = "unwatched"
 """The notice kind for a table whose capture triggers were missing, or could be skipped."""
@@ -73,7 +75,6 @@ class Binding(msgspec.Struct, frozen=True):
     renamed: dict[str, str] = {}  # the former name of each column that took over another's values
     fillers: dict[str, Any] = {}  # the value that a migration gave to each column when it added it
     rewritten_by: dict[str, list[bytes]] = {}  # the ids of the versions that rewrote each column
-    swept_by: dict[str, list[bytes]] = {}  # and of those that changed it by one factor or one statement
     filled: dict[str, tuple[int, bool]] = {}  # when each column got its filler, and whether every row had it
     local: list[str] = []  # the columns that do not sync
     shared: list[str] = []  # those that have stopped being local since the last scan
@@ -289,6 +290,8 @@ def bind(
             entry = choose_entry(context, tx, file.options, table)
             if no is not None and no != entry.no:
                 unbind(context, tx, no, unregister=True)
+            if kept := _take_kept(context, tx, file, entry.no, table):
+                earlier, has_base = kept, True
         _, name_without_token = mesh_name(file.options, table.name)
         token = None if entry.name == name_without_token else token_column(table.key_names)
         profile = file.options.profile.table(table.name)
@@ -323,9 +326,30 @@ def _has_valid_base(context: Context, tx: Tx, table_no: int, earlier: Binding, t
     return not gains_token
 
 
-def unbind(context: Context, tx: Tx, table_no: int, *, unregister: bool, keep_values: bool = False) -> None:
-    """Stop showing a replicated table in a file. With `unregister`, its later events are held."""
-    clear_base(tx, table_no)
+def _take_kept(context: Context, tx: Tx, file: AdoptedFile, no: int | None, table: AppTable) -> Binding | None:
+    """Return the binding with which a table was released, if its base still describes this file."""
+    data = meta.read(tx, KEPT_BINDING.format(no))
+    if data is None or no is None:
+        return None
+    mark, kept = msgspec.msgpack.decode(data, type=tuple[int, Binding])
+    is_same_file = file.state.existing is Existing.EDITED and mark == file.state.released_mark
+    is_same_table = (kept.name, kept.roots) == (table.name, table.paths.roots)
+    if not (is_same_file and is_same_table and _has_valid_base(context, tx, no, kept, table)):
+        clear_base(tx, no)
+        return None
+    meta.remove(tx, KEPT_BINDING.format(no))
+    return msgspec.structs.replace(kept, scan=Scan.REBUILT)
+
+
+def unbind(context: Context, tx: Tx, table_no: int, *, unregister: bool, keep_values: bool = False, mark: int = 0) -> None:
+    """Stop showing a replicated table in a file. With `unregister`, its later events are held.
+
+    With the `mark` of a released file, the base is kept until that file is adopted again.
+    """
+    if mark:
+        meta.write(tx, KEPT_BINDING.format(table_no), msgspec.msgpack.encode((mark, read_binding(tx, table_no))))
+    else:
+        clear_base(tx, table_no)
     file_conflicts.remove_table(tx, table_no, keep_values=keep_values)
     for name in ("file_tables", "pending"):
         tx.execute(f"DELETE FROM meshnode_{name} WHERE table_no = ?", (table_no,))  # noqa: S608
@@ -333,14 +357,6 @@ def unbind(context: Context, tx: Tx, table_no: int, *, unregister: bool, keep_va
     if unregister:
         context.tables.unregister(tx, context.tables.numbered(tx, table_no))
         context.schema.definitions.clear()
-
-
-def clear_base(tx: Tx, *table_nos: int, keep_queue: bool = False) -> None:
-    """Forget what a file holds of these tables. With `keep_queue`, remember which rows were not signed yet."""
-    numbers = ", ".join(map(str, table_nos))
-    for name in ("base", "undo") if keep_queue else ("base", "undo", "unsigned"):
-        tx.execute(f"DELETE FROM meshnode_{name} WHERE table_no IN ({numbers})")  # noqa: S608
-    tx.execute(f"DELETE FROM meshnode_claims WHERE row_table_no IN ({numbers})")  # noqa: S608
 
 
 def clash(context: Context, tx: Tx, file_no: int | None, options: FileOptions, table: AppTable) -> str:
@@ -388,7 +404,7 @@ def _new_binding(table: AppTable, earlier: Binding | None) -> Binding:
         return binding
     of_remaining_columns = {
         field: {name: fact for name, fact in getattr(earlier, field).items() if name in table.columns}
-        for field in ("renamed", "unchecked_renames", "fillers", "rewritten_by", "swept_by", "filled")
+        for field in ("renamed", "unchecked_renames", "fillers", "rewritten_by", "filled")
     }
     present = {*table.columns, *table.local}
     return msgspec.structs.replace(

@@ -11,8 +11,8 @@ A note names only a key, so the change is inferred from what the file and the ba
 | A row       | That row    | An update of the cells that differ, even if the row was deleted and inserted again |
 | A row       | Another row | A delete and an insert; `likeness` tells this case from the last                   |
 
-The new values go into `BaseRow.kept`. `BaseRow.values` stays as the file last showed it, so that signing can tell which
-of the store's values the application has never seen.
+The new values go into `BaseRow.kept`. The rest of the base stays as the file last showed it, so that signing can tell
+which of the store's writes the application has never seen.
 """
 
 from __future__ import annotations
@@ -43,14 +43,20 @@ from meshnode.store.tables.token_keys import birth_token
 class VersionChanged(NamedTuple):
     """What is known about a snapshot in which the file's version has changed."""
 
-    exact: bool  # the node saw the migration run, and no row was written twice
+    watched: bool  # the node was running
     seeds: Seeds  # the rows that other devices' migrations have inserted
 
 
 class Capture:
-    """Captures rows of one table. `migration` is given if the snapshot has one, which may explain any change."""
+    """Captures rows of one table.
 
-    def __init__(self, workspace: Workspace, table: BoundTable, migration: VersionChanged | None = None) -> None:
+    `migration` is given if the snapshot has one, which may explain any change. `at_ms` dates writes without a note.
+    """
+
+    def __init__(
+        self, workspace: Workspace, table: BoundTable, migration: VersionChanged | None = None, at_ms: int | None = None
+    ) -> None:
+        self._unnoted = Note(at_ms or workspace.now_ms)
         self._workspace = workspace
         self._tx = workspace.tx
         self._table = table
@@ -71,7 +77,7 @@ class Capture:
         for row in rows:
             if not is_trackable(self._workspace, table, row):
                 continue
-            note = row.note or Note(self._workspace.now_ms)
+            note = row.note or self._unnoted
             self._capture_key(row.key, row.values, note, is_replaced=row.key in replaced)
             claims = table.checks.claims(row.values) if row.values and table.app.indexes else []
             for claim in filter(None, (index.claim_in(claims) for index in table.app.indexes)):
@@ -80,6 +86,24 @@ class Capture:
                     if key != row.key:
                         displaced.append(FileRow(key, None, Note(note.written_ms)))
         return displaced
+
+    def read_reused_ids(self, last_rows: Sequence[FileRow]) -> bool:
+        """Capture the rows of a released file that have taken a deleted row's id. Return whether more may follow.
+
+        SQLite reuses only the highest ids, so the search ends at the first row that may still be the same one.
+        """
+        table, columns = self._table, self._table.app.columns
+        references = (each for other in self._workspace.tables.values() for each in other.app.references)
+        has_children = any(each.parent == table.app.name for each in references)
+        for key, values, _ in last_rows:
+            if values and (found := base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(key))):
+                old, likeness = found[1].file_row, Likeness(self._tx, table, [found])
+                # Without children or an unchanged cell, no other device's write can land on the wrong row.
+                is_harmless = not has_children and len(differing(old, values, columns)) == len(columns)
+                if is_harmless or not likeness.shared(old, old) or likeness.is_same_row(old, values):
+                    return False
+                self._capture_key(key, values, self._unnoted, is_replaced=True)
+        return True
 
     def forget(self, keys: Iterable[bytes]) -> None:
         """Drop the base of rows that left the file without a note, so that the next checkout puts them back."""
@@ -143,9 +167,10 @@ class Capture:
         site = self._workspace.context.site
         ranks = stored.state.columns if stored else {}
         theirs = {name for name in self._table.app.columns if name in ranks and ranks[name][SITE_OF_RANK] != site}
-        # A value that is missing from the base counts as one that the file has never shown.
         values = {name: value for name, value in base.values.items() if name not in theirs}
-        return replace(base, values=values, kept={**{name: base.mesh_row.get(name) for name in theirs}, **base.kept})
+        unseen = replace(base, values=values, kept={**{name: base.mesh_row.get(name) for name in theirs}, **base.kept})
+        unseen.set_clocks({name: clock for name, clock in base.clocks.items() if name not in theirs})
+        return unseen
 
     def _insert(self, values: Values, note: Note) -> None:
         """Give a new row a replicated key and a base, and queue it for signing."""
@@ -182,9 +207,6 @@ class Capture:
         if binding.shared:  # columns that have just stopped being local count as written, if they were ever set
             unset = self._never_set(key, values)
             written = [name for name in (*written, *binding.shared) if name not in unset]
-        if unproven:  # signing compares the dropped columns with the store's, even those that were null
-            dropped = (name for name in binding.dropped if name not in binding.renamed.values())
-            after.values = {**dict.fromkeys(dropped), **before.values}
         earlier = before.unsigned or Unsigned(Action.UPDATE)
         recreated = is_replaced and earlier.action is Action.UPDATE
         has_new_rule = any(each.claim_in(after.claims) != each.claim_in(before.claims) for each in table.app.undeclared)
@@ -201,16 +223,15 @@ class Capture:
 
         `changed` has every column whose value the update has changed.
         """
-        is_only_migration = self._migration is not None and self._migration.exact
         return Unsigned(
             earlier.action,
             written=list(dict.fromkeys([*earlier.written, *written])),
             unproven=[name for name in dict.fromkeys([*earlier.unproven, *unproven]) if name not in written],
-            exact=is_only_migration and (earlier.exact or not earlier.unproven),  # it must hold for both changes
+            watched=self._migration.watched if self._migration else earlier.watched,
             # These two mark cells whose earlier value awaits a decision, which a new value makes unnecessary.
             postponed=[name for name in earlier.postponed if name not in changed],
             nulls=[name for name in earlier.nulls if name not in changed],
-            reverted=earlier.reverted,
+            cleared=earlier.cleared,
             was_postponed=earlier.was_postponed or bool(earlier.postponed),
         )
 

@@ -8,18 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from msgspec.structs import replace
-
 from meshnode.features.adoption.file.tables import Reference, Values, differing
-from meshnode.features.adoption.sync import base_rows, store_rows
+from meshnode.features.adoption.sync import base_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow, Role
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.hlc import hlc_of_rank
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import pending_rows, row_states
-from meshnode.store.tables.pending_rows import RowId
 
 
 def is_undisturbed(base: BaseRow, parents: Mapping[Reference, BaseRow | None]) -> bool:
@@ -66,17 +62,3 @@ def any_contested(tx: Tx, table_no: int, claims: Sequence[bytes]) -> bool:
     """
     # The query takes a range of roles. One range for both would include HOLDER, and so find the row itself.
     return any(list(base_rows.linked_to_any(tx, table_no, claims, role, role)) for role in (Role.RIVAL, Role.ALIAS))
-
-
-def skip_checkout(workspace: Workspace, rows: Sequence[RowId]) -> None:
-    """Take signed rows off the checkout queue, and set their `order`, which is all that a checkout would change."""
-    tx = workspace.tx
-    pending_rows.remove_alone(tx, rows)  # a row stays queued as a part of a changeset
-    for table_no, keys in pending_rows.by_table(rows).items():
-        table = workspace.tables[table_no]
-        for chunk in row_states.chunks(keys) if store_rows.needs_order(table) else ():
-            states, changes = row_states.load(tx, table_no, chunk), []
-            for key, base in base_rows.stream(tx, table_no, chunk):
-                order = store_rows.claim_order(table, StoreRow(states[key][0], base.values, whole=True))
-                changes.append(((table_no, key), base, replace(base, order=order)))
-            base_rows.replace_all(tx, changes)

@@ -10,13 +10,14 @@ from collections.abc import Iterable, Mapping
 from msgspec.structs import replace
 
 from meshnode.features.adoption.file.tables import Values, differing
-from meshnode.features.adoption.sync import base_rows, dropped_cells, store_rows
+from meshnode.features.adoption.sync import base_rows, store_rows
 from meshnode.features.adoption.sync.affected_rows import Change
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.visibility import UNFIT
 from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.hlc import CLOCK_BYTES
 from meshnode.store.tables.pending_rows import RowId, by_table
 
 
@@ -57,13 +58,15 @@ class Incoming:
                     # A reader's change may need no event now, because a writer has run the same migration.
                     workspace.retry_deferred((table_no, key))
                     continue
-                new = self._from_store((table_no, key), base, stored)
+                new = self._from_store((table_no, key), base, stored, too_new or [])
                 if new and base and base.hidden:  # keep its unsynced columns for when it is shown again
                     new.local = base.local
                 changes[table_no, key] = Change(base, new)
         return changes
 
-    def _from_store(self, row: RowId, base: BaseRow | None, stored: StoreRow | None) -> BaseRow | None:
+    def _from_store(
+        self, row: RowId, base: BaseRow | None, stored: StoreRow | None, too_new: list[str]
+    ) -> BaseRow | None:
         """Return the row's next base, before its parents and rivals are considered, or None if it is deleted."""
         if stored is None or not stored.state.exists:
             return None
@@ -73,7 +76,12 @@ class Incoming:
             return BaseRow(remains, hidden=Hidden.INCOMPLETE, kept=_still_kept(old, remains))
         is_shown = base is not None and not base.hidden
         new = self._adapt_to_file(table, old, stored, is_shown=is_shown)
-        new.seen_dropped = dropped_cells.seen_clocks(self._workspace, table, stored, base, new.values)
+        # A cell that does not get the store's value goes on showing the write that it did.
+        clocks = {name: rank[:CLOCK_BYTES] for name, rank in stored.state.columns.items()}
+        if behind := {*too_new, *new.outdated, *clocks.keys() - table.cells}:
+            shown = store_rows.shown_clocks(self._workspace.tx, table, old, stored) if is_shown else {}
+            clocks = {name: each for name in clocks if (each := (shown if name in behind else clocks).get(name))}
+        new.set_clocks(clocks)
         # A version that the file already has is valid, whatever the checks here say.
         is_in_file = is_shown and not differing(new.mesh_row, old.mesh_row, table.app.columns)
         problem = self._rejected.get(row) or ("" if is_in_file else table.checks.problem(new.mesh_row))
@@ -118,16 +126,8 @@ class Incoming:
         """
         provenance, ranks = self._workspace.provenance(table), stored.state.columns
         names = (name for name in provenance.rewritten if name in base.values and name in stored.values)
-        outdated = [
-            name
-            for name in differing(base.values, stored.values, list(names))
-            if name in ranks and provenance.is_outdated(name, ranks[name])
-        ]
-        # These were computed here from a dropped column. They have no event until that column's editor has migrated.
-        computed = [name for name in base.outdated if name in table.app.columns and name not in ranks]
-        if computed and any(provenance.awaits_author(rank) for name, rank in ranks.items() if name not in table.cells):
-            outdated += computed
-        return outdated
+        changed = differing(base.values, stored.values, list(names))
+        return [name for name in changed if name in ranks and provenance.is_outdated(name, ranks[name])]
 
     def _fillers(self, table: BoundTable, row: Values) -> Values:
         """Return values for the required columns that a row lacks because it was written before they were added.

@@ -2,13 +2,14 @@
 
 This is the path for adoption, and for a file that was restored, replaced or stripped of the node's tables. Equal rows
 cost no event, and rows that the mesh has never seen are added. Elsewhere the mesh wins and the file's value is kept as
-a conflict, unless a note proves a write that is not signed yet. Missing rows are not deletions.
+a conflict, unless a note proves a write that is not signed yet. Nothing proves what such a write had seen, so it is in
+conflict with whatever it replaces. Missing rows are not deletions.
 
 A file with no sign of being the one that synced passes for a backup only if the mesh has had all its values. Otherwise
 the user is asked.
 
 In arguments, `own` is the file's row with its foreign keys as the mesh has them. A file is `pristine` if it has no
-trace of an adoption. `state.released_position` is where the log ended at its release.
+trace of an adoption.
 
 `state.existing` says what is known about the file's rows:
 
@@ -18,7 +19,7 @@ trace of an adoption. `state.released_position` is where the log ended at its re
 | `MERGE`        | Is a separate database, so its ids mean nothing in the mesh                 |
 | `ASK`          | May be either; the user is asked if it matters                              |
 | `UNIDENTIFIED` | Has taken the place of the file that synced, and may be its backup          |
-| `EDITED`       | Is the one that synced, and was edited while it had no triggers             |
+| `EDITED`       | Was edited while it had no triggers, and its base was not kept              |
 | `CURRENT`      | Has shown all that the store has, so each noted difference is a new write   |
 """
 
@@ -26,11 +27,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
-from itertools import takewhile
 from typing import Any, Final
 
 import msgspec
-from msgspec.structs import replace
 
 from meshnode.codec.digest import blake3_256
 from meshnode.features.adoption import file_conflicts, questions
@@ -44,7 +43,6 @@ from meshnode.features.adoption.sync import (
     former_births,
     key_changes,
     limits,
-    missed_deletes,
     references,
     reused_ids,
     store_rows,
@@ -58,24 +56,16 @@ from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
 from meshnode.model.formatting import KEY_CHARACTERS, value_text
-from meshnode.model.hlc import Rank
 from meshnode.model.schema_records import MergeRule
 from meshnode.model.tokens import plain_name
-from meshnode.store.log import event_log, gaps, history_gaps, removed_ranges
+from meshnode.store.log import gaps, history_gaps, removed_ranges
 from meshnode.store.tables import row_states, token_keys, whole_rows
-from meshnode.store.tables.adopted_files import CaptureGap, Existing, FileState, Queue
+from meshnode.store.tables.adopted_files import Existing, FileState, Queue
 from meshnode.store.tables.definition import quote
 from meshnode.store.tables.pending_rows import RowId
 
 _MAX_CANDIDATES: Final = 64  # any number of rows may break an undeclared rule
 _encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode
-
-
-class _AmbiguousWrite(msgspec.Struct):
-    """A written row that differs from the store's. Its note does not say which columns are edits and which outdated."""
-
-    columns: list[str]
-    at_ms: int
 
 
 class Matcher:
@@ -99,8 +89,6 @@ class Matcher:
         self._last_id = -LAST_ID - 2  # the last dense id that was given out
         self._root_id = root_id
         self._is_outdated = False  # a row has been seen to be an earlier version of the mesh's
-        self._ambiguous: dict[bytes, _AmbiguousWrite] = {}
-        self._inserted: set[bytes] = set()  # the rows that the application may have created itself
         self._indexes: list[Unique] = []
         self._store_is_empty = False  # the store has no row of the table, so there is nothing to look up
         self._births: dict[int, int] | None = None  # see `former_births`
@@ -133,15 +121,11 @@ class Matcher:
         workspace.enqueue_all((row, queue, at_ms) for row, _, queue, at_ms in found)
 
     def finish(self, workspace: Workspace) -> None:
-        """Decide which differing cells of written rows are edits, once all rows are read. Raises QuestionError."""
+        """Check the result once all rows are read, and clean up. Raises QuestionError."""
         tx, table = workspace.tx, self._table
         # Other rows under the mesh's ids, and no earlier version of any of its rows: this may be another database.
         if self._state.existing is Existing.UNIDENTIFIED and self.moved and not self._is_outdated:
             raise self._question(min(self.moved), "differs from the mesh's row with that id")
-        lacks_history = removed_ranges.any_of(tx, (removed_ranges.COMPACTED, removed_ranges.EVICTED))
-        lacks_history = lacks_history or gaps.has_declined_history(tx) or history_gaps.is_arriving(tx)
-        for key, events in whole_rows.histories(tx, table.no, list(self._ambiguous)):
-            self._mark_edits(workspace, key, events, lacks_history=lacks_history)
         # Remove the indexes of `_by_unique_value`, and the queue entries of the discarded base.
         for at in range(len(self._indexes)):
             tx.execute(f"DROP INDEX IF EXISTS meshnode_match_{table.no}_{at}")
@@ -151,89 +135,25 @@ class Matcher:
             (table.no, table.no),
         )
 
-    def _mark_edits(self, workspace: Workspace, key: bytes, events: Sequence[Event], *, lacks_history: bool) -> None:
-        """Record in a written row's base which of its differing cells are edits, rather than outdated values.
+    def _mark_edits(self, workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow, note: Note) -> None:
+        """Record which differing cells of a written row are edits. Its note does not say, and the rest may be outdated.
 
-        An edit is a value that is in none of the row's `events`, in a cell that the mesh has not changed since.
+        An edit is a value that the cell has never had, and that the mesh has not changed since.
         """
+        tx, own, unsigned = workspace.tx, workspace.in_mesh(self._table, base.file_row), base.unsigned
+        assert unsigned is not None
+        changed = differing(own, stored.values, self._table.app.columns)
+        events = whole_rows.history(tx, *row) if changed else []
         # With part of the log missing, a cell that changed after the last checkout may have had the file's value.
-        cutoff_ms = self._synced_ms if lacks_history else self._ambiguous[key].at_ms
-        tx, row = workspace.tx, (self._table.no, key)
-        base = base_rows.get(tx, row)
-        stored = store_rows.load(tx, self._table, key)
-        if base is None or base.unsigned is None or stored is None:
-            return
-        edited = [
-            name
-            for name in self._ambiguous[key].columns
-            if written_ms(stored.newest([name])) <= cutoff_ms and not _has_had(events, name, base.file_row.get(name))
-        ]
-        # A foreign key is never taken as reverted, because a checkout may have cleared or redirected it.
-        foreign_keys = {name for each in self._table.app.references for name in each.columns}
-        reverted = []
-        for name in (each for each in self._ambiguous[key].columns if each not in edited):
-            value, writes = base.file_row.get(name), _cell_writes(events, stored, name)
-            if name not in foreign_keys and self._has_replaced(workspace, key, writes, value):
-                reverted.append(name)
-            elif value is None and (lacks_history or self._may_have_had_value(workspace, key, writes)):
-                self._keep_null(workspace, key, stored, name)
-        # Only the store's values that the file has shown enter the base. Signing makes conflicts of the others.
-        seen = [name for name in edited if self._has_shown(workspace, key, stored.newest([name]))]
-        values = {**base.values, **{name: stored.values.get(name) for name in seen}}
-        kept = {**base.kept, **{name: base.mesh_row.get(name) for name in edited}}
-        unsigned = Unsigned(
-            Action.FOUND,
-            written=edited,
-            unproven=[name for name in base.unsigned.unproven if name not in edited],
-            nulls=[name for name in base.unsigned.nulls if name not in seen],
-            reverted=reverted,
-        )
-        base_rows.replace(tx, row, base, replace(base, values=values, kept=kept, unsigned=unsigned))
-
-    def _has_replaced(self, workspace: Workspace, key: bytes, writes: list[Version], value: Any) -> bool:
-        """Return whether the file has shown a write that is later than any of its `value`, so that is not outdated."""
-        later = takewhile(lambda each: not same_value(each.value, value), writes)
-        return any(self._has_shown(workspace, key, each.rank) for each in later)
-
-    def _may_have_had_value(self, workspace: Workspace, key: bytes, writes: list[Version]) -> bool:
-        """Return whether the latest of a cell's writes that may have reached the file is not null."""
-        noticed_ms = max(self._synced_ms, self._ambiguous[key].at_ms)
-        # Another device's write needed a checkout to reach the file. This device's own writes count up to `noticed_ms`.
-        gap = CaptureGap([self._table.app.name], self._synced_ms, noticed_ms, self._state.released_position or None)
-        values = (each.value for each in writes if missed_deletes.predates(workspace, gap, each.rank))
-        return next(values, None) is not None
-
-    def _keep_null(self, workspace: Workspace, key: bytes, stored: StoreRow, name: str) -> None:
-        """Record a conflict for a value that the application may have cleared. Signing takes the null as unset."""
-        if name in workspace.latest_columns(self._table):
-            return  # that merge rule allows no conflict
-        ours = Version.local(workspace.context.site, self._ambiguous[key].at_ms, None)
-        theirs = Version(stored.newest([name]), stored.values.get(name))
-        file_conflicts.keep_value(workspace.tx, (self._table.no, key), name, ours, theirs, workspace.now_ms)
-
-    def _has_shown(self, workspace: Workspace, key: bytes, rank: Rank) -> bool:
-        """Return whether the file is known to have shown a write.
-
-        A date before the last checkout is not enough, because another device's write may have arrived much later.
-        """
-        if written_ms(rank) > self._synced_ms:
-            return False
-        log_end = self._state.released_position
-        if log_end is not None:  # the log shows whether it arrived before the release
-            return all(position < log_end for position in event_log.positions_of(workspace.tx, [rank]))
-        return rank[SITE_OF_RANK] == workspace.context.site or self._is_only_insert(workspace, key, rank)
-
-    def _is_only_insert(self, workspace: Workspace, key: bytes, rank: Rank) -> bool:
-        """Return whether a write is the row's only insert, so that a file which has the row must have seen it."""
-        tx, table = workspace.tx, self._table
-        if self._state.was_ahead or history_gaps.of_table(tx, workspace.context.tables.numbered(tx, table.no)):
-            return False  # the log is incomplete, so its first event need not be the insert
-        if key in self._inserted:
-            return False  # the application has inserted the key itself
-        events = [event for _, event in event_log.of_row(tx, table.no, key)]
-        # A key with a token is inserted once. Any other may have been inserted by each of its authors.
-        has_one_insert = table.is_numbered or len({event.site for event in events}) == 1
-        return bool(events) and events[0].rank == rank and has_one_insert
+        lacks_history = removed_ranges.any_of(tx, (removed_ranges.COMPACTED, removed_ranges.EVICTED))
+        lacks_history = lacks_history or gaps.has_declined_history(tx) or history_gaps.is_arriving(tx)
+        cutoff_ms = self._synced_ms if lacks_history else note.written_ms
+        unchanged = (name for name in changed if written_ms(stored.newest([name])) <= cutoff_ms)
+        unsigned.written = [name for name in unchanged if not _has_had(events, name, own.get(name))]
+        unsigned.unproven = [name for name in unsigned.unproven if name not in unsigned.written]
+        had_values = {name for x in events if x.hlc.physical <= note.written_ms for name in x.columns or ()}
+        unsigned.cleared = [name for name in changed if own.get(name) is None and (lacks_history or name in had_values)]
+        base.kept.update({name: base.mesh_row.get(name) for name in unsigned.written})
 
     def _is_signed(self, workspace: Workspace, row: RowId, note: Note) -> bool:
         """Return whether the noted writes are events already. Their notes stay in the file until a checkout."""
@@ -271,15 +191,10 @@ class Matcher:
     def _unsigned_write(
         self, workspace: Workspace, row: RowId, own: Values, stored: StoreRow, note: Note | None
     ) -> Note | None:
-        """Return the note of a write that the store's row may lack, or None. Raises QuestionError.
-
-        If that note shows an insert, the row is added to `_inserted`.
-        """
+        """Return the note of a write that the store's row may lack, or None. Raises QuestionError."""
         state = self._state
         if note is not None and self._is_signed(workspace, row, note):
             note = None
-        if note is not None and note.inserted_ms:
-            self._inserted.add(row[1])
         # In a backup, only a write after it was made explains a value that is new to the mesh.
         if state.existing is Existing.UNIDENTIFIED and (note is None or state.pristine):
             self._require_known_values(workspace, row, own, stored)
@@ -301,9 +216,7 @@ class Matcher:
         unsigned.nulls = workspace.provenance(table).left_null(stored.state, table.app.columns)
         if note is None:
             return
-        gained = self._set_aside_fillers(workspace, own, stored, unsigned)  # columns added since the release
-        changed = [name for name in differing(own, stored.values, table.app.columns) if name not in gained]
-        self._record_equal_sums(workspace, row, stored, changed, note)
+        changed = differing(own, stored.values, table.app.columns)
         if not stored.whole:
             # An insert from before the store's delete may be the very row that was deleted.
             if note.inserted_ms and max(note.inserted_ms, note.deleted_ms or 0) > written_ms(stored.latest):
@@ -311,20 +224,14 @@ class Matcher:
         elif self._state.existing is Existing.CURRENT:  # the file has shown all that the store has
             base.values, base.unsigned = stored.values, Unsigned(Action.UPDATE, changed)
             base.kept = {name: base.kept.get(name) for name in changed}
-        elif self._was_hidden_at_release(row):  # the file lacked the row, so the application has inserted it
-            base.unsigned = Unsigned(Action.INSERT, list(table.app.columns))
-        elif changed:  # `finish` tells the edits from the outdated values
-            self._ambiguous[row[1]] = _AmbiguousWrite(changed, note.written_ms)
-
-    def _was_hidden_at_release(self, row: RowId) -> bool:
-        """Return whether the file was released without a row. Any row with its key has been inserted since."""
-        state = self._state
-        return state.released_position is not None and state.gap is not None and row in state.gap.hidden
+        else:
+            self._record_equal_sums(workspace, row, stored, changed, note)
+            self._mark_edits(workspace, row, base, stored, note)
 
     def _record_equal_sums(
         self, workspace: Workspace, row: RowId, stored: StoreRow, changed: list[str], note: Note
     ) -> None:
-        """Record a conflict for each `sum` column that equals another device's write which the file may not have seen.
+        """Record a conflict for each `sum` column that equals another device's write, which the file may not have seen.
 
         If both devices raised a count from 4 to 5, the values are equal although one increment is missing.
         """
@@ -332,26 +239,9 @@ class Matcher:
         for name in (each for each in rules if rules[each] is MergeRule.SUM and each not in changed):
             rank, value = stored.newest([name]), stored.values.get(name)
             # Zero holds no increment. `_synced_ms` is 0 if the file has never synced.
-            if (
-                value
-                and self._synced_ms
-                and rank[SITE_OF_RANK] != site
-                and not self._has_shown(workspace, row[1], rank)
-            ):
+            if value and self._synced_ms and rank[SITE_OF_RANK] != site:
                 ours = Version.local(site, note.written_ms, value)
                 file_conflicts.keep_value(workspace.tx, row, name, ours, Version(rank, value), workspace.now_ms)
-
-    def _set_aside_fillers(self, workspace: Workspace, own: Values, stored: StoreRow, unsigned: Unsigned) -> list[str]:
-        """Return the columns with a value in the mesh that a migration added to the file while it was released.
-
-        Those that still have the migration's initial value are taken out of `unsigned`, so they cause no conflict.
-        """
-        table, provenance = self._table, workspace.provenance(self._table)
-        written = (name for name in table.app.columns if name in stored.values)
-        gained = provenance.gained_since_release(workspace.context.site, written)
-        filled = [name for name in gained if _is_unset(table, name, own[name]) or provenance.fills(name, own[name])]
-        unsigned.unproven = [name for name in unsigned.unproven if name not in filled]
-        return gained
 
     def _require_known_values(self, workspace: Workspace, row: RowId, own: Values, stored: StoreRow) -> None:
         """Raise QuestionError if sync would overwrite a value that the mesh has never had, as no backup has one.
@@ -398,23 +288,15 @@ class Matcher:
             return
         stored = store_rows.load(workspace.tx, table, row[1])
         self.lacks_deleted_row |= stored is None and self._may_have_synced(note)
-        if note.inserted_ms:
-            self._inserted.add(row[1])
         is_in_file = base_rows.get(workspace.tx, row) is not None
         if stored is None or not stored.state.exists or is_in_file:
             return
         if stored.state.tombstone is not None and written_ms(stored.state.tombstone) >= at_ms:
             return  # the store's row was inserted after this delete
-        # The base gets only the cells that the file has shown, so that signing finds the edits which the delete missed.
-        ranks = {name: stored.newest([name]) for name in table.app.columns}
-        if self._state.existing is Existing.CURRENT:  # it had shown every write up to the delete
-            unseen = {name for name, rank in ranks.items() if written_ms(rank) > at_ms}
-        else:
-            unseen = {name for name, rank in ranks.items() if not self._has_shown(workspace, row[1], rank)}
-        # An event has the date of its note, so this insert came from the file and needed no checkout.
-        insert = workspace.context.site, note.inserted_ms
-        unseen -= {name for name, rank in ranks.items() if (rank[SITE_OF_RANK], written_ms(rank)) == insert}
-        shown = {name: value for name, value in stored.values.items() if name not in unseen}
+        shown = key  # so the delete is in conflict with all that it removes
+        if self._state.existing is Existing.CURRENT:  # the file had shown every write up to the delete
+            later = {name for name, rank in stored.state.columns.items() if written_ms(rank) > at_ms}
+            shown = {name: value for name, value in stored.values.items() if name not in later}
         base = BaseRow(shown, hidden=Hidden.DELETED, unsigned=Unsigned(Action.DELETE))
         base_rows.replace(workspace.tx, row, None, base)
         workspace.enqueue(row, Queue.WRITTEN, at_ms)
@@ -506,12 +388,7 @@ class Matcher:
         does.
         """
         state, token_column = self._state, self._table.key_names[-1]
-        candidates = [
-            key
-            for key in keys
-            if not self._is_newer_than_file(key[token_column], inserted_ms)
-            and not self._was_absent_at_release(workspace, key)
-        ]
+        candidates = [key for key in keys if not self._is_newer_than_file(key[token_column], inserted_ms)]
         # The file seems too old to have any of them. If it has no reliable date, the values may prove otherwise.
         if not candidates and state.existing is Existing.UNIDENTIFIED:
             column_count = len(self._table.app.columns)
@@ -655,16 +532,6 @@ class Matcher:
         # The application has inserted this id. The store's row is neither that insert, nor one that it has replaced.
         return born_ms != inserted_ms and born_ms >= self._synced_ms
 
-    def _was_absent_at_release(self, workspace: Workspace, key: Values) -> bool:
-        """Return whether a row was hidden or unknown when the file was released, so the file cannot have it."""
-        if self._was_hidden_at_release((self._table.no, self._table.encode_key(key))):
-            return True
-        # The position is None without a release, and 0 if the log cannot show which rows the file had then.
-        if not (end := self._state.released_position):
-            return False
-        events = event_log.of_row(workspace.tx, self._table.no, self._table.encode_key(key))
-        return bool(events) and all(position >= end for position, _ in events)
-
     def _by_unique_value(self, workspace: Workspace, own: Values) -> Values | None:
         """Return the key of the store's row that has one of this row's unique values, or None.
 
@@ -716,14 +583,6 @@ def _terms(unique: Unique) -> list[str]:
 def _is_unset(table: BoundTable, column: str, value: Any) -> bool:
     """Return whether a value is null or the column's default."""
     return value is None or same_value(value, table.checks.defaults.get(column))
-
-
-def _cell_writes(events: Sequence[Event], stored: StoreRow, column: str) -> list[Version]:
-    """Return a cell's current value, and then its earlier ones from the latest back. A delete counts as a null."""
-    current = Version(stored.newest([column]), stored.values.get(column))
-    writes = (each for each in reversed(events) if each.columns is None or column in each.columns)
-    earlier = (Version(each.rank, (each.columns or {}).get(column)) for each in writes if each.rank < current.rank)
-    return [current, *earlier]
 
 
 def _has_had(events: Sequence[Event], column: str, value: Any) -> bool:

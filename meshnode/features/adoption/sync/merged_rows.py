@@ -36,6 +36,7 @@ from meshnode.features.adoption.file.tables import MERGED, AppTable, Values, dif
 from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.sync import base_rows, limits, store_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow
+from meshnode.features.adoption.sync.comparison import Comparison
 from meshnode.features.adoption.sync.initial_values import group_of, is_initial
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.views import FileView
@@ -143,7 +144,7 @@ def list_equal_sums(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
         if value and value != defaults.get(name) and (not base.merged or value == shown.history(name)[0])
     ]
     # The view has no writes, so its changes only record the conflicts.
-    view = FileView(workspace, shown.row, shown.stored, {}, [])
+    view = FileView(workspace, shown.row, shown.stored, [])
     for name in names:
         ours, theirs = (Version(each.stored.newest([name]), each.base.mesh_row.get(name)) for each in (hidden, shown))
         view.add_conflict(name, ours, theirs, names)
@@ -208,8 +209,7 @@ class RowMerge:
             cells, clashes = {}, names
         writes = self._write({name: cells[name] for name in differing(cells, shown.base.mesh_row, cells)})
         # Signing as if the file had not shown the conflicting values makes every device list the conflicts.
-        unseen = {**shown.base.values, **dict.fromkeys(clashes)}
-        view = FileView(self._workspace, shown.row, shown.stored, unseen, writes)
+        view = FileView(self._workspace, shown.row, shown.stored, writes)
         for name in clashes:
             ours = Version(hidden.stored.newest([name]), hidden.base.file_row.get(name))
             view.add_conflict(name, ours, Version(shown.stored.newest([name]), shown.base.file_row.get(name)), clashes)
@@ -225,10 +225,11 @@ class RowMerge:
         """Return the changes that delete the hidden row. Values that the shown one lacked become a conflict."""
         workspace, hidden = self._workspace, self._hidden
         # Sign the delete as if it had not seen the waiting values, so that it conflicts with them.
-        seen = {name: value for name, value in hidden.base.values.items() if name not in self.waiting}
-        view = FileView(
-            workspace, hidden.row, hidden.stored, seen, [self._table.change(seen, None)], hidden.base.seen_dropped
-        )
+        missed = Comparison(workspace, hidden.row, hidden.base, hidden.stored, workspace.now_ms).missed_by_delete()
+        unseen = {name: each.rank for name, each in missed.items()}
+        unseen |= {name: hidden.stored.newest([name]) for name in self.waiting}
+        changes = [self._table.change(hidden.base.values, None)]
+        view = FileView(workspace, hidden.row, hidden.stored, changes, hidden.base, unseen)
         if self.waiting:
             theirs = Version(hidden.stored.newest(self.waiting), without_internal(hidden.stored.values))
             view.add_conflict(None, Version.local(workspace.context.site, workspace.now_ms, None), theirs)

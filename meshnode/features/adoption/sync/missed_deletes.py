@@ -1,7 +1,7 @@
 """Record conflicts for rows that return to a file which may have deleted them unnoticed.
 
-Deletes leave no trace during a *gap*, when there are neither triggers nor a record of the file's rows: after
-`meshnode release`, or if the application rebuilds a table while the store is lost. A recorded delete cannot be signed
+Deletes leave no trace during a *gap*, when there are neither triggers nor a base: for example, if the application
+rebuilds a table while the store is lost. A recorded delete cannot be signed
 either while a restored store lacks its row. A missing row may also be one that the file never showed,
 so it comes back, and the user can choose the delete.
 """
@@ -19,7 +19,6 @@ from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.hlc import Rank
-from meshnode.store.log import event_log
 from meshnode.store.tables.adopted_files import CaptureGap, FileState
 from meshnode.store.tables.pending_rows import RowId, by_table
 
@@ -30,23 +29,18 @@ def note_gap(tables: Iterable[str], synced_ms: int, workspace: Workspace, state:
     """Remember that deletes in these tables may have been missed since the checkout at `synced_ms`."""
     known = state.gap or CaptureGap([], 0, 0)
     names = sorted({*tables, *known.tables})
-    # A released file cannot have deleted the rows that were hidden at its release.
-    hidden = frozenset() if state.released_position is None else known.hidden
-    state.gap = CaptureGap(names, max(synced_ms, known.synced_ms), workspace.now_ms, hidden=hidden)
+    state.gap = CaptureGap(names, max(synced_ms, known.synced_ms), workspace.now_ms)
 
 
 def record(workspace: Workspace, gap: CaptureGap, inserted: Iterable[RowId]) -> None:
-    """Add a conflict for each of a checkout's new rows that the file may have had before the gap.
-
-    `gap.hidden` has the rows that the file was not showing then, and so cannot have deleted.
-    """
-    for table_no, keys in by_table(row for row in inserted if row not in gap.hidden).items():
+    """Add a conflict for each of a checkout's new rows that the file may have had before the gap."""
+    for table_no, keys in by_table(inserted).items():
         table = workspace.tables[table_no]
         if table.app.name not in gap.tables:
             continue
         for key, stored in store_rows.load_all(workspace.tx, table, keys).items():
             row = table_no, key
-            if predates(workspace, gap, stored.newest([])) and not _has_losing_delete(workspace, row):
+            if _predates(workspace, gap, stored.newest([])) and not _has_losing_delete(workspace, row):
                 add_conflict(workspace, table, stored, gap.noticed_ms)
 
 
@@ -58,16 +52,13 @@ def add_conflict(workspace: Workspace, table: BoundTable, stored: StoreRow, dele
     file_conflicts.add(workspace.tx, (table.no, table.encode_key(stored.values)), detail, workspace.now_ms, delete.rank)
 
 
-def predates(workspace: Workspace, gap: CaptureGap, rank: Rank) -> bool:
+def _predates(workspace: Workspace, gap: CaptureGap, rank: Rank) -> bool:
     """Return whether a write is old enough to have been in the file, so that it may have been removed there.
 
     The gap lasted from the file's last checkout, at `synced_ms`, until `noticed_ms`.
     """
     is_own = rank[SITE_OF_RANK] == workspace.context.site  # then it needed no checkout to be in the file
-    if store_rows.written_ms(rank) > (gap.noticed_ms if is_own else gap.synced_ms):
-        return False
-    # Whatever its date, it must also have reached this device's log before the gap, if that position is known.
-    return gap.position is None or all(each < gap.position for each in event_log.positions_of(workspace.tx, [rank]))
+    return store_rows.written_ms(rank) <= (gap.noticed_ms if is_own else gap.synced_ms)
 
 
 def _has_losing_delete(workspace: Workspace, row: RowId) -> bool:

@@ -273,7 +273,7 @@ class Repairs:
         cells = valid_cells(table, base, stored.values)
         if stored.newest(cells)[SITE_OF_RANK] == workspace.context.site and self._can_repair(row, None):
             changes = [table.change(base.values, part) for part in limits.payloads(cells, len(row[1]))]
-            view = FileView(workspace, row, stored, base.values, changes)
+            view = FileView(workspace, row, stored, changes, base)
             # Each replaced value becomes a conflict. Cells that a delete has cleared need none here if every device
             # will derive a conflict with that delete by itself (`is_shared`).
             delete = stored.state.tombstone
@@ -334,7 +334,7 @@ class Repairs:
         """Make a restored row conflict with its delete: on every device if ancestry allows, or else on this one."""
         workspace, now_ms = self._workspace, self._workspace.now_ms
         cells = without_internal({name: value for each in changes for name, value in (each.columns or {}).items()})
-        view = FileView(workspace, row, stored, cells, changes)
+        view = FileView(workspace, row, stored, changes)
         view.add_conflict(None, Version.local(workspace.context.site, now_ms, cells), Version(delete, None))
         self._keep_losing_edits(row, cells)
         return view.changes()

@@ -3,9 +3,9 @@
 Capture leaves each change in its row's base. Signing takes it through four steps:
 
 1. `_RowSigner` translates the file's keys to the mesh's, and drops the values that no event can carry.
-2. Where the store has changed a cell that the file has not shown yet, `Contest` picks the winner.
+2. Where the store has changed a cell that the file has not shown yet, `Comparison` picks the winner.
 3. `FileView` marks the events, so that every device derives a conflict for the loser.
-4. The base takes the signed values, and the row is queued for checkout, which writes any that the store won.
+4. The base takes the signed values and their clocks, and a checkout then writes any values that the store won.
 
 A change that cannot be decided yet moves to another queue (`Queue`), and nothing of it is lost.
 Events are dated when the application wrote, so that a node that was stopped does not win by signing late.
@@ -29,8 +29,6 @@ from meshnode.engine.core.ancestry_periods import derives_conflict_with
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference, Values, differing, same_value
 from meshnode.features.adoption.file_conflicts import Version
-from meshnode.features.adoption.migrations import doubts
-from meshnode.features.adoption.migrations.doubts import Doubt
 from meshnode.features.adoption.sync import (
     base_rows,
     current_rows,
@@ -45,20 +43,22 @@ from meshnode.features.adoption.sync import (
 )
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Role, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.contest import Contest, Losers, contested_columns, is_unreadable
+from meshnode.features.adoption.sync.comparison import Comparison
 from meshnode.features.adoption.sync.initial_values import group_of, is_initial
-from meshnode.features.adoption.sync.signing_queue import SigningPage
+from meshnode.features.adoption.sync.signing_queue import SigningPage, record_clocks
 from meshnode.features.adoption.sync.store_rows import StoreRow, has_edited_dropped, written_ms
 from meshnode.features.adoption.sync.views import FileView
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import MIB
-from meshnode.model.hlc import Hlc
+from meshnode.model.hlc import CLOCK_BYTES, Hlc
 from meshnode.model.schema_records import MergeRule
 from meshnode.store.log import held
-from meshnode.store.tables import pending_rows
+from meshnode.store.tables import pending_rows, row_states
 from meshnode.store.tables.adopted_files import Queue
 from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.value_lookup import waiting_events
 from meshnode.store.tables.whole_rows import needs_delete_first
+from meshnode.store.tables.withholding import Cause, cause_of
 
 UNSIGNED: Final = "unsigned"
 """The notice kind for captured writes that this device may not sign."""
@@ -88,8 +88,8 @@ def sign(workspace: Workspace) -> Signed:
     member = context.membership.by_site.get(context.site)
     writable_ms = max((hlc.physical + 1 for hlc in (member.role_starts if member else ())), default=0)
     rows = 0
-    new_doubts: list[Doubt] = []
-    up_to_date: list[RowId] = []  # the signed rows that need no checkout
+    started = context.clock
+    signed: dict[RowId, bool] = {}  # and whether each needs no checkout
     # Finds cycles of references that the file itself has. Their events are marked as deliberate.
     file_cycles = cycles.FileCycles(workspace)
 
@@ -113,25 +113,22 @@ def sign(workspace: Workspace) -> Signed:
             file_cycles.examine(page)
             for row, at_ms in page.rows.items():
                 signed_ms = min(max(at_ms, earliest_ms(row[0])), workspace.now_ms)
-                for change in _sign_row(workspace, page, row, at_ms, new_doubts, may_sign):
+                for change in _sign_row(workspace, page, row, at_ms, may_sign):
                     yield signed_ms, file_cycles.mark(row, change)
             page.flush()
-            up_to_date.extend(page.current)
+            signed.update(page.finished)
 
     events = write_captured(context, tx, dated_changes())
-    current_rows.skip_checkout(workspace, up_to_date)
+    up_to_date = [row for row, is_current in signed.items() if is_current]
+    pending_rows.remove_alone(tx, up_to_date)  # a row stays queued as a part of a changeset
+    record_clocks(workspace, signed, started)
     pending_rows.add(tx, id_clashes.hidden_neighbors(workspace, up_to_date))  # as their checkout would have done
     file_cycles.queue_found()
-    if new_doubts:
-        changes = doubts.settle(workspace, new_doubts)
-        events += write_captured(context, tx, ((workspace.now_ms, each) for each in changes))
     return Signed(rows, events, more=bool(found_page.rows))
 
 
-def _sign_row(
-    workspace: Workspace, page: SigningPage, row: RowId, at_ms: int, new_doubts: list[Doubt], may_sign: bool
-) -> list[LocalChange]:
-    """Return the changes to sign for a queued row. Update its base, record its conflicts, and extend `new_doubts`.
+def _sign_row(workspace: Workspace, page: SigningPage, row: RowId, at_ms: int, may_sign: bool) -> list[LocalChange]:
+    """Return the changes to sign for a queued row. Update its base, and record its conflicts.
 
     `at_ms` is when the application wrote. Unless this device `may_sign`, a row with changes is deferred.
     """
@@ -140,13 +137,14 @@ def _sign_row(
     if base is None or base.unsigned is None:  # signed already, for example as the second half of a key change
         page.finish(row, base)
         return []
-    unsigned, target = base.unsigned, row
+    unsigned, target, shown = base.unsigned, row, base
     if not may_sign and unsigned.action is Action.UPDATE:  # setting a value back withdraws a reader's edit
         unsigned = replace(unsigned, written=differing(base.mesh_row, base.values, unsigned.written))
     if renumbered := key_changes.load_renumbered(workspace, table, stored):
         # The mesh has given the row a key that the file has yet to show. Sign against that, and keep the base's key.
         target, stored = (table.no, table.encode_key(renumbered.values)), renumbered
-        outcome = _RowSigner(workspace, target, _with_key(table, base, stored.values), stored, at_ms).decide(unsigned)
+        shown = _with_key(table, base, stored.values)
+        outcome = _RowSigner(workspace, target, shown, stored, at_ms).decide(unsigned)
         outcome.base = outcome.base and _with_key(table, outcome.base, base.values)
         outcome.is_current = False
     else:
@@ -154,9 +152,9 @@ def _sign_row(
         if not may_sign and unsigned == Unsigned(Action.UPDATE):  # no column was written, so dropping it loses nothing
             outcome.changes.clear()
 
-    # A reader keeps its doubts as conflicts of its own. A pause is temporary, so they wait until they can be shared.
-    is_paused = not may_sign and workspace.context.env.writes_paused()
-    if (outcome.changes and not may_sign) or (outcome.losers.doubts and is_paused):
+    # A reader keeps its conflicts to itself. A pause is temporary, so they wait until they can be shared.
+    comparison, is_paused = outcome.comparison, not may_sign and workspace.context.env.writes_paused()
+    if (outcome.changes and not may_sign) or (is_paused and comparison and comparison.conflicts and unsigned.unproven):
         workspace.enqueue(row, Queue.DEFERRED, at_ms)
         sample = "this device may not write to the mesh; local changes will not replicate until it is allowed to"
         if not is_paused:
@@ -170,20 +168,21 @@ def _sign_row(
     if outcome.base is not None and outcome.base.unsigned is not None:  # some columns were postponed
         page.flush()  # first, because it takes the finished rows off the signing queue
         workspace.enqueue(row, Queue.DEFERRED if outcome.lacks_content else Queue.WAITING, at_ms)
-    new_doubts += outcome.losers.doubts
     changes = outcome.changes
-    if stored is not None:  # say what the file had seen, so that other devices find the same conflicts
-        view = FileView(workspace, target, stored, base.values, changes, base.seen_dropped)
-        edited = (*unsigned.written, *unsigned.reverted)
-        for column, ours, theirs in outcome.losers.conflicts:
+    if stored is not None and comparison is not None:  # say what the file had seen
+        unseen = comparison.unseen(name for each in changes for name in each.columns or ())
+        if any(each.columns is None for each in changes):
+            unseen |= {name: each.rank for name, each in comparison.missed_by_delete().items()}
+        view = FileView(workspace, target, stored, changes, shown, unseen)
+        edited = (*unsigned.written, *unsigned.cleared)
+        for column, ours, theirs in comparison.conflicts:
             view.add_conflict(column, Version.local(workspace.context.site, at_ms, ours), theirs, edited)
-        # A migration's writes would end a conflict with a delete, although no user has decided it.
-        view.keep_delete_conflicts(unsigned.unproven)
+        view.keep_open_conflicts(unsigned.unproven)
         changes = view.changes(unsigned.written if unsigned.action is Action.UPDATE else (), outcome.uncertain)
     elif outcome.uncertain:
         changes = [replace(each, view=View(uncertain=outcome.uncertain)) for each in changes]
-    if outcome.base is None:
-        file_conflicts.keep_deleted_row(workspace.tx, row, base.values)  # its open conflicts may have to restore it
+    if outcome.base is None:  # its open conflicts may have to restore it
+        file_conflicts.keep_deleted_row(workspace.tx, row, (stored.values if stored else {}) | base.values)
     is_plain_delete = unsigned.action is Action.DELETE and unsigned.new_key is None
     # Another device has deleted the key too. If that was a key change, the row lives on, in conflict with our delete.
     if is_plain_delete and stored is not None and not stored.whole and stored.state.tombstone:
@@ -193,24 +192,25 @@ def _sign_row(
         # The delete is half of a key change. Sign the new key now, because the two must be adjacent.
         delete, *duplicate_deletes = changes
         moved = (table.no, unsigned.new_key)
-        writes = _sign_row(workspace, page, moved, at_ms, new_doubts, may_sign)
+        writes = _sign_row(workspace, page, moved, at_ms, may_sign)
         move = key_changes.mark(workspace, moved, delete, writes)
         return key_changes.with_duplicates(workspace, table, move, duplicate_deletes)
     return changes
 
 
 def _with_key(table: BoundTable, base: BaseRow, row: Values) -> BaseRow:
-    """Return a base with the key of another row of the store. Its key in the file stays as it is."""
+    """Return a base with the key of another row of the store, which has other writes. Its key in the file stays."""
     view, key = base.file_row, {name: row[name] for name in table.app.key_names}
     mapped = {name: value for name, value in base.mapped.items() if name not in key}
     mapped.update({name: view[name] for name in differing(view, key, key)})
-    return replace(base, values={**base.values, **key}, mapped=mapped)
+    return replace(base, values={**base.values, **key}, mapped=mapped, usual_clock=b"", other_clocks={})
 
 
 class _Outcome(msgspec.Struct):
     base: BaseRow | None  # the row's next base, or None if it has left the file
     changes: list[LocalChange] = []
-    losers: Losers = msgspec.field(default_factory=Losers)
+    comparison: Comparison | None = None  # if the store has the row
+    postponed: list[str] = []  # the columns to compare after a migration or a download
     uncertain: list[str] = []  # the `sum` columns that an insert or a migration set, and that may hold an increment
     lacks_content: bool = False  # some of the change is decided once a large value has arrived
     is_current: bool = False  # no checkout is needed, unless another row wants one of its unique values
@@ -225,11 +225,11 @@ class _RowSigner:
         self._row = row
         self._base = base
         self._stored = stored
-        self._outcome = _Outcome(None)
+        self._outcome = _Outcome(None, comparison=Comparison(workspace, row, base, stored, at_ms) if stored else None)
         self._at_ms = at_ms
 
     def decide(self, unsigned: Unsigned) -> _Outcome:
-        """Return the changes to sign, the row's next base, and the values that lost."""
+        """Return the changes to sign, the row's next base, and its conflicts."""
         workspace, table = self._workspace, self._table
         entry = workspace.context.tables.entry(workspace.tx, table.schema, table.name)
         if entry.forgotten and held.is_forgotten(workspace.tx, *self._row):  # erased for good, so nothing is signed
@@ -246,19 +246,25 @@ class _RowSigner:
         return self._outcome
 
     def _postpone_for_content(self, unsigned: Unsigned) -> bool:
-        """Postpone the columns that depend on a large value in transit. Return whether the whole change must wait."""
+        """Postpone the columns that depend on a large value in transit. Return whether the whole change must wait.
+
+        The store has acknowledged the waiting events, so their authors would assume that a new event had seen them.
+        """
         if unsigned.action is Action.FOUND:
             return False  # the file may have the only copy of that value
-        workspace, outcome, stored = self._workspace, self._outcome, self._stored
+        tx, outcome, stored, (table_no, key) = self._workspace.tx, self._outcome, self._stored, self._row
         # A row that lacks its large value looks deleted, so there is nothing to compare with yet.
-        if stored is not None and not stored.whole and is_unreadable(workspace, self._row):
+        if stored and not stored.whole and cause_of(row_states.load(tx, table_no, [key])[key][1]) is Cause.NO_CONTENT:
             outcome.lacks_content = True
             return True
-        contested = contested_columns(workspace, self._row, self._base, unsigned)
+        events = waiting_events(tx, self._workspace.context.sites, *self._row) if unsigned.unproven else []
+        contested = [name for name in unsigned.unproven if any(name in (each.columns or ()) for each in events)]
+        if events and (unsigned.action is not Action.UPDATE or any(each.columns is None for each in events)):
+            contested = unsigned.unproven  # an insert or a delete concerns every column
         if not contested:
             return False
         outcome.lacks_content = True
-        outcome.losers.postponed += contested
+        outcome.postponed += contested
         is_edit = unsigned.action is Action.UPDATE and stored is not None and stored.whole
         # Only an edit can be signed in part, and only if it has something besides the postponed columns.
         already_postponed = not unsigned.written and contested == unsigned.postponed == unsigned.unproven
@@ -269,7 +275,7 @@ class _RowSigner:
         stored = self._stored
         if stored is None or not stored.state.exists:
             return
-        if not self._contest(stored).delete_wins():
+        if not self._comparison.delete_wins():
             return
         self._outcome.changes.append(self._table.change(self._base.values, None))
         for key, base in self._duplicates():
@@ -319,10 +325,10 @@ class _RowSigner:
         values = {**base.values, **{name: own.get(name) for name in decided}}
         # The other values stay in this file only. Note the store's as seen, or a checkout would overwrite them.
         for name in captured:
-            if name not in decided and name not in self._outcome.losers.postponed and name in stored.values:
+            if name not in decided and name not in self._outcome.postponed and name in stored.values:
                 values[name] = stored.values[name]
         for reference, parent in parents.items():
-            if any(name in self._outcome.losers.postponed for name in reference.columns):
+            if any(name in self._outcome.postponed for name in reference.columns):
                 continue  # `parent` belongs to a value that is not signed yet
             row = {**values, **payload}
             if not payload.keys().isdisjoint(reference.columns):
@@ -350,14 +356,16 @@ class _RowSigner:
 
     def _set_next_base(self, unsigned: Unsigned, values: Values, decided: list[str]) -> BaseRow:
         """Set and return the base after signing: the same row of the file, with the `decided` cells now in `values`."""
-        table, base, losers = self._table, self._base, self._outcome.losers
+        table, base, stored = self._table, self._base, self._stored
         file_row = base.file_row
         kept = {name: value for name, value in base.kept.items() if name not in decided}
         mapped = {name: file_row.get(name) for name in differing(file_row, {**values, **kept}, table.app.names)}
-        outdated = [*base.outdated, *losers.outdated]
-        after = replace(base, values=values, kept=kept, mapped=mapped, unsigned=None, outdated=outdated)
-        if postponed := losers.postponed:  # these columns are signed later
-            after.unsigned = Unsigned(Action.UPDATE, unproven=postponed, exact=unsigned.exact, postponed=postponed)
+        after = replace(base, values=values, kept=kept, mapped=mapped, unsigned=None)
+        if stored is not None:  # a value that needs no event, because the store has it too, shows the store's write
+            equal = (name for name in decided if same_value(stored.values.get(name, ...), values[name]))
+            after.set_clocks(self._comparison.clocks | {name: stored.newest([name])[:CLOCK_BYTES] for name in equal})
+        if postponed := self._outcome.postponed:  # these columns are signed later
+            after.unsigned = Unsigned(Action.UPDATE, unproven=postponed, watched=unsigned.watched, postponed=postponed)
         # A row that is exempt from a profile's unique rule no longer claims that value.
         if any(values.get(rule.cell) for rule in table.app.undeclared):
             after.claims = table.checks.claims(after.file_row)
@@ -405,9 +413,9 @@ class _RowSigner:
         """Return the payload that creates the row, or None if a delete in the store wins."""
         stored = self._stored
         if stored is not None and stored.whole:  # recreating the row replaces any edits that the file has not shown
-            for name in differing(stored.values, self._base.values, differing(stored.values, own, syncable)):
-                self._contest(stored).record(name, own.get(name), stored.newest([name]))
-        elif stored is not None and not self._contest(stored).row_wins(unsigned, {k: own.get(k) for k in syncable}):
+            for name in self._comparison.unseen(differing(stored.values, own, syncable)):
+                self._comparison.record(name, own.get(name))
+        elif stored is not None and not self._comparison.row_wins(unsigned, {k: own.get(k) for k in syncable}):
             return None
         self._outcome.uncertain += self._inserted_sums(unsigned)
         # A null that is left out could show as the default, or as part of another device's version of its group.
@@ -425,59 +433,35 @@ class _RowSigner:
         changed = {*differing(own, stored.values, syncable), *without_event, *to_merge}
         changed.difference_update(self._record_sum_conflicts(unsigned, stored, own))
         payload: Values = {}
-        for cells, wins in self._decide_groups(unsigned, stored, own):
+        for cells in (*self._edited_groups(unsigned, own), *self._added_groups(unsigned, stored, own)):
             changed.difference_update(cells)
-            if wins:
+            if self._comparison.group_wins(unsigned, cells):
                 payload.update(cells)
-        postponed = self._outcome.losers.postponed  # `_cell_wins` may add to it
+        postponed = self._outcome.postponed
         changed.difference_update(postponed)
         defaults = []  # the columns whose value every file shows without an event
         for name in syncable:
-            value = own.get(name)
+            value, is_unproven = own.get(name), name in unsigned.unproven
             if name not in changed or (value is None and self._is_unset_null(unsigned, stored, name)):
                 continue
-            has_event = name in stored.state.columns
-            if name in unsigned.unproven and not has_event and self._shows_default(name, value, stored):
+            if is_unproven and name not in stored.state.columns and self._shows_default(name, value, stored):
                 defaults.append(name)
+            elif is_unproven and self._comparison.must_wait(name):
+                postponed.append(name)
             elif name in to_merge:  # sign it even if it is the earlier edit, so that the rule has both to merge
-                self._contest(stored).record(name, value, stored.state.columns[name])
+                self._comparison.record(name, value)
                 payload[name] = value
-            elif self._cell_wins(unsigned, stored, name, value):
+            elif self._comparison.cell_wins(unsigned, name, value):
                 payload[name] = value
-        # A found null never wins, so one in a reverted cell is recorded as a conflict.
-        for name in unsigned.reverted:
-            is_cleared = name in syncable and own.get(name) is None and stored.values.get(name) is not None
-            if is_cleared and name not in payload:
-                self._contest(stored).record(name, None, stored.newest([name]))
         return payload, [name for name in syncable if name not in defaults and name not in postponed]
 
     def _is_unset_null(self, unsigned: Unsigned, stored: StoreRow, name: str) -> bool:
         """Return whether the file's null only means that a new or found row never had a value, and is not signed."""
-        never_set = unsigned.action is Action.INSERT or (unsigned.action is Action.FOUND and name in unsigned.unproven)
+        is_found = unsigned.action is Action.FOUND and name in unsigned.unproven and name not in unsigned.cleared
+        never_set = unsigned.action is Action.INSERT or is_found
         # Without any event, other files would show the column's default instead of the null.
         needs_event = name not in stored.state.columns and name in self._workspace.implied_defaults(self._table)
         return never_set and not needs_event
-
-    def _cell_wins(self, unsigned: Unsigned, stored: StoreRow, name: str, value: Any) -> bool:
-        """Return whether to sign the file's value for one cell, and record a conflict if either side loses a value."""
-        is_edit = name not in unsigned.unproven
-        rival_rank = stored.state.columns.get(name)
-        if rival_rank is None and not is_edit and unsigned.action is Action.FOUND:
-            rival_rank = stored.state.tombstone  # the value may be an old one, which a delete has cleared since
-        if rival_rank is not None:
-            # A found row's base lacks the cells that its file has not shown. A missing cell compares equal to a null
-            # in the store, so `cell_wins` would miss the conflict with that null.
-            is_unseen = unsigned.action is Action.FOUND and name not in self._base.values
-            if is_edit and is_unseen and stored.values.get(name) is None:
-                self._contest(stored).record(name, value, rival_rank)
-            return self._contest(stored).cell_wins(unsigned, name, value, rival_rank)
-        if name in unsigned.nulls and not same_value(value, self._table.checks.defaults.get(name)):
-            # The mesh's row was inserted with a null here. That has no event, but still conflicts with the value.
-            self._contest(stored).record(name, value, stored.state.tombstone or stored.newest([name]))
-            # A `latest` column has no conflicts, so its value would be lost unless it wins.
-            return is_edit or name in self._workspace.latest_columns(self._table)
-        # No event has this cell. A migration's value is signed unless it was computed from outdated ones.
-        return is_edit or self._contest(stored).first_value_wins(unsigned, name, value)
 
     def _record_sum_conflicts(self, unsigned: Unsigned, stored: StoreRow, own: Values) -> list[str]:
         """Handle the `sum` columns whose value may or may not be an increment, and return those not to be signed.
@@ -487,19 +471,12 @@ class _RowSigner:
         """
         conflicting = []
         for name in self._uncertain_sums(unsigned, stored):
-            if name in stored.values and not same_value(stored.values[name], self._base.values.get(name)):
-                self._contest(stored).record(name, own.get(name), stored.state.columns[name])
+            if self._comparison.unseen([name]):
+                self._comparison.record(name, own.get(name))
                 conflicting.append(name)
             else:
                 self._outcome.uncertain.append(name)
         return conflicting
-
-    def _decide_groups(self, unsigned: Unsigned, stored: StoreRow, own: Values) -> Iterator[tuple[Values, bool]]:
-        """Yield the file's cells that the profile decides about, and whether they beat the store's."""
-        for cells in self._edited_groups(unsigned, own):
-            yield cells, self._contest(stored).group_wins(cells)
-        for cells in self._added_groups(unsigned, stored, own):
-            yield cells, self._contest(stored).added_group_wins(unsigned, cells)
 
     def _added_groups(self, unsigned: Unsigned, stored: StoreRow, own: Values) -> Iterator[Values]:
         """Yield the file's cells for each `together` group in which an inserted or found row differs from the store's.
@@ -512,10 +489,8 @@ class _RowSigner:
         captured = unsigned.written if unsigned.action is Action.INSERT else unsigned.unproven
         in_profile = set(table.profile.defaults).union(*table.profile.together)
         for group in dict.fromkeys(tuple(group_of(table, name)) for name in captured if name in in_profile):
-            ranks = [stored.state.columns[name] for name in group if name in stored.values]
-            is_from_newer_version = any(self._workspace.provenance(table).order(rank).is_ahead for rank in ranks)
-            is_complete = set(group) <= set(captured).difference(self._outcome.losers.postponed)
-            if not ranks or is_from_newer_version or not is_complete:
+            is_complete = set(group) <= set(captured).difference(self._outcome.postponed)
+            if stored.values.keys().isdisjoint(group) or any(map(self._comparison.must_wait, group)) or not is_complete:
                 continue  # there are no two whole versions to compare, so each cell is decided alone
             if differing(own, stored.values, group) and all(self._can_carry(name, own.get(name)) for name in group):
                 yield {name: own.get(name) for name in group}
@@ -526,7 +501,7 @@ class _RowSigner:
         Its unchanged cells are signed too, to replace a concurrent version. A group with an unproven or postponed cell
         is skipped, and its cells are decided one by one.
         """
-        undecided = {*unsigned.unproven, *self._outcome.losers.postponed}
+        undecided = {*unsigned.unproven, *self._outcome.postponed}
         for group in self._table.profile.together if unsigned.action is Action.UPDATE else ():
             cells = {name: own.get(name) for name in group if name in self._table.app.columns}
             if undecided.isdisjoint(cells) and not cells.keys().isdisjoint(unsigned.written):
@@ -545,17 +520,15 @@ class _RowSigner:
         """
         inserted = self._inserted_sums(unsigned)
         yield from (name for name in inserted if same_value(stored.values.get(name), self._base.mesh_row[name]))
-        workspace, binding = self._workspace, self._workspace.bindings[self._table.no]
+        workspace = self._workspace
         rules = workspace.merge_rules(self._table) if unsigned.action is Action.UPDATE else {}
         for name in (each for each in unsigned.unproven if rules.get(each) is MergeRule.SUM):
-            if name in self._base.values:
-                # `swept_by` has the migrations that updated the whole column. Any other change may be a user's.
-                is_uncertain = workspace.version is None or workspace.version.id not in binding.swept_by.get(name, ())
-            else:  # a new or renamed column, whose value here happens to equal another device's later edit
-                rank = stored.state.columns.get(name)
-                is_edit = rank is not None and not workspace.provenance(self._table).came_with_migration(rank)
-                is_uncertain = is_edit and same_value(stored.values[name], self._base.mesh_row.get(name))
-            if is_uncertain and name not in unsigned.postponed:  # a postponed column is from an earlier migration
+            # A new or renamed column counts only if its value happens to equal another device's later edit.
+            rank = stored.state.columns.get(name)
+            is_edit = rank is not None and not workspace.provenance(self._table).came_with_migration(rank)
+            is_equal = is_edit and same_value(stored.values[name], self._base.mesh_row.get(name))
+            # A postponed column is from an earlier migration.
+            if (name in self._base.values or is_equal) and name not in unsigned.postponed:
                 yield name
 
     def _edits_to_merge(self, unsigned: Unsigned, stored: StoreRow) -> list[str]:
@@ -563,14 +536,14 @@ class _RowSigner:
         workspace, ranks = self._workspace, stored.state.columns
         rules = workspace.merge_rules(self._table) if unsigned.action is Action.UPDATE else {}
         merged = [name for name in unsigned.written if rules.get(name, MergeRule.LATEST) is not MergeRule.LATEST]
-        unseen = differing(stored.values, self._base.values, [name for name in merged if name in ranks])
+        unseen = self._comparison.unseen(name for name in merged if name in ranks)
         # A rule merges two writes only if every device can tell that they were concurrent.
         return [name for name in unseen if derives_conflict_with(workspace.context, workspace.tx, ranks[name])]
 
     def _shows_default(self, name: str, value: Any, stored: StoreRow) -> bool:
         """Return whether every file shows this value in the column without an event."""
         # The value may be computed from a dropped column that this device has edited.
-        if has_edited_dropped(self._table, stored, self._workspace.context.site, stored.newest([])):
+        if has_edited_dropped(self._workspace.tx, self._table, stored, self._workspace.context.site):
             return False  # another device's migration may compute something else, if it has missed that edit
         if name in self._workspace.bindings[self._table.no].renamed:
             return False  # other files show the value under the former name, rather than a default
@@ -602,9 +575,9 @@ class _RowSigner:
         if unsigned.action is not Action.UPDATE or None in (cell, theirs) or cell == theirs:
             return {}
         captured = [name for name in reference.columns if name in unsigned.written or name in unsigned.unproven]
-        edited = differing(stored.values, self._base.values, captured)
+        edited = self._comparison.unseen(name for name in captured if name in stored.values)
         for name in edited:
-            self._contest(stored).record(name, stored.values[name], stored.newest([name]))
+            self._comparison.record(name, stored.values[name])
         return {name: stored.values[name] for name in edited}
 
     def _parent_cells(self, reference: Reference, parent: BaseRow | None, row: Values, known: Values | None) -> Values:
@@ -645,8 +618,10 @@ class _RowSigner:
         """Return the hidden rows that this one stands for. They get its writes, so that they stay one row."""
         return base_rows.rows_with(self._workspace.tx, *self._row, Role.DUPLICATE)
 
-    def _contest(self, stored: StoreRow) -> Contest:
-        return Contest(self._workspace, self._row, self._base, stored, self._at_ms, self._outcome.losers)
+    @property
+    def _comparison(self) -> Comparison:
+        assert self._outcome.comparison is not None
+        return self._outcome.comparison
 
     def _can_carry(self, column: str, value: object) -> bool:
         """Return whether an event can carry a value, and record a notice if not."""

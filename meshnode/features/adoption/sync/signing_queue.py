@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import closing
+
+from msgspec.structs import replace
 
 from meshnode.features.adoption.sync import base_rows, current_rows, store_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow, Unsigned
-from meshnode.features.adoption.sync.store_rows import StoreRow
+from meshnode.features.adoption.sync.store_rows import StoreRow, claim_order
 from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.hlc import CLOCK_BYTES, Hlc, rank_bytes
 from meshnode.store.tables import pending_rows, row_states
 from meshnode.store.tables.adopted_files import Queue
 from meshnode.store.tables.pending_rows import RowId
@@ -19,7 +23,7 @@ class SigningPage:
 
     def __init__(self, workspace: Workspace, queue: Queue, max_rows: int, max_bytes: int) -> None:
         self.rows: dict[RowId, int] = {}  # with the time of each change
-        self.current: dict[RowId, None] = {}  # the finished rows that a checkout would leave as they are
+        self.finished: dict[RowId, bool] = {}  # and whether a checkout would leave each as it is
         self._workspace = workspace
         self._bases: dict[RowId, BaseRow | None] = {}
         self._unflushed: dict[int, dict[RowId, BaseRow | None]] = {}  # the stored base of finished rows, by table
@@ -77,8 +81,7 @@ class SigningPage:
 
         It needs no checkout if it `is_current` in the file and no other row wants one of its unique values.
         """
-        if is_current and row in self._uncontested:
-            self.current[row] = None
+        self.finished[row] = is_current and row in self._uncontested
         self._unflushed.setdefault(row[0], {})[row] = self._bases[row]  # the old base, which `flush` replaces
         self._bases[row] = base
         # These were computed before signing, and a key change may finish the row a second time.
@@ -92,4 +95,23 @@ class SigningPage:
         self._unflushed.clear()
         tx.executemany("DELETE FROM meshnode_unsigned WHERE table_no = ? AND key = ?", before)
         base_rows.replace_all(tx, ((row, base, self._bases[row]) for row, base in before.items()))
-        pending_rows.add(tx, (row for row in before if row not in self.current))
+        pending_rows.add(tx, (row for row in before if not self.finished[row]))
+
+
+def record_clocks(workspace: Workspace, rows: Mapping[RowId, bool], after: Hlc) -> None:
+    """Give the bases of signed rows the clocks of the events above `after`, which were not known before.
+
+    `rows` says which need no checkout. Those also get their `order`, which is all that one would change.
+    """
+    tx, site, last = workspace.tx, workspace.context.site, rank_bytes(after, b"\xff" * 16, b"")
+    for table_no, keys in pending_rows.by_table(rows).items():
+        for chunk in row_states.chunks(keys):
+            states, changes = row_states.load(tx, table_no, chunk), []
+            for key, base in base_rows.stream(tx, table_no, [key for key in chunk if key in states]):
+                state, signed = states[key][0], replace(base)
+                own = ((name, rank) for name, rank in state.columns.items() if rank[SITE_OF_RANK] == site)
+                signed.set_clocks(base.clocks | {name: rank[:CLOCK_BYTES] for name, rank in own if rank > last})
+                if rows[table_no, key]:
+                    signed.order = claim_order(workspace.tables[table_no], StoreRow(state, base.values, whole=True))
+                changes.append(((table_no, key), base, signed))
+            base_rows.replace_all(tx, changes)

@@ -8,7 +8,8 @@ from functools import lru_cache
 from typing import Any
 
 from meshnode.codec import cbor
-from meshnode.features.adoption.file.tables import Values
+from meshnode.features.adoption.file.tables import Values, same_after_conversion
+from meshnode.features.adoption.sync.base_rows import BaseRow
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.merge.rows import RowState
 from meshnode.model.changeset import mark_of, mark_of_rank
@@ -52,13 +53,27 @@ class StoreRow:
         return self.state.upsert or self.state.tombstone or b""
 
 
-def has_edited_dropped(table: BoundTable, stored: StoreRow, site: bytes, since: Rank) -> bool:
-    """Return whether `site` has a write, later than the event `since`, in a column that the file no longer has.
+def shown_clocks(tx: Tx, table: BoundTable, base: BaseRow, stored: StoreRow) -> dict[str, bytes]:
+    """Return the clock of the write that the file shows in each cell, as far as that is known.
 
-    A migration may have computed a new column from the dropped one, and the event `since` would lack that edit.
+    A base has no clock for a value that was matched, or stored by release 0.2.0. If the store has the same value, the
+    file shows that write.
     """
+    clocks, ranks = base.clocks, stored.state.columns
+    for name in ranks.keys() & base.values.keys() - clocks.keys():
+        value = stored.values[name] if name in stored.values else read_cell(tx, table, stored, name)
+        if same_after_conversion(value, base.values[name]):
+            clocks[name] = ranks[name][:CLOCK_BYTES]
+    return clocks
+
+
+def has_edited_dropped(tx: Tx, table: BoundTable, stored: StoreRow, site: bytes) -> bool:
+    """Return whether `site` made the last edit of a column that the file has dropped, and may have computed from."""
     dropped = (rank for name, rank in stored.state.columns.items() if name not in table.cells)
-    return any(rank > since and rank[SITE_OF_RANK] == site for rank in dropped)
+    if not (own := max((rank for rank in dropped if rank[SITE_OF_RANK] == site), default=None)):
+        return False
+    events = event_log.of_row(tx, table.no, table.encode_key(stored.values))
+    return own > stored.newest([]) or any(each.rank < own for _, each in events)  # otherwise it is the insert
 
 
 def needs_order(table: BoundTable) -> bool:

@@ -1,16 +1,13 @@
-"""Tell the mesh about the conflicts that signing finds, so that every device lists them.
+"""Say in the events what a file had seen, so that every device lists the conflicts that signing finds.
 
-If the file's value wins, its event leaves out the value that the file never showed. If it loses, it is signed as a lost
-value. A conflict that cannot be signed in either way stays in this device's own ledger, for example where ancestry is
-not in use or the file's value is merely outdated.
-
-A file's *view* is the values that it showed when the application wrote. Leaving a write out of an event's ancestry
-makes the two concurrent. A *lost value* travels in an event without changing its cell.
+If the file's value wins, its event leaves out the write that the file never showed, which makes the two concurrent. If
+it loses, it is signed as a *lost value*, which travels in an event without changing its cell. A conflict that cannot be
+signed in either way is listed only on this device, for example where ancestry is not in use.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
@@ -21,47 +18,49 @@ from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.ancestry_periods import derives_conflict_with, writes_ancestry
 from meshnode.features.adoption import file_conflicts
-from meshnode.features.adoption.file.tables import Values, differing, same_value
+from meshnode.features.adoption.file.tables import Values, same_value
 from meshnode.features.adoption.file_conflicts import Version
-from meshnode.features.adoption.migrations.conversions import Conversions
-from meshnode.features.adoption.migrations.versions import Order
-from meshnode.features.adoption.sync import dropped_cells, limits
-from meshnode.features.adoption.sync.store_rows import StoreRow, written_ms
+from meshnode.features.adoption.sync import limits
+from meshnode.features.adoption.sync.base_rows import BaseRow
+from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import PAYLOAD_COLUMNS
-from meshnode.merge.heads import KEY_ONLY
+from meshnode.merge.heads import KEY_ONLY, Shown
 from meshnode.model.blobs import fits_reference
 from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.event import Event
 from meshnode.model.hlc import Rank
 from meshnode.model.schema_records import MergeRule
-from meshnode.model.tokens import is_internal, lost_name
+from meshnode.model.tokens import lost_name
 from meshnode.store.tables import whole_rows
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.row_heads import written_cells
 
 
 class FileView:
-    """Adds a file's view to the changes for one row. `shown` is the store's version that the file last had."""
+    """Adds a file's view to the changes for one row.
+
+    `unseen` has the store's writes that the changes must not include, by column. In their place they include the writes
+    that the `base` shows, and without one nothing.
+    """
 
     def __init__(
         self,
         workspace: Workspace,
         row: RowId,
         stored: StoreRow,
-        shown: Values,
         changes: Sequence[LocalChange],
-        seen_dropped: Mapping[str, bytes] | None = None,
+        base: BaseRow | None = None,
+        unseen: Mapping[str, Rank] | None = None,
     ) -> None:
         self._workspace = workspace
         self._table = workspace.tables[row[0]]
         self._row = row
         self._stored = stored
-        self._shown = shown
-        self._seen_dropped = seen_dropped or {}  # by dropped column, the clock of the write that the file had in it
         self._changes = changes
+        self._base = base or BaseRow({})
+        self._unseen = dict(unseen or {})
         self._deletes = any(each.columns is None for each in changes)
-        self._unseen = dict(self._unseen_by_delete() if self._deletes else self._cleared_unseen())  # ranks by column
         self._lost: Values = {}  # the file's values that lost, by column
 
     def add_conflict(
@@ -81,23 +80,29 @@ class FileView:
             # record here keeps the whole restored row.
             file_conflicts.keep_value(tx, self._row, column, ours, theirs, now_ms, status=Status.RESOLVED)
 
-    def keep_delete_conflicts(self, migrated: Collection[str]) -> None:
-        """Keep listing, on this device, a conflict with a delete whose last cells a migration overwrites.
+    def keep_open_conflicts(self, migrated: Collection[str]) -> None:
+        """Keep listing, on this device, the conflicts that writing a migration's values ends without a decision.
 
-        Those writes end the shared conflict, although no user has decided that the row should stay.
+        Those are the conflicts with a delete whose last cells it overwrites, and any that were only inferred.
         """
-        tx, state = self._workspace.tx, self._stored.state
-        if not migrated or state.tombstone is None:
-            return
-        written = (name for each in self._changes for name in each.columns or () if name in migrated)
-        replaced = {(name, state.columns.get(name)) for name in written}
+        tx, state, now_ms = self._workspace.tx, self._stored.state, self._workspace.now_ms
+        written = {name: value for each in self._changes for name, value in (each.columns or {}).items()}
+        replaced = {name: state.columns.get(name) for name in migrated if name in written}
         # Keeping the row must not write values from before a migration, so that side has only the key.
         key = {name: self._stored.values[name] for name in self._table.app.key_names}
-        for each in conflict_store.derived(tx, *self._row):
-            # Only a conflict with a delete has `cells`: the rank of its edit in each column.
-            if each.status is Status.OPEN and each.cells and each.cells.items() <= replaced:
+        for each in conflict_store.watched(tx, *self._row) if replaced else ():
+            loser, winner = sorted((each.ours, each.theirs), key=lambda side: side.rank)
+            if each.status is not Status.OPEN:
+                continue
+            if each.derived and each.cells and each.cells.items() <= replaced.items():
                 ours, theirs = (Version(side.rank, key if side.is_write else None) for side in (each.ours, each.theirs))
-                file_conflicts.keep_value(tx, self._row, None, ours, theirs, self._workspace.now_ms)
+                file_conflicts.keep_value(tx, self._row, None, ours, theirs, now_ms)
+            elif not each.derived and each.certain and each.column in replaced.keys() - self._unseen.keys():
+                conflict_store.resolve(tx, each.id, "a migration converted the winning value")
+                converted = Version(winner.rank, written[each.column])
+                file_conflicts.keep_value(
+                    tx, self._row, each.column, Version(loser.rank, loser.value), converted, now_ms
+                )
 
     def changes(self, edited: Collection[str] = (), uncertain: Collection[str] = ()) -> list[LocalChange]:
         """Return the changes to sign. A user changed the `edited` columns, and perhaps the `uncertain` ones."""
@@ -141,10 +146,13 @@ class FileView:
         return {name: defaults.get(name) for name in unwritten if name in rules}
 
     def _view(self, unseen: Iterable[str]) -> View:
-        """Return a view that says which values the file showed in the place of the store's, in these columns."""
+        """Return a view that says what the file showed in the place of the store's writes, in these columns."""
+        clocks, rules = self._base.clocks, self._workspace.merge_rules(self._table)
+        # A merge rule needs an ancestor even without a clock. It takes a zero or empty default for no value at all.
         defaults = self._workspace.implied_defaults(self._table)
-        # An unwritten cell showed its default. A merge rule takes a zero or empty default for no value at all.
-        return View(stale={name: self._shown.get(name, defaults.get(name) or None) for name in unseen})
+        shown: dict[str, Any] = {name: self._base.values.get(name, defaults.get(name) or None) for name in rules}
+        shown |= {name: Shown(clock) for name, clock in clocks.items()}
+        return View(stale={name: shown.get(name, UNSEEN) for name in unseen})
 
     def _share(self, column: str | None, value: Any, rank: Rank, written_by_app: set[str]) -> bool:
         """Try to put the conflict between the file's `value` and the write `rank` into the events. Return success.
@@ -228,83 +236,3 @@ class FileView:
     @cached_property
     def _history(self) -> list[Event]:
         return whole_rows.history(self._workspace.tx, *self._row)
-
-    def _cleared_unseen(self) -> Iterator[tuple[str, Rank]]:
-        """Yield the columns being written whose shown value a delete has cleared, each with that delete's rank.
-
-        Another device has deleted the row and inserted it again without them, which the file has not seen.
-        """
-        state, renamed = self._stored.state, self._workspace.bindings[self._table.no].renamed
-        for name in state.cleared(name for each in self._changes for name in each.columns or ()):
-            # A renamed column may only seem cleared, because its value is stored under the former name.
-            if state.tombstone and self._shown.get(name) is not None and name not in renamed:
-                yield name, state.tombstone
-
-    def _unseen_by_delete(self) -> Iterator[tuple[str, Rank]]:
-        """Yield the column and rank of each user's edit that the file had not shown when it deleted the row."""
-        stored = self._stored
-        written = (name for name in self._table.app.columns if name in stored.values)
-        changed = differing(stored.values, self._shown, list(written))
-        cells = {name: (stored.state.columns[name], stored.values[name]) for name in changed}
-        conversions = Conversions(self._workspace, self._row, stored)
-        for name, (rank, value) in {
-            **cells,
-            **self._edits_in_unknown_columns(),
-            **self._edits_in_dropped_columns(),
-        }.items():
-            # A migration's conversion of a value that the file showed is no edit.
-            if not conversions.yields_to_file(name, rank, value, self._shown):
-                yield name, rank
-
-    def _edits_in_dropped_columns(self) -> dict[str, tuple[Rank, Any]]:
-        """Return the rank and value of each unseen edit in a column that the file has dropped or renamed."""
-        cells = dropped_cells.unseen(self._workspace, self._table, self._stored, self._shown, self._seen_dropped)
-        return {
-            cell.column: (cell.rank, cell.value)
-            for cell in cells
-            if self._awaits_migration(cell.column, cell.rank, cell.value)
-        }
-
-    def _awaits_migration(self, name: str, rank: Rank, value: Any) -> bool:
-        """Return whether a write's author still has the column, and no rename has copied its value."""
-        new_names = (new for new, old in self._workspace.former_names(self._table).items() if old == name)
-        if value is not None and not all(self._is_unlogged(new, value) for new in new_names):
-            return False
-        definition = self._workspace.mesh.table(self._table.schema, self._table.name).by_site.get(rank[SITE_OF_RANK])
-        return definition is not None and any(column.name == name for column in definition.columns)
-
-    def _edits_in_unknown_columns(self) -> dict[str, tuple[Rank, Any]]:
-        """Return the rank and value of each edit in a column that the file has never had."""
-        workspace, table = self._workspace, self._table
-        binding = workspace.bindings[table.no]
-        known = {*table.app.columns, *binding.once_dropped, *binding.renamed.values()}
-        defaults = {
-            column.name: column.default
-            for definition in workspace.mesh.table(table.schema, table.name).by_site.values()
-            for column in definition.columns
-            if column.name not in known and not is_internal(column.name)
-        }
-        tombstone = self._stored.state.tombstone or b""
-        events = [each for each in self._history if each.rank > tombstone] if defaults else []
-        last_writes = {
-            name: (event.rank, value)
-            for event in events
-            for name, value in (event.columns or {}).items()
-            if name in defaults
-        }
-        provenance, edits = workspace.provenance(table), {}
-        for name, (rank, value) in last_writes.items():
-            is_default = same_value(value, defaults[name])
-            # Estimate the row's insert from its first logged event and its oldest cell, which `newest([])` returns.
-            is_inserted = written_ms(rank) <= written_ms(min(events[0].rank, self._stored.newest([])))
-            if (is_inserted and (is_default or value is None)) or (is_default and provenance.came_with_migration(rank)):
-                continue  # the cell's initial value
-            if provenance.order(rank) is Order.OLDER:  # the column was dropped before this file's first version
-                is_edit, is_renamed = rank != events[0].rank, name in workspace.former_names(table).values()
-                # A value from the row's insert matters only if a rename will keep it.
-                if not (is_edit or is_renamed) or not self._awaits_migration(name, rank, value):
-                    continue
-            if provenance.came_with_migration(rank) and any(same_value(value, each) for each in self._shown.values()):
-                continue  # a rename has copied a value that the file does show
-            edits[name] = (rank, value)
-        return edits

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from meshnode.engine.core.context import Context, log_sums
+from meshnode.engine.core.context import Context
 from meshnode.engine.core.writer_state import Cache
 from meshnode.features.adoption.file.tables import Reference, Values
 from meshnode.features.adoption.migrations.mesh_schema import MeshSchema
@@ -57,7 +57,6 @@ class Workspace:
         self._provenances: dict[int, Provenance] = {}
         self._defaults: dict[int, Values] = {}
         self._cuts: dict[int, list[HistoryCut]] = {}
-        self._open_cuts: dict[int, list[HistoryCut]] = {}
         self._spellings: dict[int, KeySpellings] = {}
 
     @property
@@ -79,17 +78,6 @@ class Workspace:
             cuts = (schema_records.cut_by(self.tx, site, table.schema, table.name) for site in members)
             self._cuts[table.no] = list(filter(None, cuts))
         return self._cuts[table.no]
-
-    def cuts_with_missing_events(self, table: BoundTable) -> list[HistoryCut]:
-        """Return the members' cuts of a table, except those whose events are all in the log.
-
-        A member publishes a cut when it compacts, but also when it sends any one peer only the current rows.
-        """
-        if table.no not in self._open_cuts:
-            sums = log_sums(self.context, self.tx)
-            cuts = self.cuts(table)
-            self._open_cuts[table.no] = [cut for cut in cuts if not sums.holds(self.tx, table.no, cut.authors)]
-        return self._open_cuts[table.no]
 
     def implied_defaults(self, table: BoundTable) -> Values:
         """Return the defaults that every file shows in cells without an event.
@@ -210,7 +198,8 @@ class Workspace:
         """Queue base rows for signing. A row that is queued already keeps the later of its two times."""
         self.tx.executemany(
             "INSERT INTO meshnode_unsigned (file_no, queue, at_ms, table_no, key) VALUES (?, ?, ?, ?, ?)"
-            " ON CONFLICT DO UPDATE SET queue = excluded.queue, at_ms = max(at_ms, excluded.at_ms)",
+            " ON CONFLICT DO UPDATE"
+            " SET file_no = excluded.file_no, queue = excluded.queue, at_ms = max(at_ms, excluded.at_ms)",
             [(self.file_no, int(queue), min(at_ms, self.now_ms), *row) for row, queue, at_ms in rows],
         )
 
