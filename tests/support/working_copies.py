@@ -27,7 +27,7 @@ from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import event_log, schema_records
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.sqlite.stored_events import load
-from meshnode.store.tables import adopted_files
+from meshnode.store.tables import adopted_files, file_rows
 from meshnode.wire.stream_state import PATH
 from support.engines import Bench
 from support.mesh_context import TestTime
@@ -110,10 +110,11 @@ class Device:
 
     # --- The node
 
-    def adopt(self, profile=None, **request):
-        """`profile` is the text of one."""
+    def adopt(self, profile=None, *, touch=True, **request):
+        """`profile` is the text of one. With `touch`, the file was last written just now."""
         request["profile"] = None if profile is None else toml_format.parse(profile)
-        self._touch()
+        if touch:
+            self.touch()
         known = self.transact(lambda _, tx: adopted_files.find(tx, self.path.parent, self.path, released=True))
         proposal = lifecycle.propose(self, self.path, known, Request(**request), is_store=False)
         file = self.transact(lambda _, tx: adopted_files.save(tx, str(self.path), proposal.options, proposal.state))
@@ -125,13 +126,18 @@ class Device:
         self.settle(strict=strict)
         return lifecycle.release(self, self.path, self.transact(lambda _, tx: adopted_files.read_all(tx)[0]))
 
+    def release_as_0_2_0(self):
+        """Release the file without keeping its base."""
+        self.release()
+        self.transact(lambda _, tx: file_rows.clear_base(tx, *self.copy.session.bindings))
+
     def restart(self):
         self.bench.reopen()
         self.copy = WorkingCopy(self.copy.session.file_no, self.path, self)
 
     def settle(self, *, strict=True):
         """Run rounds until there is nothing to do, and return why the file is not current."""
-        self._touch()
+        self.touch()
         for _ in range(100):
             step = self.copy.step()
             if not step.more:
@@ -139,7 +145,7 @@ class Device:
                 return step.problem
         raise AssertionError("the working copy does not settle")
 
-    def _touch(self):
+    def touch(self):
         os.utime(self.path, ns=(self.time.now_ms * 10**6,) * 2)
 
     def _read(self, query, *arguments):
@@ -275,6 +281,16 @@ def open_conflicts(*members):
     """Return the open conflicts of the devices' files and engines."""
     engine = "SELECT our_value, their_value FROM meshnode_conflicts WHERE status = 'open' AND detail IS NULL"
     return [each for device in members for each in (*device.conflicts(), *device.bench.sql(engine))]
+
+
+def contested(members):
+    """Sync, and return the values of the cells in open conflicts."""
+    sync(*members)
+    found = (
+        device.bench.read(lambda tx: stored_conflicts(tx, None, None, everything=False, limit=10_000))
+        for device in members
+    )
+    return {side.value for listed in found for each in listed if each.column for side in (each.ours, each.theirs)}
 
 
 def listed(members):

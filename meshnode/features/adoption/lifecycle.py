@@ -31,7 +31,7 @@ from msgspec.structs import replace
 from meshnode.api.views.common import parse_table
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, RegistrationError, StoreError, UsageError
-from meshnode.features.adoption import file_conflicts, table_choice
+from meshnode.features.adoption import table_choice
 from meshnode.features.adoption.file import app_file, roots, schema, setup
 from meshnode.features.adoption.file.paths import Root
 from meshnode.features.adoption.file.setup import Catalog

@@ -4,7 +4,7 @@ from unittest.mock import patch
 
 import pytest
 from support import working_copies
-from support.working_copies import adopted, agreed, devices, open_conflicts, sync
+from support.working_copies import adopted, agreed, contested, devices, open_conflicts, sync
 
 from meshnode.features.adoption import status
 from meshnode.features.adoption.migrations import report
@@ -83,7 +83,7 @@ def test_the_old_version_keeps_sending_what_the_migration_did_not_touch(tmp_path
 
 @KEYS
 @pytest.mark.parametrize("when", ["before", "after, offline", "after, online"])
-def test_an_edit_from_the_old_version_is_a_conflict_until_its_author_has_migrated(key, when, tmp_path):
+def test_an_edit_from_the_old_version_appears_once_its_author_has_migrated(key, when, tmp_path):
     a, b = shop(tmp_path, key)
     edit = "UPDATE t SET price = 7 WHERE id = 1"
     if when == "before":
@@ -99,7 +99,7 @@ def test_an_edit_from_the_old_version_is_a_conflict_until_its_author_has_migrate
     assert open_conflicts(a)
     migrate(b, CENTS)
     assert agreed([a, b], PRICES) == [(700,), (600,)]
-    assert open_conflicts(a, b) == []
+    assert contested([a, b]) == {500, 700}
 
 
 def test_an_old_edit_appears_once_its_author_has_migrated_without_changing_it(tmp_path):
@@ -122,14 +122,15 @@ def test_the_user_can_decide_about_an_old_edit(first, price, tmp_path):
     assert (a.query(PRICES), a.conflicts()) == ([(price,), (600,)], [])
 
 
-@pytest.mark.parametrize(("first_stopped", "shown", "kept"), [(False, 123, []), (True, 500, [123])])
-def test_a_value_typed_while_the_node_was_stopped_is_signed_or_kept(first_stopped, shown, kept, tmp_path):
+@pytest.mark.parametrize("typist_is_first", [False, True])
+def test_a_value_typed_while_the_node_was_stopped_beats_the_result_of_a_migration(typist_is_first, tmp_path):
     a, b = shop(tmp_path)
-    migrate(a, CENTS, stopped=first_stopped)  # then its 500 may have been typed too
-    sync(a, b)
-    migrate(b, CENTS, stopped=True, then="UPDATE t SET price = 123, title = 'typed' WHERE id = 1")
-    assert agreed([a, b], "SELECT price, title FROM t WHERE id = 1") == [(shown, "typed")]
-    assert [each.detail.first.value for each in b.conflicts()] == kept
+    for device in (b, a) if typist_is_first else (a, b):
+        typing = "UPDATE t SET price = 123, title = 'typed' WHERE id = 1" if device is b else ""
+        migrate(device, CENTS, stopped=device is b, then=typing)
+        sync(a, b)
+    assert agreed([a, b], "SELECT price, title FROM t WHERE id = 1") == [(123, "typed")]
+    assert contested([a, b]) == {123, 500}
 
 
 def test_waiting_rows_are_not_written_until_the_tool_has_finished(tmp_path):
@@ -151,7 +152,7 @@ def test_a_migration_made_offline_does_not_overwrite_an_edit_or_a_delete(tmp_pat
     a.settle()
     migrate(b, CENTS)
     assert agreed([a, b], PRICES) == [(900,)]
-    assert open_conflicts(a, b) == []
+    assert contested([a, b]) == {500, 900}
 
 
 def test_devices_with_the_old_version_keep_syncing_rows_that_a_migration_has_touched(tmp_path):
@@ -215,13 +216,14 @@ def test_a_row_that_a_migration_inserted_is_recognized_after_an_edit(tmp_path):
     assert (agreed([a, b], PRICES), b.conflicts()) == ([(5,), (6,), (1,)], [])
 
 
-def test_random_values_in_a_new_column_cause_no_conflicts(tmp_path):
+def test_the_first_random_values_in_a_new_column_stay(tmp_path):
     a, b = shop(tmp_path)
     a.do("INSERT INTO t (id) VALUES (3), (4)")
     for device in (a, b):
         sync(a, b)
         migrate(device, "ALTER TABLE t ADD uuid; UPDATE t SET uuid = randomblob(16)")
-    assert (len(set(agreed([a, b], "SELECT uuid FROM t ORDER BY id"))), open_conflicts(a, b)) == (4, [])
+        first = a.query("SELECT uuid FROM t ORDER BY id")
+    assert agreed([a, b], "SELECT uuid FROM t ORDER BY id") == first
 
 
 @pytest.mark.parametrize("rows", ["1", "id = 1"], ids=["bulk", "one-row"])
@@ -245,13 +247,13 @@ def test_a_migration_does_not_end_an_undecided_conflict(tmp_path):
     assert [(each.detail.first.value, each.detail.second.value) for each in a.conflicts()] == [(7, 800)]
 
 
-def test_a_stale_price_that_is_converted_causes_no_conflict(tmp_path):
+def test_a_stale_price_that_is_converted_loses(tmp_path):
     a, b = shop(tmp_path)
     a.do("UPDATE t SET price = 8 WHERE id = 1")
     migrate(a, CENTS)
     sync(a, b)
     migrate(b, CENTS)
-    assert (agreed([a, b], PRICES), open_conflicts(a, b)) == ([(800,), (600,)], [])
+    assert (agreed([a, b], PRICES), contested([a, b])) == ([(800,), (600,)], {500, 800})
 
 
 @pytest.mark.parametrize("ledger", LEDGERS)

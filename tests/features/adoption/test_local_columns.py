@@ -88,7 +88,7 @@ def test_a_column_can_become_local_and_sync_again(tmp_path):
     assert a.query(ZOOMS)[1:] == b.query(ZOOMS)[1:] == [("b", 20), ("c", 30), ("d", 0)]
     assert agreed([a, b], ZOOMS)[0] == ("a", 11)
     assert a.check() == b.check() == []
-    assert [{each.detail.first.value, each.detail.second.value} for each in open_conflicts(a, b)] == [{10, 11}]
+    assert open_conflicts(a, b) == []  # the file had shown the 10
     for device in (a, b):
         latest = device.copy.session.run(lambda each: each.mesh.versions.latest(each.context.site, each.file_no))
         assert not latest.change.migrated

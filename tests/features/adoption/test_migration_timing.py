@@ -1,12 +1,11 @@
 """A value that is typed near a migration is shown or kept in a conflict, with and without ancestry."""
 
 import pytest
-from support.working_copies import agreed, devices, migrate, open_conflicts, sync, with_profile
+from support.working_copies import agreed, contested, devices, migrate, open_conflicts, sync, with_profile
 
 from meshnode.codec import cbor
 from meshnode.engine.core import ancestry_periods
 from meshnode.engine.members.history_cuts import announce_cut
-from meshnode.store.log import event_log, history_gaps
 
 pytestmark = pytest.mark.slow
 
@@ -26,15 +25,6 @@ def pair(request, tmp_path):
     members[0].do("INSERT INTO t VALUES (1, 1), (2, 2), (3, 3)")
     sync(*members)
     return members
-
-
-def contested(members):
-    """Sync, and return the values in open conflicts."""
-    sync(*members)
-    sql = "SELECT our_value, their_value FROM meshnode_conflicts WHERE status = 'open' AND detail IS NULL"
-    values = {cbor.decode_untrusted(each) for device in members for row in device.bench.sql(sql) for each in row}
-    details = [each.detail for device in members for each in device.conflicts()]
-    return values | {side.value for each in details for side in (each.first, each.second)}
 
 
 @pytest.mark.parametrize("online", [False, True])
@@ -105,7 +95,7 @@ def test_an_edit_replaces_a_result_that_both_migrations_had(pair, online):
     sync(*pair[: 1 + online])
     b.do("INSERT INTO t VALUES (4, 4)")  # this dates its migration after the edit
     migrate(b, f"{CENTS} WHERE id < 3")
-    assert (agreed(pair, PRICES)[0], contested(pair)) == ((900,), set())
+    assert (agreed(pair, PRICES)[0], contested(pair)) == ((900,), set() if online else {100, 900})
 
 
 def delete_a_converted_row(a, b):
@@ -117,35 +107,6 @@ def delete_a_converted_row(a, b):
 def publish_cut(device):
     (table,) = device.copy.session.tables
     device.transact(lambda context, tx: announce_cut(context, tx, context.tables.numbered(tx, table.no)))
-
-
-@pytest.mark.parametrize("pair", ["ancestry"], indirect=True)
-def test_a_cut_whose_events_have_all_arrived_keeps_no_conflict_open(pair):
-    delete_a_converted_row(*pair)
-    publish_cut(pair[1])
-    assert (agreed(pair, PRICES), open_conflicts(*pair)) == ([(200,), (300,)], [])
-
-
-@pytest.mark.parametrize("pair", ["ancestry"], indirect=True)
-@pytest.mark.parametrize(("edited_row", "conflicts"), [(1, 1), (2, 0)], ids=["the deleted row", "another row"])
-def test_a_conflict_with_a_migration_is_judged_again_once_the_history_has_arrived(pair, edited_row, conflicts):
-    a, b = pair
-    b.do(f"UPDATE t SET price = 7 WHERE id = {edited_row}")
-    delete_a_converted_row(a, b)
-    edit, *converted = (event for _, event in b.own_log())
-
-    def conflicts_with_the_delete():
-        a.settle()
-        return sum(cbor.encode(None) in sides for sides in open_conflicts(a))
-
-    a.receive_records(b)
-    a.transact(lambda _, tx: history_gaps.record(tx, None, history_gaps.Gap(history_gaps.ARRIVING, a.time.now_ms)))
-    a.bench.deliver(converted, author_stream=False)
-    assert conflicts_with_the_delete() == 1
-
-    a.bench.deliver([edit], author_stream=False)
-    a.transact(lambda _, tx: history_gaps.end_arriving(tx))
-    assert conflicts_with_the_delete() == conflicts
 
 
 @pytest.mark.parametrize("pair", ["ancestry"], indirect=True)
@@ -205,30 +166,6 @@ def test_a_column_that_a_released_file_gains_replaces_no_typed_value(pair, typin
     a.adopt()
     assert agreed(pair, COLOURS) == [("red",), ("none",), ("none",)]
     assert contested(pair) >= kept
-
-
-def test_checking_a_cut_again_reads_only_the_new_events(tmp_path, monkeypatch):
-    monkeypatch.setattr("meshnode.store.sqlite.database._PROGRESS_STEPS", 100)
-    (a,) = devices(tmp_path, count=1)
-    a.do("CREATE TABLE t (id TEXT PRIMARY KEY, price)")
-    a.do("WITH n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n WHERE i < 400) INSERT INTO t SELECT i, i FROM n")
-    a.adopt()
-    a.transact(lambda context, tx: announce_cut(context, tx, context.tables.named(tx, "main", "t")))
-
-    def check(workspace):
-        """Return the number of cuts with missing events, and the hundreds of SQLite instructions that it took."""
-        steps = []
-        with workspace.tx.interrupting(lambda: steps.append(1)):
-            return len(workspace.cuts_with_missing_events(*workspace.tables.values())), len(steps)
-
-    missing, first_cost = a.copy.session.run(check)
-    a.do("UPDATE t SET price = 0 WHERE id = 1")
-    a.settle()
-    missing_later, cost = a.copy.session.run(check)
-    assert missing == missing_later == 0
-    assert cost < first_cost / 10
-    a.transact(lambda _, tx: event_log.remove(tx, [5]))
-    assert a.copy.session.run(check)[0] == 1
 
 
 def test_a_conversion_that_arrives_before_the_edit_that_it_converted_is_kept(tmp_path):

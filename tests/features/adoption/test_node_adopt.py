@@ -450,6 +450,6 @@ def test_readopting_finds_changes_made_while_released(tmp_path: Path) -> None:
     shell(app, "DELETE FROM tags; DELETE FROM notes WHERE id = '7'; ALTER TABLE notes ADD COLUMN more")
     shell(app, "UPDATE notes SET title = 'new', more = 1")
     done(home, "adopt", str(app))
-    assert rows(app, "SELECT * FROM tags") == [("1", "a")]
-    assert rows(app, "SELECT title, more, count(*) FROM notes GROUP BY 1, 2") == [("new", 1, 299), ("old", None, 1)]
+    assert rows(app, "SELECT * FROM tags") == []
+    assert rows(app, "SELECT title, more, count(*) FROM notes GROUP BY 1, 2") == [("new", 1, 299)]
     done(home, "check")

@@ -120,7 +120,7 @@ async def test_devices_that_upgrade_at_different_times_keep_every_edit(tmp_path,
         assert a.sql(REVIEWS) == [("gum", "by a"), ("ink", "by b"), ("jam", "by c")]
         makers = [name for (name,) in a.sql("SELECT name FROM {makers} ORDER BY name")]
         assert makers == ["Acme", "Apex", "Best", "Bolt Ltd", "Core"]
-        assert await open_conflicts(*shops) == []
+        assert {frozenset(each[2:]) for each in await open_conflicts(*shops)} == {frozenset((400, 4400))}
         if tool == "django":
             models = a.sql(
                 "SELECT model, count(*) FROM django_content_type t JOIN auth_permission ON t.id = content_type_id"
@@ -145,7 +145,7 @@ async def test_values_that_cannot_be_shown_are_kept_in_conflicts(tmp_path, tool)
         await c.upgrade(2)
         await sync(shops)
         assert [shop.products()["axe"][1] for shop in shops] == [1100, 11, 1100]
-        assert await open_conflicts(a, c) == []
+        assert {frozenset(each[2:]) for each in await open_conflicts(a, c)} == {frozenset((100, 1100))}
 
         # The node was stopped, but the same migration gave 200 elsewhere, so this price was typed.
         await b.stop()
@@ -154,6 +154,9 @@ async def test_values_that_cannot_be_shown_are_kept_in_conflicts(tmp_path, tool)
         await b.start()
         await sync(shops)
         assert [shop.products()["bag"][1] for shop in shops] == [222, 222, 222]
+        for conflict in await a.node.conflicts():
+            await a.node.resolve_conflict(conflict.id, prefer=getattr(conflict, conflict.shown).site)
+        await sync(shops)
         assert await open_conflicts(*shops) == []
 
         # Version 2 allows a SKU that version 3 refuses.

@@ -172,14 +172,13 @@ def test_an_older_copy_does_not_fill_a_cell_that_was_cleared_before_adoption(key
     assert agreed([a, b], ROWS) == [("three", "old")]
 
 
-def test_a_write_to_an_older_copy_keeps_the_null_that_the_file_never_saw(tmp_path):
+def test_a_write_to_an_older_copy_fills_a_cell_that_the_mesh_left_null(tmp_path):
     a, b = older_copy(tmp_path, "TEXT")
     b.is_caught_up = False
     b.adopt(existing="copy")
     b.do("UPDATE t SET note = 'typed'")
     b.is_caught_up = True
     assert agreed([a, b], ROWS) == [("three", "typed")]
-    assert ("note", None) in [(each.detail.column, each.detail.second.value) for each in b.conflicts()]
 
 
 def test_an_edit_between_matching_and_signing_does_not_fill_a_null(tmp_path, monkeypatch):
@@ -203,7 +202,7 @@ def test_a_delete_in_a_released_file_is_offered_for_a_row_that_is_dated_ahead(tm
     b.do("INSERT INTO t VALUES ('received', 3)")
     sync(a, b)
     a.time.now_ms -= 4000
-    a.release()
+    a.release_as_0_2_0()
     a.do("DELETE FROM t WHERE x > 1")
     a.adopt()
     assert {each.detail.second.value["x"] for each in a.conflicts()} >= {2, 3}

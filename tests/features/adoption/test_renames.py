@@ -1,7 +1,7 @@
 """A column or table counts as renamed only on evidence, or on the user's word."""
 
 import pytest
-from support.working_copies import adopted, agreed, devices, migrate, open_conflicts, sync
+from support.working_copies import adopted, agreed, contested, devices, migrate, open_conflicts, sync
 
 from meshnode.errors import UsageError
 
@@ -97,9 +97,7 @@ def test_a_missed_rename_loses_no_edit(stopped, tmp_path):
     sync(a, b)
     migrate(b, rebuild())
     marked = [key for (key,) in agreed([a, b], "SELECT id FROM note WHERE marked")]
-    kept = [{each.detail.first.value, each.detail.second.value} for each in a.conflicts() + b.conflicts()]
-    # A rebuilt table has no notes to tell the migration's value from one that a user typed.
-    assert (marked, kept) == (([1, 4, 99], [{0, 1}]) if stopped else ([1, 99], [{0, 1}]))
+    assert (marked, contested([a, b])) == ([1, 99], {0, 1})
 
 
 def test_a_missed_rename_loses_no_edit_between_devices_that_migrate_apart(tmp_path):

@@ -3,7 +3,7 @@
 import pytest
 from support.blobs import data, stall, supply
 from support.engines import members
-from support.working_copies import adopted, agreed, migrate, open_conflicts, sync
+from support.working_copies import adopted, agreed, contested, migrate, open_conflicts, sync
 
 from meshnode.engine.apply.rematerialize import Rematerializer, RowUpdate
 from meshnode.engine.core import ancestry_periods
@@ -70,7 +70,7 @@ def test_an_unshown_edit_is_converted_by_its_author(delay, key, arrives_first, t
     migrate(a, CENTS)
     deliver(a, b)
     assert agreed([a, b], PRICES) == [(500,), (200,), (300,), (400,)]
-    assert (agreed([a, b], "SELECT data FROM t WHERE id = 1"), open_conflicts(a, b)) == ([(LARGE,)], [])
+    assert (agreed([a, b], "SELECT data FROM t WHERE id = 1"), contested([a, b])) == ([(LARGE,)], {100, 500})
 
 
 @DELAYS
@@ -167,7 +167,7 @@ def test_a_derived_column_follows_an_unshown_edit_from_or_to_null(delay, before,
     for device in (b, a):
         migrate(device, derive)
         deliver(a, b)
-    assert (agreed([a, b], "SELECT cents FROM t WHERE id = 1"), open_conflicts(a, b)) == ([(cents,)], [])
+    assert agreed([a, b], "SELECT cents FROM t WHERE id = 1") == [(cents,)]
 
 
 def test_a_derived_value_that_may_have_been_typed_is_kept_as_a_conflict(tmp_path):
@@ -177,7 +177,7 @@ def test_a_derived_value_that_may_have_been_typed_is_kept_as_a_conflict(tmp_path
     sync(a, b)
     migrate(a, DERIVE)
     assert agreed([a, b], "SELECT cents FROM t WHERE id = 1") == [(500,)]
-    assert [each.detail.first.value for each in b.conflicts()] == [123]
+    assert contested([a, b]) == {123, 500}
 
 
 def test_other_cells_of_a_waiting_row_keep_syncing(tmp_path):

@@ -41,7 +41,8 @@ def test_a_delete_conflicts_only_with_the_edits_that_its_file_never_showed(chang
         await act(mesh, a, "sync")
         for device in (a, b):
             listed = await device.node.conflicts()
-            assert sorted(each.key["id"] for each in listed) == ["cleared", "edited"]
+            # The new row's value has been replaced only under the new name.
+            assert {each.key["id"] for each in listed} == {"cleared", "edited", *(["new"] if column == "a" else [])}
 
     assert play(script, "migrations", schema=OneMigration(f"ALTER TABLE t0 {change}")).findings == []
 

@@ -309,14 +309,22 @@ def test_evict_does_not_shut_out_what_a_lost_store_has_yet_to_fetch(loss):
     assert play(script).findings == []
 
 
-@pytest.mark.parametrize("steps", [("release",), ("rebuild", "migrate")], ids="-".join)
-def test_a_row_that_was_deleted_without_triggers_returns_with_a_conflict(steps):
+async def release_without_base(mesh, device):
+    await act(mesh, device, "release")
+    sql = "DELETE FROM meshnode_meta WHERE name GLOB 'kept_binding_*'"
+    await device.node._runtime.storage.transact(lambda _, tx: tx.execute(sql))
+
+
+@pytest.mark.parametrize("loss", ["release", "rebuild"])
+def test_a_row_that_was_deleted_without_triggers_returns_with_a_conflict(loss):
     async def script(mesh):
         a, b = mesh.members
         await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES (1, 'v1'), (2, 'v2')")
-        await act(mesh, b, "sync", "cut", steps[0])
+        await act(mesh, b, "sync", "cut")
+        await (release_without_base(mesh, b) if loss == "release" else act(mesh, b, "rebuild"))
         await b.stop()
-        await act(mesh, b, *steps[1:])
+        if loss == "rebuild":
+            await act(mesh, b, "migrate")
         await mesh.execute(b, "DELETE FROM t0 WHERE id = 1")
         await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES (3, 'v3')")
         await heal(mesh)
@@ -346,7 +354,8 @@ def test_a_row_that_returns_to_its_author_counts_as_shown():
     async def script(mesh):
         a, _ = mesh.members
         await mesh.execute(a, "INSERT INTO t0 (id, a, b) VALUES (1, 'v1', 'v2')")
-        await act(mesh, a, "sync", "release")
+        await act(mesh, a, "sync")
+        await release_without_base(mesh, a)
         await mesh.execute(a, "DELETE FROM t0")
         await act(mesh, a, "release", "sync")
         await mesh.execute(a, "UPDATE t0 SET a = 'v3'")
@@ -431,7 +440,8 @@ def test_choosing_a_delete_keeps_a_later_edit_of_a_row_that_the_file_hides():
     async def script(mesh):
         a, b = mesh.members
         await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v1'), ('l', 'v2')")
-        await act(mesh, b, "sync", "release")
+        await act(mesh, b, "sync")
+        await release_without_base(mesh, b)
         await mesh.execute(b, "DELETE FROM t0 WHERE id = 'k'")
         await act(mesh, b, "release", "sync", "cut")
         (conflict,) = await b.node.conflicts()

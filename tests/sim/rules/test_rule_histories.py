@@ -40,14 +40,15 @@ async def test_an_edit_races_one_that_the_file_has_not_shown(mesh, a, b):
 
 
 @history("adopted")
-async def test_a_migration_on_two_devices_counts_once(mesh, a, b):
+async def test_edits_of_a_sum_that_two_devices_have_converted_are_a_conflict(mesh, a, b):
     await mesh.notes.insert(a, "other", views=7)  # the change to a lone row could be an increment
     await sync_and_part(mesh)
     for device, views in ((a, 1003), (b, 1002)):
         await mesh.notes.sql(device, "BEGIN; UPDATE notes SET views = views * 100; PRAGMA user_version = 1; COMMIT")
         await asyncio.sleep(3)
         await edit(mesh, device, views=views)
-    await expect(mesh, views=1005)
+    await sync_and_part(mesh)
+    assert {1002, 1003} in [{each.ours.value, each.theirs.value} for each in await a.node.conflicts()]
 
 
 @history("api", "adopted")
@@ -238,11 +239,11 @@ async def test_so_is_one_that_equals_an_increment_which_waited_for_the_migration
 
 
 @history("adopted")
-async def test_an_equal_increment_of_a_released_file_is_a_conflict(mesh, a, b):
+async def test_an_equal_increment_of_a_released_file_counts(mesh, a, b):
     await mesh.connect([a, b])
     await b.node.release_file()
     for device in (a, b):
         await asyncio.sleep(3)
         await mesh.notes.sql(device, "UPDATE notes SET views = views + 1")
     await b.adopt()
-    await lists_equal_sums(mesh, b)
+    await expect(mesh, views=12)

@@ -341,7 +341,9 @@ def _take_kept(context: Context, tx: Tx, file: AdoptedFile, no: int | None, tabl
     return msgspec.structs.replace(kept, scan=Scan.REBUILT)
 
 
-def unbind(context: Context, tx: Tx, table_no: int, *, unregister: bool, keep_values: bool = False, mark: int = 0) -> None:
+def unbind(
+    context: Context, tx: Tx, table_no: int, *, unregister: bool, keep_values: bool = False, mark: int = 0
+) -> None:
     """Stop showing a replicated table in a file. With `unregister`, its later events are held.
 
     With the `mark` of a released file, the base is kept until that file is adopted again.

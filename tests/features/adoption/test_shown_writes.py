@@ -1,0 +1,62 @@
+"""A file's write replaces the writes that the file showed, and no others."""
+
+from itertools import product
+
+import pytest
+from msgspec.structs import replace
+from support.working_copies import agreed, contested, listed, sync, with_profile
+
+from meshnode.features.adoption.sync import base_rows
+from meshnode.features.adoption.sync.cells import Source, decide
+
+SCHEMA = "CREATE TABLE t (id TEXT PRIMARY KEY, x, y)"
+ROWS = "SELECT * FROM t ORDER BY id"
+
+
+@pytest.fixture
+def pair(tmp_path):
+    return with_profile(tmp_path, SCHEMA, None, "INSERT INTO t VALUES ('k', 'first', 'first')")
+
+
+def test_the_table_drops_only_values_that_are_shown_or_generated():
+    ours = set(Source) - {Source.SHOWN}
+    for one, other, is_newer in product(ours, set(Source) - {Source.FOUND}, (False, True)):
+        outcome = decide(one, other, is_newer=is_newer)
+        loser = other if outcome.is_signed else one
+        assert outcome.is_conflict is (loser not in (Source.SHOWN, Source.GENERATED))
+
+
+@pytest.mark.parametrize("write", ["UPDATE t SET x = 'typed'", "DELETE FROM t"])
+def test_a_value_that_was_set_back_is_unseen_although_the_file_has_an_equal_one(pair, write):
+    a, b = pair
+    for value in ("second", "first"):
+        a.do(f"UPDATE t SET x = '{value}'")
+        a.settle()
+    b.receive(a)
+    b.do(write)
+    (conflict,) = listed(pair)
+    assert "first" in str([conflict.ours.value, conflict.theirs.value])
+
+
+def test_writes_in_turn_raise_no_conflict(pair):
+    for at, device in enumerate([*pair, pair[1], *pair]):
+        device.do(f"UPDATE t SET x = {at}")
+        sync(*pair)
+    assert (agreed(pair, ROWS), listed(pair)) == ([("k", 4, "first")], [])
+
+
+@pytest.mark.parametrize(("column", "conflicts"), [("y", set()), ("x", {"theirs", "ours"})])
+def test_a_base_from_before_clocks_shows_the_writes_with_its_values(pair, column, conflicts):
+    a, b = pair
+
+    def remove_clocks(workspace):
+        for table_no in workspace.tables:
+            for key, base in base_rows.page(workspace.tx, table_no, b"", 10):
+                base_rows.replace(workspace.tx, (table_no, key), base, replace(base, usual_clock=b"", other_clocks={}))
+
+    b.copy.session.run(remove_clocks)
+    a.do(f"UPDATE t SET {column} = 'theirs'")
+    a.settle()
+    b.receive(a)
+    b.do("UPDATE t SET x = 'ours'")
+    assert contested(pair) == conflicts
