@@ -43,7 +43,7 @@ from meshnode.features.adoption.file import (
     writer,
 )
 from meshnode.features.adoption.file.access import IN_USE, InUseError
-from meshnode.features.adoption.file.app_file import FileRow, Stamp
+from meshnode.features.adoption.file.app_file import FileRow, Note, Stamp
 from meshnode.features.adoption.migrations import announce, follow_up, late_versions
 from meshnode.features.adoption.migrations.created_tables import TableWaits, waiting_text
 from meshnode.features.adoption.migrations.migration import RECENT_MS, version_delay_s
@@ -398,9 +398,10 @@ class WorkingCopy:
             raise StoreError(f"a row of {self._path} has changes that cannot be captured: {REPAIR_ADVICE}")
         captured |= keys
         self.session.resolve_plan(committed=False)
-        reader = FileReader(self.session, db)
+        reader, stamp = FileReader(self.session, db), app_file.read_stamp(db)
+        note = Note(stamp.at_ms if stamp else 0)  # an undated write must not beat an edit that has arrived since
         for table in self.session.tables:
-            reader.capture_rows(table, (row for table_no, row in rows if table_no == table.no))
+            reader.capture_rows(table, (row._replace(note=note) for table_no, row in rows if table_no == table.no))
         self._may_have_unsigned = True
         self._sign_all()
 

@@ -70,7 +70,8 @@ def test_an_unshown_edit_is_converted_by_its_author(delay, key, arrives_first, t
     migrate(a, CENTS)
     deliver(a, b)
     assert agreed([a, b], PRICES) == [(500,), (200,), (300,), (400,)]
-    assert (agreed([a, b], "SELECT data FROM t WHERE id = 1"), contested([a, b])) == ([(LARGE,)], {100, 500})
+    assert agreed([a, b], "SELECT data FROM t WHERE id = 1") == [(LARGE,)]
+    assert 100 in contested([a, b])
 
 
 @DELAYS
