@@ -120,8 +120,6 @@ class Detail(msgspec.Struct, frozen=True):
     rival: bytes | None = None  # the key of the row that is shown instead, or of the second side's row in a cycle
     undo: list[dict[str, Any]] = []  # in a cycle, the cells that undo each side's move, or none if they are unknown
     deleted_row: dict[str, Any] | None = None  # as the file last had it, if it was deleted while the conflict was open
-    # The version whose migration wrote the loser by updating a whole column. The conflict ends once two devices have.
-    sweep: bytes | None = None
     clashing: tuple[str, ...] = ()  # the unique columns in which the rival has the same values
 
 

@@ -55,7 +55,6 @@ class ColumnDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
     rewritten_by: tuple[bytes, ...] = ()  # the ids of the versions whose migrations rewrote its values
     merge: str = ""  # a `MergeRule`; any other name, such as that of a later release, means none
     merge_revision: int = 0  # the declaration with the highest revision, and then name, holds
-    swept_by: tuple[bytes, ...] = ()  # the versions that changed it by one factor, or in one statement for all rows
     filled_ms: int = 0  # a later event has the filler because a user chose it
     filled_all: bool = False  # every row had the filler
     renamed_from: str = ""  # the column whose values it took over. Unlike `former_names`, this redirects no event
@@ -111,7 +110,6 @@ class FileTable(msgspec.Struct, frozen=True, omit_defaults=True):
     choices: tuple[bytes, ...] = ()  # the UNIQUE clashes that a user has decided, oldest first
     profile: PublishedProfile | None = None  # in one of the file's tables
     creation: Creation | None = None  # if the profile's `create` covers the table
-    harmless: tuple[bytes, ...] = ()  # the conflicts with a migration's result that lose no edit, oldest first
     key_collations: tuple[tuple[str, str], ...] = ()  # by column, except BINARY; a reference may use any equal text
 
 
@@ -148,7 +146,6 @@ class VersionChange(msgspec.Struct, frozen=True, omit_defaults=True):
     after: Hlc  # the signer's clock before the first such event
     migrated: bool  # the file was migrated from its previous version, rather than adopted or replaced
     until_ms: int = 0  # the events up to this time were captured together with the migration
-    exact: bool = False  # the node saw the migration run, and found no sign of other writes in those events
     issued: Hlc = ZERO
     created: tuple[str, ...] = ()  # the tables that the file got together with the events up to `until_ms`
     dropped: tuple[str, ...] = ()  # the tables of earlier `created` lists that it no longer has
@@ -326,8 +323,7 @@ def _check_column(column: ColumnDefinition) -> None:
     for value in (column.default, column.filler):
         scalar = value in _INT64 if type(value) is int else not isinstance(value, list | dict)
         _require(scalar, "a default must be a column value")
-    versions = (*column.rewritten_by, *column.swept_by)  # those whose migrations changed the column's values
-    _require(all(0 < len(each) <= DIGEST_BYTES for each in versions), "a version id has 1 to 32 bytes")
+    _require(all(0 < len(each) <= DIGEST_BYTES for each in column.rewritten_by), "a version id has 1 to 32 bytes")
 
 
 def _check_file(file: FileTable) -> None:

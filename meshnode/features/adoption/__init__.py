@@ -17,7 +17,7 @@ application's schema, and `profiles/` reads what is known about the application.
 | position       | What identifies the last checkout. The store has it, and the file's copy is its *stamp*         |
 | binding        | The store's record of a table of the file, which links it to a replicated table                 |
 | match          | To pair the rows of a table that has no base with the store's. `Existing` says how they relate  |
-| release        | To stop syncing a file                                                                          |
+| release        | To stop syncing a file. Its base is kept                                                        |
 | shown, hidden  | Whether the file has a row of the store. One that would break a constraint is hidden            |
 | whole          | Of a row: it exists, and is not *incomplete*, just the cells that an edit left of a deleted one |
 | claim          | A row's encoded value in one unique index. The shown row that has it is its *holder*            |

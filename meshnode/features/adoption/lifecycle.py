@@ -115,7 +115,7 @@ class _FileFacts(msgspec.Struct, frozen=True):
     with_rows: set[str]  # the chosen tables that are not empty, unless the profile says that the file is new
     store_mesh: bytes | None  # the mesh of a node's store that is inside the file, as it was up to format 7
     stamp_mesh: bytes | None  # the mesh in which it was adopted
-    has_mark: bool  # it is the file that was released at this path
+    released: AdoptedFile | None  # the record of its release, by its mark; it may have been moved since
     answer_warnings: list[str]  # about what the user says its rows are
 
 
@@ -158,7 +158,8 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
     accepted = before.accepted if only_adds_tables else chosen.profile.create
     before = replace(changes.with_profile(before, chosen), accepted=accepted)
     profile_warnings += selection.check_roots(before, request.roots or ())
-    file = _read_file(path, before, request, known, is_store=is_store)
+    records = host.transact(lambda _, tx: adopted_files.read_all(tx, released=True))
+    file = _read_file(path, before, request, [each for each in records if each.state.released], is_store=is_store)
     tables, local, warnings = file.choice
     names = [table.name for table in tables]
     added = [name for name in names if name not in before.tables]
@@ -251,11 +252,11 @@ def _expect_matching(context: Context, tx: Tx, state: FileState, path: Path, add
 
 
 def _read_file(
-    path: Path, options: FileOptions, request: Request, known: AdoptedFile | None, *, is_store: bool
+    path: Path, options: FileOptions, request: Request, released: Sequence[AdoptedFile], *, is_store: bool
 ) -> _FileFacts:
     """Read all that `propose` needs from one snapshot of the file.
 
-    `known` is an earlier adoption at this path. `is_store` says that the file is the node's own database.
+    `is_store` says that the file is the node's own database.
     """
     with app_file.open_file(path, _BUSY_S) as db, app_file.transaction(db):
         catalog, stamp = app_file.read_catalog(db), app_file.read_stamp(db)
@@ -275,7 +276,7 @@ def _read_file(
             with_rows=set() if fit.is_new(db, options.profile) else with_rows,
             store_mesh=store_mesh,
             stamp_mesh=stamp.mesh_id if stamp else None,
-            has_mark=known is not None and _has_mark(db, catalog, known),
+            released=next((each for each in released if _has_mark(db, catalog, each)), None),
             answer_warnings=warnings,
         )
 
@@ -492,16 +493,16 @@ def _may_be_behind(context: Context, tx: Tx, entries: Sequence[TableEntry]) -> b
     return is_shared or any(member.site != context.site for member in members[:1])  # the first member created the mesh
 
 
-def _note_origin(state: FileState, released: AdoptedFile | None, file: _FileFacts, mesh_id: bytes) -> None:
+def _note_origin(state: FileState, known: AdoptedFile | None, file: _FileFacts, mesh_id: bytes) -> None:
     """Record what is known about a file that may have been in this mesh before, so that the user need not be asked."""
     if mesh_id in (file.store_mesh, file.stamp_mesh):  # it contains an old store of this mesh, or was adopted in it
         state.existing, state.awaits_peer = Existing.COPY, True
         state.was_ahead = file.stamp_mesh == mesh_id  # it has synced elsewhere, and may have rows that we lack
-    elif released is not None and file.has_mark:
+    elif (released := file.released) is not None:
         state.existing = Existing.EDITED  # any writes since its release were not captured
         state.released_ms, state.released_mark = released.state.released_ms, released.state.released_mark
         state.version, state.gap = released.state.version, released.state.gap
-    elif released is not None:  # a file was released at this path, but this may be another one
+    elif known is not None:  # a file was released at this path, but this may be another one
         state.existing = Existing.UNIDENTIFIED
 
 

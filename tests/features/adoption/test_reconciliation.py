@@ -4,7 +4,7 @@ import pytest
 from support.working_copies import Killed, adopted, agreed, devices, sync
 
 from meshnode.features.adoption.sync import signing
-from meshnode.features.conflicts.conflict_queries import file_sides, file_visible_side
+from meshnode.features.conflicts.conflict_queries import listed_sides, shown_side
 from meshnode.store.tables import adopted_files
 
 pytestmark = pytest.mark.slow
@@ -108,8 +108,8 @@ def test_a_damaged_null_becomes_a_conflict(key, tmp_path):
     assert agreed([a, b], ROWS) == [("intact", None), ("second", None)]
     assert ("note", 0) in kept(b)
     conflict = conflict_in(b, "note")
-    shown, _ = b.bench.read(lambda tx: file_visible_side(tx, conflict))
-    sides = dict(zip(("ours", "theirs"), b.bench.read(lambda tx: file_sides(tx, conflict)), strict=True))
+    sides = dict(zip(("ours", "theirs"), b.bench.read(lambda tx: listed_sides(tx, conflict)), strict=True))
+    shown, _ = b.bench.read(lambda tx: shown_side(tx, conflict, *sides.values()))
     assert sides[shown].value is None
 
 

@@ -109,3 +109,12 @@ def test_forgetting_a_row_erases_the_kept_base(tmp_path):
     assert a.bench.sql("SELECT count(*) FROM meshnode_base") == [(4,)]
     forget(a.bench.engine.context, "main", "task", {"id": "1"})
     assert a.bench.sql("SELECT count(*) FROM meshnode_base") == [(0,)]
+
+
+def test_a_released_file_is_recognized_after_a_move(tmp_path):
+    a, _ = members = tasks(tmp_path)
+    a.release()
+    a.path = a.path.rename(tmp_path / "moved.db")
+    a.do("DELETE FROM task WHERE id = 2")
+    a.adopt()
+    assert ([key for key, _, _ in agreed(members, TASKS)], listed(members)) == ([1, 3, 4], [])

@@ -9,12 +9,8 @@ So each device publishes its file's versions and what its migrations did to each
 
 | Term      | Meaning                                                                                        |
 |-----------|------------------------------------------------------------------------------------------------|
-| exact     | Of a migration: it was captured with no sign of other writes                                   |
 | period    | The span of a device's clock from one of its published version changes to the next             |
 | filler    | The value that a migration gave to the existing rows in a new column                           |
 | rewrite   | A migration's change to the values of an existing column                                       |
-| sweep     | A change to a column by one statement or factor. It is *confirmed* once two devices made it    |
-| generated | Known to be a migration's value: a filler, or the result of a confirmed sweep                  |
 | seed      | A row that a migration inserted                                                                |
-| doubt     | A differing value that becomes a conflict unless the log shows that a migration produced it    |
 """

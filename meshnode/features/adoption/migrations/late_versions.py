@@ -82,8 +82,7 @@ def _unconverted(workspace: Workspace, table: BoundTable, site: bytes, upgrade: 
     if definition is None or definition.file is None or definition.file.file != upgrade.change.file:
         return set()  # the table is not in the file that the member upgraded
     version_id = upgrade.version and upgrade.version.id
-    # Both lists have the ids of the versions whose migrations changed the column's values.
-    names = {each.name for each in definition.columns if version_id not in (*each.rewritten_by, *each.swept_by)}
+    names = {each.name for each in definition.columns if version_id not in each.rewritten_by}
     return names.intersection(table.app.columns)
 
 

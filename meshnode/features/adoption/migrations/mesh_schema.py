@@ -132,7 +132,7 @@ class MeshSchema:
         A definition is also published again to share decisions about conflicts, so those and its date are left out.
         """
         definitions = [
-            (site, replace(each, issued=ZERO, file=each.file and replace(each.file, choices=(), harmless=())))
+            (site, replace(each, issued=ZERO, file=each.file and replace(each.file, choices=())))
             for table in self.tables.values()
             for site, each in table.by_site.items()
         ]

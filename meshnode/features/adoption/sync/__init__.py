@@ -5,7 +5,8 @@ A row exists three times: in the application's file, in the store, and as its ba
 and `checkout` runs those three. A table without a base goes through `matching` instead of `capture`.
 
 A base has three layers. `values` is the store's row as the file last saw it, `kept` has the values that only the file
-has, and `mapped` has the keys and references that the file has in another form.
+has, and `mapped` has the keys and references that the file has in another form. It also has the *clock* of the write that
+each cell shows, which is the start of its rank. Any other write is *unseen*.
 
 | Term            | Meaning                                                                             |
 |-----------------|-------------------------------------------------------------------------------------|

@@ -338,6 +338,7 @@ def _take_kept(context: Context, tx: Tx, file: AdoptedFile, no: int | None, tabl
         clear_base(tx, no)
         return None
     meta.remove(tx, KEPT_BINDING.format(no))
+    tx.execute("UPDATE meshnode_unsigned SET file_no = ? WHERE table_no = ?", (file.no, no))  # it may have been moved
     return msgspec.structs.replace(kept, scan=Scan.REBUILT)
 
 
