@@ -84,7 +84,7 @@ def _restore_edit(workspace: Workspace, conflict: Conflict) -> list[LocalChange]
         conflict_store.resolve(workspace.tx, conflict.id, _REASON)
         return []
     is_shown = winner.rank == (stored.latest if column is None else stored.state.columns.get(column))
-    if not (is_shown and loser.site == site and loser.kept and may_write(workspace.context)):
+    if not (is_shown and conflict.certain and loser.site == site and loser.kept and may_write(workspace.context)):
         return []
     if _is_filler(workspace, conflict, stored, winner, loser):
         if column is None and (loser.is_write or _has_other_writes(workspace, conflict, stored, winner)):

@@ -282,7 +282,7 @@ def bind(
     bound_tables = []
     for table in tables:
         no, earlier = known.get(table.name, (None, None))
-        has_base = False
+        has_base, trace = False, traces.get(fold_case(table.name), {})
         if no is not None and earlier is not None and _has_valid_base(context, tx, no, earlier, table):
             has_base = True
             entry = context.tables.numbered(tx, no)
@@ -291,7 +291,8 @@ def bind(
             if no is not None and no != entry.no:
                 unbind(context, tx, no, unregister=True)
             if kept := _take_kept(context, tx, file, entry.no, table):
-                earlier, has_base = kept, True
+                # No trigger has traced a rename, but one leaves the column in its place.
+                earlier, has_base, trace = kept, True, dict(zip(table.columns, kept.columns, strict=False))
         _, name_without_token = mesh_name(file.options, table.name)
         token = None if entry.name == name_without_token else token_column(table.key_names)
         profile = file.options.profile.table(table.name)
@@ -302,7 +303,7 @@ def bind(
         if has_base and table.name in unwatched:
             sample = "the capture triggers were missing or could be skipped; scanning the table for missed writes"
             context.record_notice(tx, UNWATCHED, None, sample, table=entry.text)
-        binding, trace = _new_binding(table, earlier), traces.get(fold_case(table.name), {})
+        binding = _new_binding(table, earlier)
         if has_base and earlier is not None:
             binding = _with_differences(binding, earlier, trace, unwatched=table.name in unwatched)
         else:
