@@ -48,8 +48,8 @@ def decide(context: Context, causes: Causes, entry: Conflict, value: Cell, side:
 
     Return None if no rule applies to the cell, so that the value is simply written.
     """
-    tx, is_derived = causes.tx, entry.derived
-    found = _load(tx, entry) if is_derived and may_write(context) and writes_ancestry(context, tx) else None
+    tx = causes.tx
+    found = _load(tx, entry) if entry.derived and may_write(context) and writes_ancestry(context, tx) else None
     if found is None or found[2].claims is None:
         return None
     cell, heads, winner = found
@@ -57,7 +57,7 @@ def decide(context: Context, causes: Causes, entry: Conflict, value: Cell, side:
     others = (
         each for each in conflict_store.derived(tx, *entry.row) if each.column == cell.column and not each.is_dismissed
     )
-    ranks = {each.rank for each in entry.sides} | {side.rank for each in others for side in (each.ours, each.theirs)}
+    ranks = {each.rank for each in entry.sides} | {side.rank for each in others for side in each.sides}
     sides = {each.rank: each for each in reversed(heads.history(cell.column)) if each.rank in ranks}
     # A preview runs on the writer thread, which merging a long value would hold up.
     is_slow = not causes.thorough and any(_is_long(each.cells.get(cell.column)) for each in (winner, *sides.values()))
