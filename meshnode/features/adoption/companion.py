@@ -35,7 +35,8 @@ def check_replaceable(db: sqlite3.Connection, profile: Profile) -> None:
     if (found := _attach(db, profile)) and db.execute(f"SELECT 1 FROM companion.{found.table} LIMIT 1").fetchall():  # noqa: S608
         raise UsageError(
             f"nothing was adopted, because the {found.table} in {found.file} would belong to other rows after "
-            "`--existing replace`: use `--existing merge` or `--existing copy`, or move that file away first"
+            "`--existing replace`: use `--existing merge` (or `copy`, for a copy of the mesh's data), or move that "
+            "file away first"
         )
 
 
