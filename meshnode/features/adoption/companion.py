@@ -20,7 +20,7 @@ from meshnode.util.sqlite_uri import sqlite_uri
 def follow_ids(db: sqlite3.Connection, edits: Sequence[Edit], synced: Sequence[AppTable], profile: Profile) -> None:
     """Repeat a checkout's changes of id in the companion. Both files commit together, unless one is in WAL mode."""
     rows = ((each.table, each.before or each.predecessor, each.after or each.successor) for each in edits)
-    ids = [(t.name, *t.key_of(old), *t.key_of(new)) for t, old, new in rows if t.rowid_key and old and new]
+    ids = [(t.name, t.key_of(old)[0], t.key_of(new)[0]) for t, old, new in rows if t.rowid_key and old and new]
     if (moves := [(name, old, new) for name, old, new in ids if old != new]) and (found := _attach(db, profile)):
         checkout_schema.load(db, synced)  # without the companion's triggers, which may need the application's code
         sql = f"UPDATE OR IGNORE companion.{found.table} SET {found.column} = ?3 WHERE {found.column} = ?2"  # noqa: S608
