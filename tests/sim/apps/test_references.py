@@ -217,3 +217,21 @@ def test_a_row_that_replaces_a_parent_within_one_transaction_gets_its_children()
 
     deferred = Table("rowid", ("t0", "t0"), ("DEFERRABLE INITIALLY DEFERRED", ""))
     assert play(script, schema=Schema([deferred] * 2, [])).findings == []
+
+
+def test_a_link_that_replaces_a_hidden_one_with_another_parent_keeps_it_as_a_conflict():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t1 (id, tag) VALUES (5, 'v1')", "INSERT INTO t0 (id, tag) VALUES (1, 'v2')")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(a, "INSERT INTO j (x, y, tag) VALUES (1, 5, 'v3')")
+        await asyncio.sleep(1)
+        await mesh.execute(b, "DELETE FROM t0")
+        await asyncio.sleep(1)
+        await mesh.execute(b, "INSERT INTO t0 (id, tag) VALUES (1, 'v4')")
+        await act(mesh, a, "sync")
+        await mesh.execute(a, "INSERT INTO j (x, y, tag) VALUES (1, 5, 'v5')")
+        await act(mesh, a, "sync")
+        assert ("j", "x") in [(each.table, each.column) for each in await a.node.conflicts()]
+
+    assert play(script).findings == []

@@ -78,7 +78,8 @@ def _restore_edit(workspace: Workspace, conflict: Conflict) -> list[LocalChange]
     if stored is None or workspace.merge_rules(table).get(column or "") is MergeRule.SUM:
         return []  # two devices with one result may each have added to it
     # A lost value had lost before it was signed, whatever its rank.
-    if not {loser.rank, winner.rank} <= {each.rank for each in whole_rows.history(workspace.tx, *row)}:
+    ranks = [each.rank for each in whole_rows.history(workspace.tx, *row)]
+    if loser.rank not in ranks or winner.rank not in ranks:
         return []
     if _is_filler(workspace, conflict, stored, loser, winner):
         conflict_store.resolve(workspace.tx, conflict.id, _REASON)
@@ -91,8 +92,10 @@ def _restore_edit(workspace: Workspace, conflict: Conflict) -> list[LocalChange]
             return []
         conflict_store.resolve(workspace.tx, conflict.id, _REASON)
         return [table.change(stored.values, None if column is None else {column: loser.value})]
-    # A value from an older version is in the old format.
-    if column not in table.app.columns or column is None or provenance.order(loser.rank) is Order.OLDER:
+    if column is None or column not in table.app.columns:
+        return []
+    # A value from an older version is in the old format, and the one that a row began with is no edit.
+    if provenance.order(loser.rank) is Order.OLDER or loser.rank == ranks[0]:
         return []
     ours, theirs = (
         Source.MIGRATED if provenance.came_with_migration(x.rank) else Source.EDITED for x in (loser, winner)

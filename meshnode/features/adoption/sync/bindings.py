@@ -87,7 +87,7 @@ class Binding(msgspec.Struct, frozen=True):
 
     def has_had(self, column: str) -> bool:
         """Return whether the table has a column, or is known to have had it."""
-        return column in (*self.columns, *self.local, *self.once_dropped, *self.renamed.values())
+        return column in (*self.key, *self.columns, *self.local, *self.once_dropped, *self.renamed.values())
 
 
 # Every round reads all of a file's bindings again, and they rarely change.

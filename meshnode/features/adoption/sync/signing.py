@@ -570,9 +570,13 @@ class _RowSigner:
         return parent is not None or not (unsigned.postponed or unsigned.was_postponed)
 
     def _contest_parent(self, unsigned: Unsigned, stored: StoreRow, reference: Reference, cell: Any) -> Values:
-        """Return the foreign key to sign, as a conflict, if an unseen edit chose another parent with the same id."""
+        """Return the foreign key to sign, as a conflict, if an unseen write chose another parent with the same id."""
         theirs = stored.values.get(reference.cell)
-        if unsigned.action is not Action.UPDATE or None in (cell, theirs) or cell == theirs:
+        if None in (cell, theirs) or cell == theirs:
+            return {}
+        if unsigned.action is Action.INSERT and (name := reference.columns[0]) in self._table.key_names:
+            self._comparison.record(name, stored.values[name], stored.newest([reference.cell]))  # no event can say this
+        if unsigned.action is not Action.UPDATE:
             return {}
         captured = [name for name in reference.columns if name in unsigned.written or name in unsigned.unproven]
         edited = self._comparison.unseen(name for name in captured if name in stored.values)

@@ -161,7 +161,7 @@ class FileView:
         """
         if column is not None and not (self._deletes or any(column in (each.columns or ()) for each in self._changes)):
             # Ours has lost. Share it only if it may be an edit, rather than an outdated value.
-            is_edit = column in written_by_app or self._is_unlogged(column, value)
+            is_edit = column in written_by_app or (column in self._table.cells and self._is_unlogged(column, value))
             return is_edit and self._can_lose_to(column, rank) and self._add_lost_values({column: value})
         if not self._can_share(rank):
             return False
