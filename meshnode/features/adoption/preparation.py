@@ -33,8 +33,9 @@ from meshnode.features.adoption.migrations.mesh_schema import MeshTable
 from meshnode.features.adoption.profiles import fit, sharing
 from meshnode.features.adoption.questions import flags
 from meshnode.features.adoption.session import FileChangedError, Session, is_expected
-from meshnode.features.adoption.sync import bindings, missed_deletes
+from meshnode.features.adoption.sync import bindings
 from meshnode.features.adoption.sync.bindings import BoundTable, Scan
+from meshnode.features.adoption.sync.first_contact import missed_deletes
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.features.adoption.unknown_rows import UnknownRows
 from meshnode.model.blobs import LargeValue

@@ -33,18 +33,13 @@ from meshnode.features.adoption.migrations.migration import Migration
 from meshnode.features.adoption.migrations.seeds import Seeds
 from meshnode.features.adoption.root_rows import RootRows
 from meshnode.features.adoption.session import Session
-from meshnode.features.adoption.sync import (
-    base_rows,
-    bindings,
-    former_births,
-    key_changes,
-    missed_deletes,
-    path_spellings,
-)
+from meshnode.features.adoption.sync import base_rows, bindings, key_changes
 from meshnode.features.adoption.sync.bindings import BoundTable, Scan
-from meshnode.features.adoption.sync.capture import Capture, VersionChanged
-from meshnode.features.adoption.sync.matching import Matcher
-from meshnode.features.adoption.sync.replacing import REPLACED, Replacer
+from meshnode.features.adoption.sync.capturing import path_spellings
+from meshnode.features.adoption.sync.capturing.capture import Capture, VersionChanged
+from meshnode.features.adoption.sync.first_contact import former_births, missed_deletes
+from meshnode.features.adoption.sync.first_contact.matching import Matcher
+from meshnode.features.adoption.sync.first_contact.replacing import REPLACED, Replacer
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.features.adoption.undeclared_references import check_references
 from meshnode.limits import KIB, MIB

@@ -15,22 +15,13 @@ from meshnode.errors import MembershipError, UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Values, differing, same_value
 from meshnode.features.adoption.file_conflicts import Version
-from meshnode.features.adoption.sync import (
-    base_rows,
-    cycles,
-    id_clashes,
-    limits,
-    merged_rows,
-    moves,
-    renumbering,
-    repairs,
-    store_rows,
-    unique_choices,
-)
-from meshnode.features.adoption.sync.affected_rows import missing_parents
+from meshnode.features.adoption.sync import base_rows, limits, store_rows
+from meshnode.features.adoption.sync.authoring.signing import create_row
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden, Role
 from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.signing import create_row
+from meshnode.features.adoption.sync.repairing import id_clashes, merged_rows, moves, renumbering, repairs
+from meshnode.features.adoption.sync.showing import cycles, unique_choices
+from meshnode.features.adoption.sync.showing.affected_rows import missing_parents
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import Kind, Status
 from meshnode.model.event import Cell, Event

@@ -25,8 +25,8 @@ from meshnode.features.adoption.file.access import FileAccess, Timing
 from meshnode.features.adoption.file.id_blocks import IdBlocks, slot_of
 from meshnode.features.adoption.migrations.versions import AppVersion, version_of
 from meshnode.features.adoption.questions import QuestionError
-from meshnode.features.adoption.sync import checkout
 from meshnode.features.adoption.sync.bindings import Binding, BoundTable, Scan, read_bindings
+from meshnode.features.adoption.sync.showing import checkout
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.hlc import Hlc
 from meshnode.model.schema_records import Creation, FileVersion

@@ -23,7 +23,7 @@ from meshnode.features.adoption.profiles import catalog
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync import base_rows
 from meshnode.features.adoption.sync.base_rows import Hidden
-from meshnode.features.adoption.sync.checkout import Plan
+from meshnode.features.adoption.sync.showing.checkout import Plan
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import AdoptedFile

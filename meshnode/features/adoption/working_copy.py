@@ -54,10 +54,11 @@ from meshnode.features.adoption.reading import FileReader
 from meshnode.features.adoption.recent_commits import RecentCommits
 from meshnode.features.adoption.root_changes import RootChanges
 from meshnode.features.adoption.session import FileChangedError, Host, Session
-from meshnode.features.adoption.sync import checkout, signing
+from meshnode.features.adoption.sync.authoring import signing
+from meshnode.features.adoption.sync.authoring.signing import Signed
 from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.checkout import Plan
-from meshnode.features.adoption.sync.signing import Signed
+from meshnode.features.adoption.sync.showing import checkout
+from meshnode.features.adoption.sync.showing.checkout import Plan
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.features.retention import erasure
 from meshnode.limits import QUIET_WATERMARKS_MS

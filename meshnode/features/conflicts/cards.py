@@ -17,7 +17,9 @@ from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import NotFoundError, RegistrationError, UsageError
 from meshnode.features.adoption import resolution as file_resolution
-from meshnode.features.adoption.sync import base_rows, repairs, unique_choices
+from meshnode.features.adoption.sync import base_rows
+from meshnode.features.adoption.sync.repairing import repairs
+from meshnode.features.adoption.sync.showing import unique_choices
 from meshnode.features.conflicts import moved_edits
 from meshnode.features.conflicts.causes import Group
 from meshnode.features.conflicts.plans import Pick, Plan, Scope, dismiss, shown_descendants

@@ -24,9 +24,10 @@ from meshnode.errors import UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption import resolution as file_resolution
 from meshnode.features.adoption.file.tables import Reference
-from meshnode.features.adoption.sync import base_rows, key_changes, repairs, store_rows
+from meshnode.features.adoption.sync import base_rows, key_changes, store_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow, Role
 from meshnode.features.adoption.sync.bindings import BoundTable, read_binding
+from meshnode.features.adoption.sync.repairing import repairs
 from meshnode.features.adoption.sync.workspace import Workspace, mesh_schema
 from meshnode.features.conflicts import moved_cells, moved_edits, resolution, ruled_cell, versions
 from meshnode.features.conflicts.causes import Causes

@@ -16,8 +16,9 @@ from meshnode.errors import UsageError
 from meshnode.features.adoption.file import app_file
 from meshnode.features.adoption.file.undeclared import Suspects
 from meshnode.features.adoption.session import Session
-from meshnode.features.adoption.sync import bindings, former_births
+from meshnode.features.adoption.sync import bindings
 from meshnode.features.adoption.sync.bindings import Scan
+from meshnode.features.adoption.sync.first_contact import former_births
 from meshnode.features.adoption.sync.workspace import mesh_schema
 from meshnode.model.tokens import plain_name
 from meshnode.store.log import changes

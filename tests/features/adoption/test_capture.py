@@ -112,7 +112,7 @@ def test_a_replaced_row_is_deleted_although_its_successor_has_changed_again(othe
 
 
 def test_existing_rows_are_signed_once_despite_a_restart(tmp_path, monkeypatch):
-    monkeypatch.setattr("meshnode.features.adoption.sync.signing.PAGE_ROWS", 100)
+    monkeypatch.setattr("meshnode.features.adoption.sync.authoring.signing.PAGE_ROWS", 100)
     (device,) = devices(tmp_path, 1)
     device.do(f"CREATE TABLE t (id INTEGER PRIMARY KEY, a); {numbers(700)} INSERT INTO t SELECT i, i * 2 FROM n")
     with monkeypatch.context() as patch:

@@ -394,7 +394,7 @@ async def test_adoption_reports_progress_and_lets_the_application_write(
     numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 300)"
     shell(app, f"{SCHEMA} INSERT INTO notes {numbers} SELECT i, 'old', 0 FROM n")
     monkeypatch.setattr("meshnode.features.adoption.reading.PAGE_ROWS", 100)
-    monkeypatch.setattr("meshnode.features.adoption.sync.signing.PAGE_ROWS", 100)
+    monkeypatch.setattr("meshnode.features.adoption.sync.authoring.signing.PAGE_ROWS", 100)
     loop, report = asyncio.get_running_loop(), LoopHost.progress
     async with Node(tmp_path / "n", config=loopback()) as node:
 

@@ -11,7 +11,8 @@ from support.working_copies import agreed, devices, open_conflicts, sync, used_s
 
 from meshnode import Node
 from meshnode.errors import UsageError
-from meshnode.features.adoption.sync import batches, signing, visibility
+from meshnode.features.adoption.sync.authoring import signing
+from meshnode.features.adoption.sync.showing import batches, visibility
 
 pytestmark = pytest.mark.slow
 

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from support.working_copies import agreed, contested, listed, sync, with_profile
 
 from meshnode.features.adoption.sync import base_rows
-from meshnode.features.adoption.sync.cells import Source, decide
+from meshnode.features.adoption.sync.authoring.cells import Source, decide
 
 SCHEMA = "CREATE TABLE t (id TEXT PRIMARY KEY, x, y)"
 ROWS = "SELECT * FROM t ORDER BY id"

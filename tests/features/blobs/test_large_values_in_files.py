@@ -7,7 +7,7 @@ from support.working_copies import adopted, agreed, devices, open_conflicts, syn
 from meshnode.errors import UsageError
 from meshnode.features.adoption.migrations.created_tables import TableWaits
 from meshnode.features.adoption.sync import store_rows
-from meshnode.features.adoption.sync.batches import next_batch
+from meshnode.features.adoption.sync.showing.batches import next_batch
 from meshnode.features.adoption.working_copy import WAIT_TEXTS
 from meshnode.store.tables.adopted_files import Existing, Wait
 

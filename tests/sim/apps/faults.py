@@ -15,9 +15,11 @@ from meshnode.features.adoption.file import checkout_schema, writer
 from meshnode.features.adoption.file.row_checks import RowChecks
 from meshnode.features.adoption.file.tables import Rule
 from meshnode.features.adoption.service import AdoptionService
-from meshnode.features.adoption.sync import base_rows, checkout, references, signing
+from meshnode.features.adoption.sync import base_rows, references
+from meshnode.features.adoption.sync.authoring import signing
+from meshnode.features.adoption.sync.authoring.views import FileView
 from meshnode.features.adoption.sync.base_rows import Action, Unsigned
-from meshnode.features.adoption.sync.views import FileView
+from meshnode.features.adoption.sync.showing import checkout
 from meshnode.features.adoption.working_copy import WorkingCopy
 from meshnode.features.conflicts import resolution as cell_resolution
 from meshnode.merge import rules

@@ -15,11 +15,12 @@ from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Values
 from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.migrations.versions import Order
-from meshnode.features.adoption.sync import store_rows, unique_choices
+from meshnode.features.adoption.sync import store_rows
+from meshnode.features.adoption.sync.authoring.cells import Source, decide
+from meshnode.features.adoption.sync.authoring.views import FileView
 from meshnode.features.adoption.sync.base_rows import BaseRow
-from meshnode.features.adoption.sync.cells import Source, decide
+from meshnode.features.adoption.sync.showing import unique_choices
 from meshnode.features.adoption.sync.store_rows import StoreRow
-from meshnode.features.adoption.sync.views import FileView
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import Side, Status
 from meshnode.model.hlc import CLOCK_BYTES
@@ -53,7 +54,7 @@ def retry_waiting(workspace: Workspace, state: FileState) -> bool:
 
 
 def restore_edits(workspace: Workspace, state: FileState) -> None:
-    """Apply the table in `sync/cells.py` to the conflicts with a migration's value that the clocks have decided.
+    """Apply the table in `cells` to the conflicts with a migration's value that the clocks have decided.
 
     `state.seen_conflict` is a cursor, so each call examines only the conflicts that have changed since the last.
     """

@@ -15,8 +15,8 @@ from meshnode.features.adoption.file.tables import same_value
 from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.migrations.versions import Period
 from meshnode.features.adoption.sync import store_rows
+from meshnode.features.adoption.sync.authoring.views import FileView
 from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.views import FileView
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.blobs import LargeValue
 from meshnode.model.changeset import mark_of_rank

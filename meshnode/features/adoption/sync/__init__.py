@@ -1,12 +1,13 @@
 """The store's side of capture and checkout. Everything here runs in a transaction on the writer thread.
 
-A row exists three times: in the application's file, in the store, and as its base. A file's change goes through
-`capture` and `signing` to the store. The store's changes go through `incoming`, `visibility` and `edits` to the file,
-and `checkout` runs those three. A table without a base goes through `matching` instead of `capture`.
+A row exists three times: in the application's file, in the store, and as its base. The modules here read and index
+those, and the folders are the stages between them:
+
+    file -> `capturing` or `first_contact` -> base -> `authoring` -> store -> `showing`, with `repairing` -> file
 
 A base has three layers. `values` is the store's row as the file last saw it, `kept` has the values that only the file
-has, and `mapped` has the keys and references that the file has in another form. It also has the *clock* of the write that
-each cell shows, which is the start of its rank. Any other write is *unseen*.
+has, and `mapped` has the keys and references that the file has in another form. It also has the *clock* of the write
+that each cell shows, which is the start of its rank. Any other write is *unseen*.
 
 | Term            | Meaning                                                                             |
 |-----------------|-------------------------------------------------------------------------------------|

@@ -35,11 +35,11 @@ from meshnode.engine.apply.local_writes import may_write
 from meshnode.features.adoption.file.tables import MERGED, AppTable, Values, differing, same_value
 from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.sync import base_rows, limits, store_rows
+from meshnode.features.adoption.sync.authoring.comparison import Comparison
+from meshnode.features.adoption.sync.authoring.views import FileView
 from meshnode.features.adoption.sync.base_rows import BaseRow
-from meshnode.features.adoption.sync.comparison import Comparison
-from meshnode.features.adoption.sync.initial_values import group_of, is_initial
+from meshnode.features.adoption.sync.repairing.initial_values import group_of, is_initial
 from meshnode.features.adoption.sync.store_rows import StoreRow
-from meshnode.features.adoption.sync.views import FileView
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.merge.rules import CONFLICT, merge_values
 from meshnode.model.conflict import SITE_OF_RANK

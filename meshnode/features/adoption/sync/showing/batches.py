@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from meshnode.engine.apply.changesets import end_hopeless
 from meshnode.features.adoption.migrations.created_tables import TableWaits
-from meshnode.features.adoption.sync.content_waits import ContentWaits
+from meshnode.features.adoption.sync.showing.content_waits import ContentWaits
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import MIB
 from meshnode.store.blobs import references, waiting_rows

@@ -17,23 +17,16 @@ from meshnode.features.adoption.file.tables import Reference
 from meshnode.features.adoption.file.writer import Edit
 from meshnode.features.adoption.file_conflicts import Detail, Version
 from meshnode.features.adoption.migrations.created_tables import TableWaits
-from meshnode.features.adoption.sync import (
-    base_rows,
-    cycles,
-    id_clashes,
-    merged_rows,
-    missed_deletes,
-    store_rows,
-    unique_choices,
-    visibility,
-    visibility_feed,
-)
-from meshnode.features.adoption.sync.affected_rows import AffectedRows
+from meshnode.features.adoption.sync import base_rows, store_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
-from meshnode.features.adoption.sync.batches import next_batch
-from meshnode.features.adoption.sync.edits import FileEdits
-from meshnode.features.adoption.sync.incoming import Incoming
-from meshnode.features.adoption.sync.repairs import Repairs, parent_key
+from meshnode.features.adoption.sync.first_contact import missed_deletes
+from meshnode.features.adoption.sync.repairing import id_clashes, merged_rows
+from meshnode.features.adoption.sync.repairing.repairs import Repairs, parent_key
+from meshnode.features.adoption.sync.showing import cycles, unique_choices, visibility, visibility_feed
+from meshnode.features.adoption.sync.showing.affected_rows import AffectedRows
+from meshnode.features.adoption.sync.showing.batches import next_batch
+from meshnode.features.adoption.sync.showing.edits import FileEdits
+from meshnode.features.adoption.sync.showing.incoming import Incoming
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.blobs import LargeValue

@@ -20,9 +20,9 @@ from meshnode.errors import UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference, Values, differing
 from meshnode.features.adoption.sync import base_rows, key_changes, limits, references, store_rows
+from meshnode.features.adoption.sync.authoring.signing import create_row
 from meshnode.features.adoption.sync.base_rows import Hidden, Role
 from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.signing import create_row
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import Status

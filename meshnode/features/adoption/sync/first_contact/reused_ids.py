@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from meshnode.features.adoption.file.app_file import Note
 from meshnode.features.adoption.file.tables import Values
-from meshnode.features.adoption.sync import key_changes, missed_deletes, store_rows
+from meshnode.features.adoption.sync import key_changes, store_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow
 from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.likeness import Likeness, may_identify
+from meshnode.features.adoption.sync.capturing.likeness import Likeness, may_identify
+from meshnode.features.adoption.sync.first_contact import missed_deletes
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.store.log import event_log
 from meshnode.store.tables import token_keys

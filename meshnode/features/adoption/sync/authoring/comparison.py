@@ -20,9 +20,9 @@ from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.migrations.follow_up import has_latest_input
 from meshnode.features.adoption.migrations.versions import Order
 from meshnode.features.adoption.sync import base_rows, key_changes, store_rows
+from meshnode.features.adoption.sync.authoring.cells import Outcome, Source, decide
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Role, Unsigned
-from meshnode.features.adoption.sync.cells import Outcome, Source, decide
-from meshnode.features.adoption.sync.initial_values import is_initial
+from meshnode.features.adoption.sync.repairing.initial_values import is_initial
 from meshnode.features.adoption.sync.store_rows import StoreRow, written_ms
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import SITE_OF_RANK

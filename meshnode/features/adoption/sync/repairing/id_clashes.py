@@ -16,7 +16,7 @@ from meshnode.features.adoption.file.id_blocks import LAST_ID, IdBlocks, slot_of
 from meshnode.features.adoption.sync import base_rows, store_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden, Role
 from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.likeness import Likeness
+from meshnode.features.adoption.sync.capturing.likeness import Likeness
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.hlc import hlc_of_rank

@@ -29,25 +29,17 @@ from meshnode.engine.core.ancestry_periods import derives_conflict_with
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference, Values, differing, same_value
 from meshnode.features.adoption.file_conflicts import Version
-from meshnode.features.adoption.sync import (
-    base_rows,
-    current_rows,
-    cycles,
-    exemptions,
-    id_clashes,
-    key_changes,
-    limits,
-    merged_rows,
-    missed_writes,
-    references,
-)
+from meshnode.features.adoption.sync import base_rows, exemptions, key_changes, limits, references
+from meshnode.features.adoption.sync.authoring import current_rows
+from meshnode.features.adoption.sync.authoring.comparison import Comparison
+from meshnode.features.adoption.sync.authoring.signing_queue import SigningPage, record_clocks
+from meshnode.features.adoption.sync.authoring.views import FileView
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Role, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.comparison import Comparison
-from meshnode.features.adoption.sync.initial_values import group_of, is_initial
-from meshnode.features.adoption.sync.signing_queue import SigningPage, record_clocks
+from meshnode.features.adoption.sync.repairing import id_clashes, merged_rows, missed_writes
+from meshnode.features.adoption.sync.repairing.initial_values import group_of, is_initial
+from meshnode.features.adoption.sync.showing import cycles
 from meshnode.features.adoption.sync.store_rows import StoreRow, has_edited_dropped, written_ms
-from meshnode.features.adoption.sync.views import FileView
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import MIB
 from meshnode.model.hlc import CLOCK_BYTES, Hlc

@@ -15,7 +15,7 @@ from meshnode.features.adoption.file.key_notes import KeyChange
 from meshnode.features.adoption.file.tables import Values
 from meshnode.features.adoption.sync import base_rows, key_changes, limits, store_rows
 from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.capture import Capture
+from meshnode.features.adoption.sync.capturing.capture import Capture
 from meshnode.features.adoption.sync.workspace import Workspace
 
 

@@ -38,19 +38,12 @@ from meshnode.features.adoption.file.id_blocks import LAST_ID
 from meshnode.features.adoption.file.key_notes import Key
 from meshnode.features.adoption.file.tables import Rule, Unique, Values, differing, same_value
 from meshnode.features.adoption.file_conflicts import Version
-from meshnode.features.adoption.sync import (
-    base_rows,
-    former_births,
-    key_changes,
-    limits,
-    references,
-    reused_ids,
-    store_rows,
-)
+from meshnode.features.adoption.sync import base_rows, key_changes, limits, references, store_rows
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Hidden, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.capture import insert_token, is_trackable, mesh_key, new_base
-from meshnode.features.adoption.sync.likeness import may_identify
+from meshnode.features.adoption.sync.capturing.capture import insert_token, is_trackable, mesh_key, new_base
+from meshnode.features.adoption.sync.capturing.likeness import may_identify
+from meshnode.features.adoption.sync.first_contact import former_births, reused_ids
 from meshnode.features.adoption.sync.store_rows import StoreRow, written_ms
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import SITE_OF_RANK

@@ -32,25 +32,21 @@ from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference, Rule, Values, differing
 from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.profiles import catalog
-from meshnode.features.adoption.sync import (
-    base_rows,
+from meshnode.features.adoption.sync import base_rows, key_changes, limits, references, store_rows
+from meshnode.features.adoption.sync.authoring.signing import create_row
+from meshnode.features.adoption.sync.authoring.views import FileView
+from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
+from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.repairing import (
     id_clashes,
     initial_values,
-    key_changes,
-    limits,
     merged_rows,
     missed_writes,
     moves,
-    references,
     renumbering,
-    store_rows,
 )
-from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
-from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.signing import create_row
+from meshnode.features.adoption.sync.showing.visibility import UNFIT, Verdict
 from meshnode.features.adoption.sync.store_rows import StoreRow
-from meshnode.features.adoption.sync.views import FileView
-from meshnode.features.adoption.sync.visibility import UNFIT, Verdict
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK, Status

@@ -23,10 +23,11 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from meshnode.features.adoption.file.tables import Reference, differing
-from meshnode.features.adoption.sync import base_rows, references, visibility
+from meshnode.features.adoption.sync import base_rows, references
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden, Role
-from meshnode.features.adoption.sync.repairs import parent_key
-from meshnode.features.adoption.sync.visibility import Verdict, World
+from meshnode.features.adoption.sync.repairing.repairs import parent_key
+from meshnode.features.adoption.sync.showing import visibility
+from meshnode.features.adoption.sync.showing.visibility import Verdict, World
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.store.tables import row_states
 from meshnode.store.tables.pending_rows import RowId, by_table

@@ -11,11 +11,11 @@ from msgspec.structs import replace
 
 from meshnode.features.adoption.file.tables import Values, differing
 from meshnode.features.adoption.sync import base_rows, store_rows
-from meshnode.features.adoption.sync.affected_rows import Change
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.showing.affected_rows import Change
+from meshnode.features.adoption.sync.showing.visibility import UNFIT
 from meshnode.features.adoption.sync.store_rows import StoreRow
-from meshnode.features.adoption.sync.visibility import UNFIT
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.hlc import CLOCK_BYTES
 from meshnode.store.tables.pending_rows import RowId, by_table

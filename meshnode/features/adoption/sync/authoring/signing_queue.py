@@ -7,7 +7,8 @@ from contextlib import closing
 
 from msgspec.structs import replace
 
-from meshnode.features.adoption.sync import base_rows, current_rows, store_rows
+from meshnode.features.adoption.sync import base_rows, store_rows
+from meshnode.features.adoption.sync.authoring import current_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow, Unsigned
 from meshnode.features.adoption.sync.store_rows import StoreRow, claim_order
 from meshnode.features.adoption.sync.workspace import Workspace

@@ -24,9 +24,9 @@ from meshnode.errors import UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference, Values, differing
 from meshnode.features.adoption.sync import base_rows, store_rows
+from meshnode.features.adoption.sync.authoring.signing_queue import SigningPage
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Role
 from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.signing_queue import SigningPage
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.ancestry import decode_untrusted
 from meshnode.model.conflict import Detail, Kind, Status, Version

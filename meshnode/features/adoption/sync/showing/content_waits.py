@@ -8,7 +8,7 @@ from __future__ import annotations
 from meshnode.features.adoption.migrations.created_tables import TableWaits
 from meshnode.features.adoption.sync import base_rows, store_rows
 from meshnode.features.adoption.sync.base_rows import Role
-from meshnode.features.adoption.sync.repairs import parent_key
+from meshnode.features.adoption.sync.repairing.repairs import parent_key
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.store.blobs import waiting_rows
 from meshnode.store.tables.pending_rows import RowId

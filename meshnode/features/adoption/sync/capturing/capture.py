@@ -28,10 +28,11 @@ from meshnode.features.adoption.file.app_file import FileRow, Note
 from meshnode.features.adoption.file.key_notes import Key
 from meshnode.features.adoption.file.tables import Values, differing, same_value
 from meshnode.features.adoption.migrations.seeds import Seeds
-from meshnode.features.adoption.sync import base_rows, exemptions, id_clashes, limits, store_rows
+from meshnode.features.adoption.sync import base_rows, exemptions, limits, store_rows
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Hidden, Role, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.likeness import Likeness
+from meshnode.features.adoption.sync.capturing.likeness import Likeness
+from meshnode.features.adoption.sync.repairing import id_clashes
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.store.tables import pending_rows, skipped_versions, whole_rows

@@ -1,0 +1,1 @@
+"""Stage 1: record in the base what the application has changed in its file."""
