@@ -6,7 +6,7 @@
 | A value that no event can carry            | Kept as a conflict                                                |
 | The local columns of a row that is hidden  | Kept in its base, for when it is shown again                      |
 | Those of a row that may have another key   | Kept as a conflict                                                |
-| Those of a row whose key is inserted again | Left to the new row, like its local children (`sync/showing/edits.py`)    |
+| Those of a row whose key is inserted again | Left to the new row, like its local children (`edits.py`)         |
 """
 
 from __future__ import annotations
