@@ -26,12 +26,13 @@ from meshnode.model.conflict import ID_BYTES, Kind, Side
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.membership import Membership
 from meshnode.model.row_names import row_name, row_noun
+from meshnode.model.schema_records import MergeRule
 from meshnode.model.site import short_text
 from meshnode.runtime.site_lookup import named_sites
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableNumbers
-from meshnode.store.tables import queries, row_states
+from meshnode.store.tables import declared_rules, queries, row_states
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.row_family import RowFamily
 
@@ -39,11 +40,12 @@ _NAMED_ROWS: Final = 3  # per table in a sentence
 _UNREADABLE: Final = (NotFoundError, CorruptStateError, EnvelopeError)  # none of these may hide a conflict
 
 
-class Migration(NamedTuple):
-    """An application's migration to one version, on any device."""
+class Batch(NamedTuple):
+    """A source of many similar conflicts: a migration to one version, on any device, or counters that are equal."""
 
     schema: str
-    version: AppVersion | None
+    version: AppVersion | None = None
+    is_equal_counts: bool = False
 
 
 class Group(msgspec.Struct, frozen=True):
@@ -103,21 +105,25 @@ class Causes:
                 group[entry.id] = entry
         return [self._group(each) for each in by_group_id.values()]
 
-    def migration(self, entries: Iterable[Conflict]) -> Migration | None:
-        """Return the migration with which a side of one of a group's open conflicts was captured, or None."""
+    def batch(self, entries: Iterable[Conflict]) -> Batch | None:
+        """Return the batch to which one of a group's open conflicts belongs, or None."""
         listed = [each for each in entries if each.is_open]
+        for each in listed:
+            rule = declared_rules.in_effect(self.tx, each.table_no, {}).get(each.column) if each.column else None
+            if rule is MergeRule.SUM and each.ours.value == each.theirs.value:
+                return Batch(self._tables.numbered(self.tx, each.table_no).schema, is_equal_counts=True)
         # A file that holds an edit back has no event for its own value. The repeat of that conflict has.
         repeats = (x for each in listed if each.active for x in conflict_store.joined_with(self.tx, each.id))
         found = (self.migration_at(x.table_no, (x.ours.rank, x.theirs.rank)) for x in chain(listed, repeats))
         return next(filter(None, found), None)
 
-    def migration_at(self, table_no: int, ranks: Iterable[Rank]) -> Migration | None:
+    def migration_at(self, table_no: int, ranks: Iterable[Rank]) -> Batch | None:
         """Return the migration with which one of a table's writes was captured, preferring the later write."""
         entry = self._tables.numbered(self.tx, table_no)
         table = self._mesh and self._mesh.tables.get((entry.schema, entry.name))
         for rank in sorted(ranks, reverse=True):
             if table and (period := table.period(rank)) and period.starts_with(hlc_of_rank(rank)):
-                return Migration(entry.schema, period.version)
+                return Batch(entry.schema, period.version)
         return None
 
     @cached_property

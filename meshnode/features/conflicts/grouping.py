@@ -1,4 +1,4 @@
-"""Decide which conflicts share a card: those of one cause, of one migration, or between the same transactions.
+"""Decide which conflicts share a card: those of one cause, of one batch, or between the same transactions.
 
 A *run* is a transaction as far as the clocks of its events tell (`history.transactions`). This module does not load the
 engine.
@@ -29,13 +29,13 @@ def card_ids(causes: Causes, entries: Sequence[Conflict]) -> list[str]:
         by_cause[cause_id].append(entry)
     joined = _join(causes, by_cause)
     for cause_id, of_cause in by_cause.items():
-        if migration := causes.migration(of_cause):
-            joined[cause_id] = text_id((migration.schema, migration.version and migration.version.id))
+        if batch := causes.batch(of_cause):
+            joined[cause_id] = text_id((batch.schema, batch.version and batch.version.id, batch.is_equal_counts))
     return [joined[each] for each in cause_ids]
 
 
 def cards(causes: Causes, named: Sequence[Conflict]) -> list[list[Group]]:
-    """Return the groups of each card that has one of these conflicts, in their order. A migration's stay apart."""
+    """Return the groups of each card that has one of these conflicts, in their order. A batch's stay apart."""
     groups = causes.groups(named)
     wanted = [causes.group_id(each.lead) for each in groups]
     if others := _in_same_runs(causes, groups):
@@ -86,8 +86,8 @@ def _join(causes: Causes, by_cause: dict[str, list[Conflict]]) -> dict[str, str]
 
 
 def _can_join(causes: Causes, entries: Sequence[Conflict]) -> bool:
-    """Return whether a cause's conflicts are open, between the signed writes of two devices, and of no migration."""
-    return not causes.migration(entries) and all(
+    """Return whether a cause's conflicts are open, between the signed writes of two devices, and of no batch."""
+    return not causes.batch(entries) and all(
         each.is_open
         and each.kind in _JOINED_KINDS
         and all(any(side.event_id) for side in each.sides)

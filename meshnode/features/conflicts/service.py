@@ -20,9 +20,9 @@ from meshnode.errors import BusyError, NotFoundError, UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.service import AdoptionService
 from meshnode.features.adoption.sync.workspace import Workspace
-from meshnode.features.conflicts import grouping, migration_card, ruled_cell, versions
+from meshnode.features.conflicts import batch_card, grouping, ruled_cell, versions
 from meshnode.features.conflicts.cards import CURRENT, VALUE, Card, own_cells
-from meshnode.features.conflicts.causes import Causes, Group, Migration
+from meshnode.features.conflicts.causes import Batch, Causes, Group
 from meshnode.features.conflicts.conflict_queries import content_id_of, listed_sides, shown_side, stored_conflicts
 from meshnode.features.conflicts.joint_card import card_for
 from meshnode.features.conflicts.plans import Pick, Plan, Scope, choose_origin, needs_file
@@ -91,11 +91,11 @@ class ConflictService:
     async def explain_conflicts(self, conflict_ids: Sequence[str]) -> list[ConflictCard]:
         cards = await self._whole_file_cards(conflict_ids)
         groups = await self._groups(conflict_ids, without=cards)
-        migrations, named = await self._migrations(groups), defaultdict[object, list[Group]](list)
-        first = dict[object, list[Group]]()  # one part stands for all those of a migration
+        batches, named = await self._batches(groups), defaultdict[object, list[Group]](list)
+        first = dict[object, list[Group]]()  # one part stands for all those of a batch
         for at, card in enumerate(groups):
-            first.setdefault(migrations[at] or at, card)
-            named[migrations[at] or at] += card
+            first.setdefault(batches[at] or at, card)
+            named[batches[at] or at] += card
         if len(first) > CARDS_PER_CALL:
             raise UsageError(f"at most {CARDS_PER_CALL} cards can be explained at once, and these make {len(first)}")
         views = await self._for_each_card([*first.values()], Card.view, writes=False)
@@ -103,7 +103,7 @@ class ConflictService:
         def complete(tx: Tx) -> list[ConflictCard]:
             causes = Causes(tx, self._runtime.membership(tx))
             return [
-                migration_card.view(causes, key, named[key], view) if isinstance(key, Migration) else view
+                batch_card.view(causes, key, named[key], view) if isinstance(key, Batch) else view
                 for key, view in zip(first, map(partial(_with_reasons, tx), views, first.values()), strict=True)
             ]
 
@@ -129,27 +129,25 @@ class ConflictService:
 
         chosen = await self._runtime.storage.read(preferred_site) if choice is None else choice
         receipts = [await decisions.settle(self._runtime, card, choice, prefer) for card in cards.values()]
-        if choice == migration_card.KEEP_ALL:
-            migrations = await self._migrations(groups)
-            receipts += [await self._keep_all(each) for each in dict.fromkeys(migrations) if each]
-            groups = [card for card, migration in zip(groups, migrations, strict=True) if not migration]
+        if choice == batch_card.KEEP_ALL:
+            batches = await self._batches(groups)
+            receipts += [await self._keep_all(each) for each in dict.fromkeys(batches) if each]
+            groups = [card for card, batch in zip(groups, batches, strict=True) if not batch]
         return [*receipts, *await self._for_each_card(groups, lambda card: card.settle(chosen, value), writes=True)]
 
-    async def _keep_all(self, migration: Migration) -> SettleReceipt:
-        """Keep what is shown in each of a migration's conflicts. One that refuses does not hold up the others."""
-        parts = await self._read(lambda causes: migration_card.parts(causes, migration))
+    async def _keep_all(self, batch: Batch) -> SettleReceipt:
+        """Keep what is shown in each of a batch's conflicts. One that refuses does not hold up the others."""
+        parts = await self._read(lambda causes: batch_card.parts(causes, batch))
         receipts = await self._for_each_card([[each] for each in parts], lambda card: card.settle(CURRENT), writes=True)
-        still_open = {each.hex() for each in await self._read(partial(migration_card.open_ids, migration=migration))}
+        still_open = {each.hex() for each in await self._read(partial(batch_card.open_ids, batch=batch))}
         refusals = [each.text for each in receipts if not each.settled and still_open.intersection(each.conflicts)]
         ids = [each for part in parts for each in part.ids]
-        text = f"{len(refusals):,} stay open: {refusals[0]}" if refusals else migration_card.LABEL
-        return SettleReceipt(
-            conflicts=ids, title=migration_card.title(migration, len(ids)), settled=not refusals, text=text
-        )
+        text = f"{len(refusals):,} stay open: {refusals[0]}" if refusals else batch_card.LABEL
+        return SettleReceipt(conflicts=ids, title=batch_card.title(batch, len(ids)), settled=not refusals, text=text)
 
-    async def _migrations(self, cards: Sequence[list[Group]]) -> list[Migration | None]:
-        """Return the migration of which each card is a part, or None."""
-        return await self._read(lambda causes: [causes.migration(card[0].entries) for card in cards])
+    async def _batches(self, cards: Sequence[list[Group]]) -> list[Batch | None]:
+        """Return the batch of which each card is a part, or None."""
+        return await self._read(lambda causes: [causes.batch(card[0].entries) for card in cards])
 
     async def _read(self, job: Callable[[Causes], T]) -> T:
         return await self._runtime.storage.read(lambda tx: job(Causes(tx, self._runtime.membership(tx))))

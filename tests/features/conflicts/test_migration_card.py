@@ -16,10 +16,10 @@ PRICES = "SELECT price FROM t UNION ALL SELECT price FROM u"
 
 @asynccontextmanager
 async def migrated(folder):
-    """lap has edited four prices while desk converted them. Both have also changed a name before."""
+    """lap has edited four prices while desk converted them. Both have also changed a name since."""
     async with kitchen(folder, SCHEMA, ROWS) as k:
-        await k.apart([f"UPDATE u SET name = '{name}' WHERE id = 2" for name in ("desk", "lap")])
         await k.apart((MIGRATION, EDITS))
+        await k.apart([f"UPDATE u SET name = '{name}' WHERE id = 2" for name in ("desk", "lap")])
         yield k
 
 

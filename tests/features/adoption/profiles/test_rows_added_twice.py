@@ -3,6 +3,9 @@
 import pytest
 from support.working_copies import agreed, open_conflicts, sync, used_separately, with_profile
 
+from meshnode.features.conflicts import grouping
+from meshnode.features.conflicts.causes import Causes
+
 pytestmark = pytest.mark.slow
 
 COLUMNS = "read INTEGER, read_at INTEGER, stars INTEGER, amount INTEGER, unit TEXT, opened INTEGER"
@@ -90,3 +93,14 @@ def test_an_edit_by_a_device_that_did_not_add_the_row_beats_a_default(tmp_path):
     c.do(ADD)
     assert agreed(members, "SELECT stars FROM t") == [(3,)]
     assert open_conflicts(*members) == []
+
+
+def test_equal_counts_of_merged_rows_keep_their_value_and_share_a_card(tmp_path):
+    schema = "CREATE TABLE pages (id INTEGER PRIMARY KEY, url TEXT, visits INTEGER)"
+    profile = '[tables.pages]\nunique = [{ columns = ["url"], on_clash = "merge" }]\nmerge = { visits = "sum" }'
+    rows = "INSERT INTO pages (url, visits) VALUES ('{}', 1), ('{}', 1), ('unvisited', 0)"
+    _, b = members = used_separately(tmp_path, schema, profile, rows.format("x", "y"), rows.format("y", "x"))
+    assert agreed(members, "SELECT url, visits FROM pages ORDER BY url") == [("unvisited", 0), ("x", 1), ("y", 1)]
+    membership, conflicts = b.bench.engine.context.membership, b.conflicts()
+    card_ids = b.bench.read(lambda tx: grouping.card_ids(Causes(tx, membership), conflicts))
+    assert (len(conflicts), len(set(card_ids))) == (2, 1)

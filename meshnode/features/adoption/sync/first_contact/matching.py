@@ -207,9 +207,11 @@ class Matcher:
         assert unsigned is not None
         # This is decided now, because the file's own columns are published before signing.
         unsigned.nulls = workspace.provenance(table).left_null(stored.state, table.app.columns)
+        changed = differing(own, stored.values, table.app.columns)
+        if stored.whole and self._state.existing is Existing.MERGE:
+            self._record_equal_sums(workspace, row, stored, changed, self._state.modified_ms)
         if note is None:
             return
-        changed = differing(own, stored.values, table.app.columns)
         if not stored.whole:
             # An insert from before the store's delete may be the very row that was deleted.
             if note.inserted_ms and max(note.inserted_ms, note.deleted_ms or 0) > written_ms(stored.latest):
@@ -218,22 +220,24 @@ class Matcher:
             base.values, base.unsigned = stored.values, Unsigned(Action.UPDATE, changed)
             base.kept = {name: base.kept.get(name) for name in changed}
         else:
-            self._record_equal_sums(workspace, row, stored, changed, note)
+            if self._synced_ms:  # otherwise the file has never had the mesh's counts
+                self._record_equal_sums(workspace, row, stored, changed, note.written_ms)
             self._mark_edits(workspace, row, base, stored, note)
 
     def _record_equal_sums(
-        self, workspace: Workspace, row: RowId, stored: StoreRow, changed: list[str], note: Note
+        self, workspace: Workspace, row: RowId, stored: StoreRow, changed: list[str], at_ms: int
     ) -> None:
         """Record a conflict for each `sum` column that equals another device's write, which the file may not have seen.
 
         If both devices raised a count from 4 to 5, the values are equal although one increment is missing.
         """
-        site, rules = workspace.context.site, workspace.merge_rules(self._table)
+        site, table = workspace.context.site, self._table
+        rules = {**table.profile.merge, **workspace.merge_rules(table)}  # the profile's are declared after matching
+        defaults = {**table.checks.defaults, **table.profile.defaults}
         for name in (each for each in rules if rules[each] is MergeRule.SUM and each not in changed):
             rank, value = stored.newest([name]), stored.values.get(name)
-            # Zero holds no increment. `_synced_ms` is 0 if the file has never synced.
-            if value and self._synced_ms and rank[SITE_OF_RANK] != site:
-                ours = Version.local(site, note.written_ms, value)
+            if value and value != defaults.get(name) and rank[SITE_OF_RANK] != site:
+                ours = Version.local(site, at_ms, value)
                 file_conflicts.keep_value(workspace.tx, row, name, ours, Version(rank, value), workspace.now_ms)
 
     def _require_known_values(self, workspace: Workspace, row: RowId, own: Values, stored: StoreRow) -> None:
