@@ -6,7 +6,7 @@ import pytest
 
 from meshnode.errors import UsageError
 from sim.apps.commands import choose
-from sim.apps.scenarios import act, play
+from sim.apps.scenarios import TEXT_KEYS, act, play
 from sim.apps.schema import Schema, Table
 
 pytestmark = pytest.mark.slow
@@ -206,15 +206,19 @@ def test_a_delete_has_not_seen_an_edit_under_the_former_name_of_a_column():
 
 
 @pytest.mark.parametrize("migration", ["convert", "derive"])
-def test_a_reader_that_migrates_first_keeps_syncing(migration):
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_a_reader_that_migrates_first_keeps_syncing(migration, is_stopped):
     async def script(mesh):
         a, reader = mesh.members
         await mesh.execute(a, "INSERT INTO t0 (id, tag, price) VALUES (1, 'v1', 10), (2, 'v2', 20), (3, 'v3', 30)")
         await act(mesh, a, "sync")
+        if is_stopped:
+            await reader.stop()
         await act(mesh, reader, "migrate")
+        await reader.start()
         result = await reader.node.wait(timeout_s=300)
         assert result.complete
-        assert "3 rows that a migration changed" in result.warnings[0]
+        assert ("3 rows that a migration changed" in str(result.warnings)) is is_stopped
         await mesh.execute(a, "UPDATE t0 SET price = 40 WHERE id = 2", "DELETE FROM t0 WHERE id = 3")
         await asyncio.sleep(5)  # or the writes could be part of the migration
         await act(mesh, a, "migrate", "sync")
@@ -224,3 +228,20 @@ def test_a_reader_that_migrates_first_keeps_syncing(migration):
 
     schema = Schema([Table("rowid", ("t0", "t0"))] * 2, [(migration, "t0")])
     assert play(script, "migrations", "reader", schema=schema).findings == []
+
+
+def test_a_reader_hides_a_row_that_it_has_converted():
+    async def script(mesh):
+        a, b, reader = mesh.members
+        await act(mesh, b, "sync", "cut")
+        await mesh.execute(b, "INSERT INTO t0 (id, tag, u) VALUES ('earlier', 'v1', 'same')")
+        await asyncio.sleep(1)
+        await mesh.execute(a, "INSERT INTO t0 (id, tag, u, price) VALUES ('later', 'v2', 'same', 10)")
+        await asyncio.sleep(5)
+        await act(mesh, reader, "migrate")
+        await asyncio.sleep(5)
+        await act(mesh, b, "sync")
+        await asyncio.sleep(5)
+        assert [row["id"] for row in mesh.rows(reader)["t0"]] == ["earlier"]
+
+    assert play(script, "migrations", "reader", devices=3, schema=TEXT_KEYS).findings == []

@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterable
 from functools import cached_property
 from typing import Any
 
+from meshnode.engine.apply.local_writes import is_writer
 from meshnode.engine.core.ancestry_periods import derives_conflict_with
 from meshnode.features.adoption.file.tables import Values, differing, same_value
 from meshnode.features.adoption.file_conflicts import Version
@@ -183,7 +184,9 @@ class Comparison:
     def _was_wrong_input(self, name: str, rank: Rank) -> bool:
         """Return whether the file's migration has converted a value that was converted already, or not far enough."""
         is_converted = self._provenance.order(rank) is Order.SAME and rank[SITE_OF_RANK] != self._site
-        return name in self._base.values and (is_converted or self._provenance.is_outdated(name, rank, already=True))
+        # A reader has converted it before, without an event.
+        is_behind = self._provenance.is_outdated(name, rank, already=True) and is_writer(self._workspace.context)
+        return name in self._base.values and (is_converted or is_behind)
 
     def _is_unedited(self, names: Collection[str]) -> bool:
         """Return whether the log shows that some columns have had only the store's values."""

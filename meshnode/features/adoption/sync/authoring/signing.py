@@ -24,7 +24,7 @@ import msgspec
 from msgspec.structs import replace
 
 from meshnode.engine.apply.local_changes import LocalChange, View
-from meshnode.engine.apply.local_writes import may_write, write_captured
+from meshnode.engine.apply.local_writes import is_writer, may_write, write_captured
 from meshnode.engine.core.ancestry_periods import derives_conflict_with
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference, Values, differing, same_value
@@ -314,6 +314,12 @@ class _RowSigner:
         own = self._in_mesh_form(parents, captured)
         syncable = [name for name in captured if name in table.app.columns and self._can_carry(name, own.get(name))]
         payload, decided = self._changed_cells(unsigned, stored, own, syncable)
+        if unsigned.watched and unsigned.unproven and not is_writer(workspace.context):
+            # A reader's migrated values stay in its file until a writer's arrive, and do not hold up the row.
+            # If a user may have typed them, the row waits like any that a reader has edited.
+            migrated = payload.keys() & unsigned.unproven
+            payload = {name: value for name, value in payload.items() if name not in migrated}
+            decided = [name for name in decided if name not in migrated or self._comparison.unseen([name])]
         values = {**base.values, **{name: own.get(name) for name in decided}}
         # The other values stay in this file only. Note the store's as seen, or a checkout would overwrite them.
         for name in captured:

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from msgspec.structs import replace
 
 from meshnode.features.adoption.file.tables import Values, differing
-from meshnode.features.adoption.sync import base_rows, store_rows
+from meshnode.features.adoption.sync import base_rows, limits, store_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.showing.affected_rows import Change
@@ -142,4 +142,6 @@ class Incoming:
 def _still_kept(base: BaseRow, values: Values) -> Values:
     """Return `base.kept`, except where the store's new `values` have changed."""
     written = {*differing(base.values, values, base.kept), *(values.keys() - base.values.keys())}
+    if base.hidden:  # a writer's migration does not convert a hidden row, so a reader's result must not return with it
+        written.update(name for name in base.kept.keys() & values if not limits.value_problem(base.kept[name]))
     return {name: each for name, each in base.kept.items() if name not in written}
