@@ -28,7 +28,6 @@ class ControlAddress:
 
 def unix_socket_usable(path: Path) -> bool:
     """Return whether this system has Unix sockets and the path is short enough for one."""
-    # The server first binds the socket under a temporary name, which has a suffix.
     return hasattr(socket, "AF_UNIX") and len(os.fsencode(path)) + _SUFFIX_BYTES <= _UNIX_PATH_BYTES
 
 

@@ -77,7 +77,6 @@ class _Api:
         await response(scope, receive, send)
 
     async def _response(self, request: Request) -> Response:
-        """Authenticate a request, and serve the OpenAPI document or an operation. Only a read may use GET."""
         self._check_token(request)
         path = request.scope["path"]
         if path == DOCUMENT_PATH:
@@ -133,7 +132,6 @@ def dispatch(route: Route, node: Operations, request: requests.Arguments) -> Any
         case "stop":  # and so does the server of `meshnode up`
             raise UsageError("this node runs inside an application: quit that application to stop it")
         case "verify":
-            # A progress callback cannot reach another process, so its calls become lines of a stream.
             return routes.lines(node, arguments)
     return getattr(node, route.operation.name)(**arguments)
 

@@ -77,7 +77,6 @@ class ControlClient(ControlOperations):
         return view
 
     async def invited(self, invite_id: str, *, seen: str = "open", timeout_s: float = 0.0) -> InvitedView:
-        # Wait until the invite's state differs from `seen`. There is always at least one slice.
         for slice_s in _time_slices(timeout_s):
             view = await super().invited(invite_id, seen=seen, timeout_s=slice_s)
             if view.state != seen:
@@ -85,7 +84,6 @@ class ControlClient(ControlOperations):
         return view
 
     async def nearby(self, *, seen: str = "", timeout_s: float = 0.0) -> NearbyView:
-        # Wait until the pairing state differs from `seen`. There is always at least one slice.
         for slice_s in _time_slices(timeout_s):
             view = await super().nearby(seen=seen, timeout_s=slice_s)
             if view.state != seen:
@@ -207,7 +205,6 @@ async def _round_trip(exchange: Exchange, route: Route, body: bytes) -> Any:
 
 
 async def _send(exchange: Exchange, route: Route, body: bytes) -> None:
-    """Send a request, and raise the node's error if it fails."""
     if await exchange.ask(route.path, body) != 200:
         raise decode_error(_decode(await exchange.body(), requests.Failure))
 
@@ -220,7 +217,6 @@ def _decode(body: bytes, kind: type[T]) -> T:
 
 
 async def _lines(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    """Yield the non-empty lines of a stream."""
     rest = b""
     async for chunk in chunks:
         *lines, rest = (rest + chunk).split(b"\n")
@@ -235,7 +231,6 @@ def _with_absolute_paths(options: dict[str, Any]) -> dict[str, Any]:
     if (profile := options.get("profile")) is not None:
         from meshnode.features.adoption.profiles import catalog  # loads the engine
 
-        # A profile is either the name of a shipped one or a file.
         options["profile"] = profile if catalog.is_name(profile) else os.path.abspath(profile)
     if file := options.get("file"):
         options["file"] = os.path.abspath(file)

@@ -27,7 +27,6 @@ class Exchange:
 
     @classmethod
     async def open(cls, address: ControlAddress) -> Exchange | None:
-        """Connect, or return None if nothing is listening."""
         try:
             if sys.platform != "win32" and address.path is not None:
                 with short_socket_path(address.path) as path:
@@ -39,7 +38,6 @@ class Exchange:
         return cls(reader, writer, address.token)
 
     async def ask(self, target: str, body: bytes) -> int:
-        """Send a POST request and return the response status."""
         headers = [("Host", "meshnode"), ("Content-Type", "application/json"), ("Content-Length", str(len(body)))]
         if self._token is not None:
             headers.append(("Authorization", f"Bearer {self._token}"))

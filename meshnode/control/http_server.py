@@ -147,7 +147,6 @@ class ServerLogger(logging.Logger):
     """
 
     def handle(self, record: logging.LogRecord) -> None:
-        """Log the record as a fault event."""
         error = record.exc_info[1] if record.exc_info else None
         if isinstance(error, asyncio.CancelledError):
             return  # the node is stopping
@@ -220,7 +219,6 @@ class LimitedConnection(H11Protocol):
         self.transport.abort()
 
     def send_400_response(self, msg: str) -> None:
-        """Reject input that is not HTTP."""
         self._reject(400, UsageError("the HTTP request is malformed or its headers are too large"))
 
     def _update_idle_timer(self) -> None:
@@ -239,7 +237,6 @@ class LimitedConnection(H11Protocol):
 
     def _grace_s(self) -> float:
         """Return how long this client may stall before eviction. Unauthenticated clients get no grace period."""
-        # Only the dashboard sets KNOWN, to whether the request has a valid session.
         return STALLED_S if self.scope is None or self.scope.get(KNOWN, True) else 0.0
 
     def _evict_one(self) -> bool:
@@ -263,7 +260,6 @@ class LimitedConnection(H11Protocol):
         return True
 
     def _reject(self, status: int, error: MeshError) -> None:
-        """Send the error if no response has started, then close."""
         self._cancel_idle_timer()
         if self.transport.is_closing():
             return

@@ -35,7 +35,6 @@ class BodyBudget:
 
     @contextmanager
     def share(self) -> Iterator[Share]:
-        """Yield one request's share of the budget and release it on exit."""
         share = Share(self)
         try:
             yield share
@@ -58,7 +57,6 @@ class Share:
         self.taken = 0
 
     async def arguments(self, request: Request, kind: type[A]) -> A:
-        """Parse the request's arguments. Raises UsageError or RefusedError."""
         if request.method == "GET":
             return _parse_query(request, kind)
         if request.url.query:

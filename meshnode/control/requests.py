@@ -109,7 +109,6 @@ def _json_type(hint: Any) -> Any:
 
 
 def _json_value(value: Any) -> Any:
-    """Convert any mapping or sequence to the dict or list that a request struct declares."""
     if isinstance(value, Mapping):
         return dict(value)
     return list(value) if isinstance(value, Sequence) and not isinstance(value, str | bytes) else value

@@ -106,7 +106,6 @@ class ControlServer:
         await self._entered.aclose()
 
     def _remove_address(self) -> None:
-        """Delete the files by which clients find the server: its socket, or its port and token."""
         for path in (self._home.socket_path, self._home.token_path):
             with suppress(OSError):
                 path.unlink(missing_ok=True)
@@ -239,7 +238,6 @@ class DashboardPort:
 
 
 def _read_port(path: Path) -> int:
-    """Return the recorded port, or 0 if it is missing or invalid."""
     try:
         port = int(path.read_text(encoding="ascii"))
     except (OSError, ValueError):

@@ -36,12 +36,10 @@ POLICY = ("scope", "replicate_raw_ingress", "replay_budget_days", *WIFI_POLICY)
 
 
 def _reloadable(about: str) -> msgspec.Meta:
-    """Describe a setting that a running node applies immediately."""
     return msgspec.Meta(description=about, extra={"live": True})
 
 
 def _at_start(about: str) -> msgspec.Meta:
-    """Describe a setting that needs a restart."""
     return msgspec.Meta(description=about, extra={"live": False})
 
 
@@ -268,7 +266,6 @@ def _errors(config: Config) -> Iterator[str]:
 
 
 def _transport_errors(config: Config) -> Iterator[str]:
-    """Yield a message for each invalid transport or relay setting."""
     names = config.transports
     if not names or len(set(names)) < len(names) or not set(names) <= set(TRANSPORTS):
         yield f'transports must list one or more of "quic", "hyperswarm" and "iroh", not {_short_repr(names)}'
@@ -308,7 +305,6 @@ def _pattern_error(pattern: str) -> str | None:
 
 
 def _texts(config: Config) -> tuple[tuple[str, list[str]], ...]:
-    """Return the free-text settings and their values."""
     lists = ("peers", "allow_interfaces", "deny_interfaces", "scope", "attachments_on_demand")
     return (("name", [config.name]), ("listen", [config.listen]), *((name, getattr(config, name)) for name in lists))
 
@@ -334,7 +330,6 @@ def _ssid_errors(ssids: list[str]) -> Iterator[str]:
 
 
 def _is_valid_unicode(text: str) -> bool:
-    """Return whether the text has no surrogates, which UTF-8 cannot encode."""
     return not any(0xD800 <= ord(character) < 0xE000 for character in text)
 
 

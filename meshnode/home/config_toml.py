@@ -54,7 +54,6 @@ def parse_config(text: str, source: str = "config.toml") -> Config:
 
 
 def find_config_errors(text: str) -> list[Fault]:
-    """Return all errors in the text, in line order."""
     try:
         raw = load_toml(text)
     except ValueError as error:

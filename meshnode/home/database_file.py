@@ -40,8 +40,6 @@ NO_DATABASE_HERE = "run `meshnode check --repair`, or `meshnode restore FILE`"
 
 @dataclass(frozen=True, slots=True)
 class DatabaseFile:
-    """Everything needed to open connections to a database."""
-
     path: Path
     sqlite: ModuleType = sqlite3
     key: bytes | None = field(default=None, repr=False)
@@ -49,11 +47,9 @@ class DatabaseFile:
     collations: dict[str, Collation] = field(default_factory=dict, compare=False)  # for reading an adopted file
 
     def writer(self, timing: Timing | None = None) -> Database:
-        """Open the write connection."""
         return Database(self.path, sqlite=self.sqlite, key=self.key, timing=timing or Timing(), lock_files=lock_files)
 
     def reader(self, *, immutable: bool = False) -> Reader:
-        """Open a read-only connection."""
         return Reader(self.path, sqlite=self.sqlite, key=self.key, immutable=immutable, collations=self.collations)
 
     @property
@@ -63,7 +59,6 @@ class DatabaseFile:
         return not os.access(self.path.parent, os.W_OK) and not (wal.exists() and wal.stat().st_size)
 
     def opens(self) -> bool:
-        """Return whether the file opens with this key."""
         try:
             self.reader().close()
         except StoreError:
@@ -99,10 +94,7 @@ def database_of(home: Home, key: SiteKey | None = None) -> DatabaseFile:
 
 
 def _detect(home: Home, key: SiteKey | None) -> DatabaseFile:
-    """Tell from the file whether it is encrypted, and with which key. Raises DamagedError if it is no database.
-
-    `key` is the site key, or None to read it from the home if it is needed.
-    """
+    """Tell from the file whether it is encrypted, and with which key. Raises DamagedError if it is no database."""
     path = home.database_path
     if home.founded and path.is_file() and not path.stat().st_size:  # SQLite would delete its WAL
         raise DamagedError(f"the database {path} is empty: {NO_DATABASE_HERE}")
@@ -158,7 +150,6 @@ def read_whole_files(store: DatabaseFile, *, immutable: bool = False) -> list[wh
 
 
 def read_adopted_files(store: DatabaseFile, *, immutable: bool = False) -> list[adopted_files.AdoptedFile]:
-    """Return the adopted files that a store of any format lists."""
     with closing(store.reader(immutable=immutable or store.is_immutable)) as reader, reader.snapshot() as tx:
         # Formats from before adoption lack this table.
         listed = tx.execute("SELECT 1 FROM sqlite_master WHERE name = 'meshnode_files'").fetchone()

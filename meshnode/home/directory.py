@@ -190,7 +190,6 @@ class Home:
 
     def incarnation(self) -> bytes | None:
         """Return the stored incarnation id, or None if the file is missing. Raises IdentityError if it is damaged."""
-        # The database stores the same random id. A mismatch reveals that one of them was restored or replaced.
         try:
             text = self.incarnation_path.read_text(encoding="ascii").strip()
             incarnation = bytes.fromhex(text)
@@ -280,7 +279,6 @@ class Home:
         if not self.renewed_key_path.exists():
             self.site_key()  # caches the passphrase, if there is one
             protected = is_protected(self.site_key_path)
-            # `said()` is the passphrase, and `entry` names it in the system keyring.
             entry = keyring_entry_name(self.site_key_path)
             write_key(self.renewed_key_path, seed, self.passphrase.said() if protected else None, entry)
         return self.renewed_key()

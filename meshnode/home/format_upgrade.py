@@ -50,7 +50,6 @@ class _MigratingReader(Reader):
 
     @contextmanager
     def snapshot(self) -> Iterator[Tx]:
-        """Read the database or, while it has an older format, a migrated copy that is renewed after changes."""
         with super().snapshot() as tx:
             if not migrations.is_older(tx):
                 self._discard_copy()

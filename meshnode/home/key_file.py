@@ -62,7 +62,6 @@ def keyring_entry_name(path: Path) -> str | None:
 
 
 def _entry(data: bytes) -> str | None:
-    """Return the name of the keyring entry in a key file's first line, or None."""
     first, _, _ = data.partition(b"\n")
     return first[len(_KEYRING_PREFIX) :].decode("ascii", "replace") if first.startswith(_KEYRING_PREFIX) else None
 

@@ -34,8 +34,6 @@ T = TypeVar("T")
 
 
 class Holder(msgspec.Struct, frozen=True):
-    """The process that holds the lock, as recorded in the lock file."""
-
     pid: int
     verb: str  # the command; this name is stored in the lock file
     since_ms: int
@@ -44,12 +42,10 @@ class Holder(msgspec.Struct, frozen=True):
     @property
     def unreachable(self) -> bool:
         """Whether this is an application's node, which other processes can neither ask nor expect to end soon."""
-        # `verb` is the holder's command, and `control` says whether it serves the control socket.
         return self.verb == EMBEDDED and not self.control
 
     @property
     def label(self) -> str:
-        """The command or program, for a message."""
         return self.verb if self.verb.startswith("an ") else f"`meshnode {self.verb}`"  # as in "an embedded Node"
 
 
@@ -182,7 +178,6 @@ async def acquire_lock_or(
         if lock is not None:
             return lock
         waited_s, holder = loop.time() - started, holder_of(path)
-        # The short wait lets a new holder replace the record that a killed application left.
         if command != EMBEDDED and holder is not None and holder.unreachable and waited_s >= _EMBEDDED_WAIT_S:
             raise BusyError(unreachable_text(path, holder))
         if waited_s >= wait_s:
@@ -215,7 +210,6 @@ def unreachable_text(path: Path, holder: Holder) -> str:
 
 
 def _lock_descriptor(descriptor: int) -> None:
-    """Lock or raise OSError at once."""
     if sys.platform == "win32":
         # Other processes cannot read locked bytes, so lock one beyond the text that names the holder.
         os.lseek(descriptor, _WINDOWS_OFFSET, os.SEEK_SET)

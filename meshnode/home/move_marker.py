@@ -31,7 +31,6 @@ def read_move_marker(home: Home) -> MoveMarker | None:
 
 
 def moved_text(mark: MoveMarker) -> str:
-    """Return the message that explains a moved home and how to use it again."""
     return (
         f"this device was moved on {mark.day or 'an unknown day'}: its keys and rows were exported to {mark.file}. If "
         "the exported copy has never run and never will, undo the move with `meshnode identity resume`. Otherwise, "

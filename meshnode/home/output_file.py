@@ -55,7 +55,6 @@ class OutputFile:
             raise self._write_error(error) from error
 
     def close(self) -> None:
-        """Remove the temporary file."""
         self._temporary.discard()
 
     def _rename(self) -> None:
@@ -90,7 +89,6 @@ def state_files(home: Home) -> list[Path]:
 
 
 def database_files(database: Path) -> list[Path]:
-    """Return a database's path and those of its journals."""
     return [Path(f"{database}{suffix}") for suffix in SUFFIXES]
 
 

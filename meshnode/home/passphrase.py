@@ -44,7 +44,6 @@ class Passphrase:
     @property
     def may_ask(self) -> bool:
         """Whether getting the passphrase may prompt the user, which must happen on the terminal's thread."""
-        # `nobody` is the default for `ask`, and never prompts. A `say` function (`_source`) might.
         return self._cached is None and (self._ask is not nobody or callable(self._source))
 
     def said(self) -> bytes | None:
@@ -66,7 +65,6 @@ class Passphrase:
 
         Raises LockedError if no passphrase is available, and IdentityError if it is wrong.
         """
-        # `unseal` returns None for a wrong passphrase. `_accept` raises in that case, and caches a right one.
         known = self.said()
         if known is not None:
             plaintext = unseal(known)
@@ -86,7 +84,6 @@ class Passphrase:
         return self._accept(path, unseal(passphrase), passphrase)
 
     def _accept(self, path: Path, plaintext: bytes | None, passphrase: bytes) -> bytes:
-        """Cache a passphrase that worked and return the plaintext. Raises IdentityError if decryption gave None."""
         if plaintext is None:
             raise IdentityError(f"wrong passphrase for {path}; try again")
         self._cached = passphrase

@@ -70,7 +70,6 @@ class JoinedMesh(msgspec.Struct, frozen=True):
 
 
 def initialize_joined_home(home: Home, key: SiteKey, mesh: JoinedMesh, name: str) -> int:
-    """Initialize a home with the inviter's records and return its port."""
 
     def store_records(engine: Engine) -> None:
         with engine.context.transaction() as tx:
@@ -106,7 +105,6 @@ def _initialize_home(
 ) -> int:
     """Create the database after `Home.begin`, populate it with `fill`, and finish the home. Return its port."""
     _remove_unfinished(home, key)
-    # Stored in both the database and the home, so that a copied database can be detected.
     incarnation = secrets.token_bytes(INCARNATION_BYTES)
     file = _new_database(home, key)
     database = file.writer()

@@ -111,7 +111,6 @@ class Engine:
         return self.context.transact(lambda tx: write_changes(self.context, tx, changes))
 
     def run_group(self, first: Job, waiting: Iterable[Job]) -> None:
-        """Run writer jobs, sharing one commit where possible."""
         commit_group(self.context, first, waiting)
 
     def register_table(self, spec: TableSpec, *, linked: Collection[bytes] = NO_PEERS) -> ReplicatedTable:

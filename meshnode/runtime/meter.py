@@ -49,7 +49,6 @@ class Meter:
         self.commits.observe(synced_s)
 
     def record_verdicts(self, verdicts: Counter[ValidationResult], seconds: float) -> None:
-        """Record the verdicts and duration of a job that ingested or wrote events."""
         if not verdicts:
             return
         self.applies.observe(seconds)

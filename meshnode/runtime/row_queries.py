@@ -100,7 +100,6 @@ def table_view(
 
 
 def table_classes(tx: Tx) -> dict[str, str]:
-    """Map table names to their classes, omitting shared tables."""
     return {table_text(*name): each.value for name, each in sorted(policies.classes(tx).items())}
 
 
@@ -137,7 +136,6 @@ def row_page(
 ) -> list[RowView]:
     """Return the live rows just after a key, or just before it, in encoded key order and up to the page size."""
     table = queries.Table(tx, schema, name)
-    # `complete_key` adds the hidden key column, if the table has one.
     start = b"" if beyond is None else cbor.encode(dict(complete_key(tx, table.destination, beyond)))
     page, room = [], PAGE_BYTES
     for row in islice(table.rows(start, backward=backward, hidden=False), limit):
@@ -159,7 +157,6 @@ def table_names(tx: Tx) -> list[tuple[str, str]]:
 
 
 def notice_views(tx: Tx) -> list[NoticeView]:
-    """Return the latest unacknowledged notices."""
     return [notice_view(each) for each in notices.latest(tx, NOTICES_SHOWN)]
 
 

@@ -138,6 +138,5 @@ class Runtime:
         return result
 
     def _on_written(self, done: asyncio.Future[T]) -> None:
-        """Tell the peer sessions about a write that has succeeded."""
         if done.exception() is None:  # retrieving the exception also stops asyncio from logging it
             self.peers.log_grew()

@@ -49,7 +49,6 @@ def find_site(named: str, known: Iterable[NamedSite], whose: str = "member") -> 
 
 
 def find_member_view(named: str, views: Sequence[MemberView]) -> MemberView:
-    """Return the member with this id or name, like `find_site`."""
     sites = {parse_site(each.site): each for each in views}
     return sites[find_site(named, [NamedSite(site, each.name, not each.retired) for site, each in sites.items()])]
 

@@ -96,7 +96,6 @@ class Storage:
                 "otherwise run `meshnode check --repair`, or `meshnode restore FILE`"
             )
         if key is None:
-            # A reader cannot migrate an older database, so it gets a stand-in that shows the current format.
             storage = cls(in_current_format(file), None)
             try:
                 with storage._reader.snapshot() as tx:
@@ -179,7 +178,6 @@ class Storage:
     def verify(
         self, events: Sequence[bytes], verification: VerificationContext
     ) -> Future[Sequence[VerificationResult]]:
-        """Start verifying the signatures of a batch, which needs no database access."""
         verifiers = self._verifiers
         assert verifiers is not None
         return _submitted(lambda: verifiers.verify(events, verification))
@@ -233,7 +231,6 @@ class Storage:
     def _run(
         self, engine: Engine, job: Callable[[Engine], T], source: bytes | None, queued_at: float
     ) -> tuple[T, list[StoredNotice]]:
-        """Run and measure a job on the writer thread. `source` is the peer that supplied its events."""
         context = engine.context
         started = self.meter.now()
         self.meter.waits.observe(started - queued_at)
@@ -273,7 +270,6 @@ class Storage:
         self._notices.log(notices)
 
     def _measure(self, engine: Engine, lane: bytes | None, seconds: float) -> None:
-        """Record metrics for the events that a job processed, if any. `lane` is the peer that sent them, or OWN."""
         verdicts = engine.context.outcomes.drain_verdict_counts()
         self.meter.record_verdicts(verdicts, seconds)
         if verdicts:
@@ -366,7 +362,6 @@ class Storage:
         await asyncio.to_thread(self._close)
 
     def _close(self) -> None:
-        """Wait for queued reads and writes, then close the connections. Read-only storage has only the reader."""
         self._closing = True
         self.pool.close()
         self._readers.shutdown()

@@ -53,8 +53,6 @@ _INHERITED_ENV: Final = ("LD_LIBRARY_PATH", "DYLD_LIBRARY_PATH", "SYSTEMROOT")  
 
 
 class VerificationContext(msgspec.Struct, frozen=True):
-    """The mesh and keys against which events are verified."""
-
     mesh_id: bytes
     keyring: Keyring
     generation: int  # the version of the membership that `keyring` comes from
@@ -118,7 +116,6 @@ class VerifierPool:
                 self._threads.submit(self._start_all)
 
     def close(self) -> None:
-        """Finish pending batches and stop the workers."""
         self._threads.shutdown()
         for slot in self._slots:
             if slot.process is not None:
@@ -162,7 +159,6 @@ class VerifierPool:
                 self._give_up(slot, error)
 
     def _give_up(self, slot: _Slot, error: OSError) -> None:
-        """Stop a worker that has failed, and use no worker processes for a while."""
         self._usable_from = self._now() + AGAIN_S
         if slot.process is not None:
             slot.process.close()

@@ -50,13 +50,11 @@ def decode_results(request: VerifyRequest, answer: bytes) -> list[Event | None]:
 
 
 def _fields_of(event: Event) -> _EventFields:
-    """Return an event's fields for the response, without its raw bytes, which the node already has."""
     content = (event.schema, event.table, event.key, event.key_bytes, event.columns, event.hlc, event.referring)
     return event.site, event.event_id, (*content, event.ancestry)
 
 
 def serve(requests: BinaryIO, answers: BinaryIO) -> None:
-    """Answer requests until the input ends."""
     decoder = msgspec.msgpack.Decoder(VerifyRequest)
     while len(head := requests.read(HEAD_BYTES)) == HEAD_BYTES:
         request = decoder.decode(requests.read(int.from_bytes(head)))

@@ -66,11 +66,9 @@ class FileGuard:
 
     def lock_writer(self) -> bool:
         """Secure the write lock of a transaction that has just begun. Return False if it must begin again."""
-        # `_locks` back up SQLite's own, which closing the file elsewhere would drop. Not every platform has them.
         return self._locks is None or self._closed or self._locks.lock_writer()
 
     def unlock_writer(self) -> None:
-        """Undo `lock_writer`. Does nothing after `close`, or if the platform or file system has no such locks."""
         if self._locks is not None and not self._closed:
             self._locks.unlock_writer()
 

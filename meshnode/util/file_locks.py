@@ -124,10 +124,7 @@ def _close_idle() -> None:
 
 
 def _open(path: Path) -> int:
-    """Open a file, reusing an idle descriptor so that they do not pile up.
-
-    An *idle* descriptor is unused, but was left open because closing it could drop SQLite's locks.
-    """
+    """Open a file, reusing an idle descriptor so that they do not pile up."""
     status, idle = path.stat(), _take_idle()
     found = next((each for each in idle if os.path.samestat(os.fstat(each), status)), None)
     _idle.extend(each for each in idle if each != found)
@@ -135,7 +132,6 @@ def _open(path: Path) -> int:
 
 
 def _take_idle() -> list[int]:
-    """Remove and return the descriptors that wait to be closed. Each pop is atomic, so this needs no mutex."""
     taken = []
     with suppress(IndexError):
         while True:
@@ -144,7 +140,6 @@ def _take_idle() -> list[int]:
 
 
 def _release(descriptors: list[int], owner_pid: int) -> None:
-    """Drop the OFD locks, and queue the descriptors to be closed once that cannot drop a POSIX lock."""
     if os.getpid() != owner_pid:
         return  # a forked child shares these locks with its parent
     for descriptor in descriptors:

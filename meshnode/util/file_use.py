@@ -144,9 +144,7 @@ else:
 
     @contextmanager
     def lease(path: Path, seconds: float) -> Iterator[bool]:
-        """Yield True, because only Linux has leases."""
         yield True
 
     def is_awaited(path: Path) -> bool:
-        """Return False, because only Linux has leases."""
         return False

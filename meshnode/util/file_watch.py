@@ -44,10 +44,8 @@ class DatabaseWatch:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
-        """Stop watching, and cancel the delayed report of a recent write (`_resume`)."""
         if self._resume is not None:
             self._resume.cancel()
-        # The descriptor is -1 where inotify is unavailable.
         if self._descriptor >= 0:
             asyncio.get_running_loop().remove_reader(self._descriptor)
             os.close(self._descriptor)
@@ -58,7 +56,6 @@ class DatabaseWatch:
         return CAPTURE_RETRY_S if self._descriptor >= 0 else CAPTURE_POLL_S
 
     def stamp(self) -> tuple[object, object]:
-        """Return a value that changes when either file is written or replaced."""
         return _stamp(self._path), _stamp(self._wal)
 
     def has_wal(self) -> bool:
@@ -72,7 +69,6 @@ class DatabaseWatch:
         self._resume = loop.call_later(_DEBOUNCE_S, self._report_activity)
 
     def _report_activity(self) -> None:
-        """Discard the queued inotify events, watch again, and call `on_activity`."""
         os.read(self._descriptor, _READ_BYTES)
         asyncio.get_running_loop().add_reader(self._descriptor, self._debounce)
         self._on_activity()
@@ -85,7 +81,6 @@ def database_stamp(path: Path) -> tuple[object, object]:
 
 
 def _stamp(path: Path) -> tuple[int, int, int] | None:
-    """Return values that change when a file is written or replaced, or None if it is missing or empty."""
     try:
         found = os.stat(path)
     except OSError:
@@ -133,7 +128,6 @@ class Debouncer:
         return True
 
     def report_again(self) -> None:
-        """Report the current version again on the next poll."""
         self._reported = "never"
 
 

@@ -90,7 +90,6 @@ def redact_invites(text: str) -> str:
 
 
 def _text(value: object) -> str:
-    """Format a value for `key=value`, in quotes unless it has only plain characters."""
     if isinstance(value, float):
         return f"{value:.6g}"
     text = sanitize(str(value))

@@ -44,12 +44,10 @@ class LoopThread:
 
     @property
     def closed(self) -> bool:
-        """Whether new calls are rejected."""
         return self._closing
 
     @property
     def on_loop_thread(self) -> bool:
-        """Whether the caller is on the loop's own thread."""
         return threading.get_ident() == self._thread.ident
 
     def check_open(self) -> None:
@@ -63,7 +61,6 @@ class LoopThread:
             raise ClosedError(CLOSED)
 
     def call(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Run a coroutine on the loop and return its result."""
         return self.wait_for_result(self.begin(work))
 
     def wait_for_result(self, future: Future[T]) -> T:
@@ -106,7 +103,6 @@ class LoopThread:
         if self.on_loop_thread:
             return
         end = None if seconds is None else time.monotonic() + seconds
-        # Wait in short steps, so that Ctrl-C can interrupt on every platform.
         while not self._ended.wait(LOOK_S) and (end is None or time.monotonic() < end):
             pass
 

@@ -30,7 +30,6 @@ class BackgroundTasks:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def spawn(self, work: Coroutine[None, None, None]) -> None:
-        """Start a task, unless `stop` was called."""
         if self.stopped:
             work.close()  # the store may be closed by now
             return

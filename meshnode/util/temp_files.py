@@ -45,7 +45,6 @@ class TempFile:
 
 
 def _sweep(folder: Path) -> None:
-    """Remove abandoned temporary files."""
     with suppress(OSError):
         for entry in os.scandir(folder):
             if _TEMP_NAME.fullmatch(entry.name) and entry.is_file(follow_symlinks=False):
@@ -53,7 +52,6 @@ def _sweep(folder: Path) -> None:
 
 
 def _remove_if_abandoned(path: Path) -> None:
-    """Delete a temporary file, unless the process that writes it may still need it."""
     with suppress(OSError):
         if sys.platform == "win32":
             # Windows refuses to delete an open file. A recent one may have been closed only to be renamed.

@@ -426,7 +426,6 @@ class Attached(TableAccess):
         return table
 
     def _ended(self) -> bool:
-        """Return whether change feeds and live queries must stop."""
         return self._detached
 
 

@@ -29,11 +29,7 @@ logger = logging.getLogger("meshnode.attached")
 
 
 class ProjectionFollower:
-    """Runs while the app is attached. Notifies `changed` after each page and on connecting or disconnecting.
-
-    `at` is the copy's position in the node's change feed. `current` means that the copy has caught up with the node.
-    `client` is None while disconnected, and `error` then says why.
-    """
+    """Runs while the app is attached. Notifies `changed` after each page and on connecting or disconnecting."""
 
     def __init__(self, home: Home, projection: Projection, changed: ChangeNotifier) -> None:
         self.client: ControlClient | None = None
@@ -49,7 +45,6 @@ class ProjectionFollower:
 
     @property
     def at(self) -> CopyPosition:
-        """The position of the copy."""
         return self._projection.at
 
     def shows(self, written: WrittenView) -> bool:
@@ -81,7 +76,6 @@ class ProjectionFollower:
                 await asyncio.sleep(REST_S)
 
     async def set_indexes(self, name: tuple[str, str], indexes: Indexes) -> None:
-        """Index a table of the copy, between two pages."""
         await asyncio.get_running_loop().run_in_executor(self._thread, self._projection.set_indexes, name, indexes)
 
     async def close(self) -> None:
@@ -134,7 +128,6 @@ def is_permanent_error(error: MeshError | None) -> bool:
 
 
 def not_running_message(home: Home) -> str:
-    """Return the error message for a node that is stopped, or that an application runs without a control socket."""
     if holder := unreachable_node(home.lock_path):
         return unreachable_text(home.lock_path, holder)
     return f"no node is running in {home.path}; start it with `meshnode up`"

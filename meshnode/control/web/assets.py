@@ -32,7 +32,6 @@ class Assets:
                     self._files[self._urls[name]] = (data, media_type)
 
     def url(self, name: str) -> str:
-        """Return a file's content-hashed URL."""
         return self._urls[name]
 
     async def serve(self, request: Request) -> Response:

@@ -71,7 +71,6 @@ async def serve_dashboard(
     port = listener.getsockname()[1]
     sessions = SessionStore(clock, new_secret)
     stopping = asyncio.Event()
-    # The `--home` value for commands shown on pages. It is empty for the default home.
     home = named_home((await operations.status()).home, str(platform_home()))
     app = dashboard_app(operations, sessions, port, stopping, home)
     async with serve_http(app, listener, stopping):
@@ -98,7 +97,6 @@ def dashboard_app(
         return login_response(sessions, request.query_params.get("token", ""), port, style)
 
     async def live(request: Request) -> Response:
-        """Stream updates of a page's fragments. `ALIVE` holds the guard's check that the login is still valid."""
         page = next((page for page in PAGES if page.name == request.path_params["page"]), None)
         if page is None:
             raise HTTPException(404)
@@ -155,7 +153,6 @@ def fragments_of(web: Web, page: Page, query: Query) -> list[LiveFragment]:
 
 
 def _page(web: Web, page: Page) -> Callable[[Request], Awaitable[Response]]:
-    """Return the handler that renders a whole page, with the variables of its shell, its fragments and itself."""
 
     async def show(request: Request) -> Response:
         query = _query(request)
@@ -189,7 +186,6 @@ def _query(request: Request) -> Query:
 
 
 def _theme(request: Request) -> str:
-    """Return the theme that the user chose, or an empty string for the default."""
     theme = request.cookies.get("meshnode-theme", "")
     return theme if theme in ("light", "dark") else ""
 

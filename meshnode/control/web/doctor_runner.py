@@ -54,8 +54,6 @@ class DoctorRunner:
 
     @property
     def current(self) -> str:
-        """The name of the running check, or an empty string."""
-        # `wanted` lists the checks of this run in order, and the first `done` of them have finished.
         return self.wanted[self.done] if self.running and self.done < len(self.wanted) else ""
 
     def begin(self, names: Sequence[str] = ()) -> bool:
@@ -72,7 +70,6 @@ class DoctorRunner:
         return True
 
     async def _run_checks(self, names: Sequence[str]) -> None:
-        """Run the checks one at a time, and refresh the open pages after each. Stop if the dashboard shuts down."""
         for name in names:
             if self._hub.stopping.is_set():
                 return

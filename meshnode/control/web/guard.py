@@ -49,8 +49,6 @@ class Refusal:
 
 @dataclass(frozen=True, slots=True)
 class RequestFacts:
-    """The parts of a request that access depends on."""
-
     method: str
     path: str
     host: str
@@ -60,7 +58,6 @@ class RequestFacts:
 
 
 def refusal_of(request: RequestFacts, port: int) -> Refusal | None:
-    """Return why the request is refused, or None if it is allowed."""
     hosts = (f"127.0.0.1:{port}", f"localhost:{port}")
     if request.host not in hosts:
         return Refusal(403, "The Host header must name this machine.")
@@ -117,7 +114,6 @@ class Guard:
         )
         refusal = refusal_of(request, self._port)
         if refusal is None:
-            # Lets a live stream check and renew its session.
             scope[ALIVE] = partial(self._sessions.renew, session or "")
             await self._app(scope, receive, _with_headers(send))
         else:
@@ -140,7 +136,6 @@ def plain_page(text: str, status: int, style: str, *, head: str = "", title: str
 
 
 def ended_line() -> HTMLResponse:
-    """Return the message for an action sent from a page whose session has ended."""
     return HTMLResponse(f'<p class="note note-bad">{ENDED}</p>', 403)
 
 
@@ -159,7 +154,6 @@ def login_response(sessions: SessionStore, ticket: str, port: int, style: str) -
 
 
 def new_secret() -> str:
-    """Return 256 random bits as URL-safe text."""
     return secrets.token_urlsafe(32)
 
 

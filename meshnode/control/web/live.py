@@ -38,8 +38,6 @@ RETRY_MS: Final = 2000  # the browser's reconnect delay
 
 
 class RefreshTrigger(StrEnum):
-    """A reason to render a fragment again."""
-
     TICK = "tick"  # every second
     CHANGES = "changes"  # rows changed
     NOTICES = "notices"  # a notice was raised
@@ -50,8 +48,6 @@ class RefreshTrigger(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class LiveFragment:
-    """A fragment of an open page: its event name, triggers and render function."""
-
     name: str
     triggers: frozenset[RefreshTrigger]
     html: Callable[[], Awaitable[str]]
@@ -59,18 +55,13 @@ class LiveFragment:
 
 
 class Rendering(NamedTuple):
-    """A finished or pending rendering of a fragment."""
-
     state: tuple[int, ...]  # the counts of its triggers when it started
     at_s: float
     html: asyncio.Task[str | None]
 
 
 class Hub:
-    """State shared by all streams. Subscribes once to each source while any page is open.
-
-    `seen` counts how often each trigger has fired, and `wake` fires one.
-    """
+    """State shared by all streams. Subscribes once to each source while any page is open."""
 
     def __init__(self, operations: Operations, stopping: asyncio.Event) -> None:
         self.stopping = stopping
@@ -145,7 +136,6 @@ class Hub:
                 self.wake(source)  # changes may have been missed
 
     async def _tick(self) -> None:
-        """Fire TICK regularly, and less often COARSE, which refreshes relative times such as "5 min ago"."""
         for tick in itertools.count(1):
             await asyncio.sleep(TICK_S)
             if tick % COARSE_TICKS == 0:
@@ -228,7 +218,6 @@ class LiveResponse(Response):
             for fragment in throttle.take_due(self._hub.seen, loop.time()):
                 html = await self._hub.html(fragment, first=fragment.name not in rendered)
                 rendered.add(fragment.name)
-                # If rendering failed (None), the page keeps its content.
                 if html is not None and throttle.update(fragment, html, loop.time()):
                     await _send(send, event_text(fragment.name, html))
                     sent_s = loop.time()
@@ -277,12 +266,10 @@ class Throttle:
         return max(min(left, default=HEARTBEAT_S), 0.0)
 
     def _is_triggered(self, fragment: LiveFragment, seen: Mapping[RefreshTrigger, int]) -> bool:
-        """Return whether the fragment is new, or one of its triggers has fired since it was rendered."""
         before = self._seen.get(fragment.name)
         return before is None or any(seen[wake] != before[wake] for wake in fragment.triggers)
 
     def _left_s(self, fragment: LiveFragment, now_s: float) -> float:
-        """Return the seconds until the fragment may be rendered again. Zero or less means now."""
         rendered_s = self._rendered_s.get(fragment.name)
         return 0.0 if rendered_s is None else rendered_s + MIN_INTERVAL_S - now_s
 

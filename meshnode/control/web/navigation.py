@@ -21,7 +21,6 @@ class NavigationItem:
 
 
 def state_of(status: Status) -> State:
-    """Summarize the node's most important condition."""
     if problem := next(problems(status), None):
         return State("bad" if problem.is_severe else "warn", problem.label)
     peers = [peer for peer in status.peers if not peer.retired]

@@ -62,8 +62,6 @@ class CachedQuery(Generic[T]):
 
 
 class SharedReads:
-    """Cached queries shared by all open pages."""
-
     def __init__(self, operations: Operations, now_s: Callable[[], float]) -> None:
         self._operations = operations
         self._now_s = now_s
@@ -77,11 +75,9 @@ class SharedReads:
         self._arrivals = EventCounter()
 
     def recent_event_count(self, newest: int) -> int:
-        """Return how many events arrived recently, given the newest log position."""
         return self._arrivals.look(newest, self._now_s())
 
     def invalidate(self) -> None:
-        """Discard the cached results after an action."""
         for query in self.status, self.tables, self.files, self.members:
             query.invalidate()
 
@@ -154,7 +150,6 @@ async def read_form(request: Request) -> dict[str, str]:
 
 
 def is_htmx_request(request: Request) -> bool:
-    """Return whether the request expects a fragment rather than a full page."""
     return request.headers.get("hx-request") == "true"
 
 

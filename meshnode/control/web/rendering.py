@@ -15,8 +15,6 @@ from meshnode.model.formatting import pluralize, size_text, transport_text
 
 
 class Renderer:
-    """The dashboard's templates and filters. `home` is the `--home` value for commands shown, if they need one."""
-
     def __init__(self, assets: Assets, home: str = "") -> None:
         self._templates = Environment(
             loader=PackageLoader("meshnode.control.web"),

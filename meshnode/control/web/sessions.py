@@ -42,7 +42,6 @@ class SessionStore:
         return session
 
     def renew(self, session: str) -> bool:
-        """Return whether a session is valid, and renew it if so."""
         digest = self._find_digest(self._sessions, session)
         if digest is None:
             return False
@@ -63,7 +62,6 @@ class SessionStore:
 
 
 def _store(expiries: dict[bytes, float], digest: bytes, ends: float, most: int) -> None:
-    """Store a secret's digest with its expiry, and drop the oldest entries beyond `most`."""
     expiries[digest] = ends
     while len(expiries) > most:
         del expiries[next(iter(expiries))]

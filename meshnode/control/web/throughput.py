@@ -66,8 +66,6 @@ def _increase(before: Readings, now: Readings, key: tuple[str, str]) -> float:
 
 
 class EventCounter:
-    """Samples the newest log position. Shared by all open pages."""
-
     def __init__(self) -> None:
         self._sampled_s = float("-inf")
         self._newest = 0
@@ -118,7 +116,6 @@ class SyncProgress:
         for peer in status.peers:
             if peer.state != SYNCING:
                 continue
-            # `behind` counts the events that the peer has yet to acknowledge, and `incoming` those to come from it.
             last = previous.get(peer.site)  # whatever has left a backlog since then counts as transferred
             self._peers[peer.site] = ProgressBar(
                 sent=last.sent + max(last.to_send - peer.behind, 0) if last else 0,

@@ -45,7 +45,6 @@ class CopyPosition(msgspec.Struct, frozen=True, kw_only=True):
     shapes: list[TableShape] = []
 
     def without_position(self) -> CopyPosition:
-        """Return a copy with the position reset, which makes the node send a snapshot."""
         return msgspec.structs.replace(self, epoch="", seq=0)
 
 
@@ -99,7 +98,6 @@ class Projection:
         return continues
 
     def set_indexes(self, name: tuple[str, str], indexes: Indexes) -> None:
-        """Give a table of the copy the indexes that the app declares."""
         self._transact(lambda tx: set_indexes(tx, self._database.sqlite, name, indexes))
 
     def close(self) -> None:
@@ -163,7 +161,6 @@ class Projection:
         if position.erasing:
             # A full-text index may still contain the words of deleted rows.
             for _, table in queries.registered_tables(tx):
-                # A string is the reason why the table is unusable.
                 if not isinstance(table, str):
                     search_index.erase_deleted(tx, table)
         feed.end()

@@ -42,7 +42,6 @@ class Feed:
         self._rows: list[changes.ChangeRow] = []
 
     def silent(self) -> Feed:
-        """Return a feed that discards its changes, so that removing an erased row does not store its values again."""
         return Feed(self._tx, keeps=False)
 
     def add_incoming(self, table_no: int, incoming: IncomingChange) -> None:
@@ -71,7 +70,6 @@ class Feed:
             self._next += 1
 
     def end(self) -> None:
-        """Write the queued changes."""
         changes.append(self._tx, self._rows)
         meta.write(self._tx, meta.NEXT_CHANGE, self._next)
         self._rows = []
@@ -95,7 +93,6 @@ class Rows:
 
     @property
     def number(self) -> int:
-        """The table's number in this database."""
         return self._table.destination.no
 
     def write(self, incoming: Sequence[IncomingChange]) -> None:
@@ -117,7 +114,6 @@ class Rows:
 
     def write_differences(self, feed: Feed, incoming: Sequence[IncomingChange]) -> None:
         """Write the snapshot rows that differ from the stored ones, and record the differences."""
-        # Skip rows that were written under an earlier primary key.
         incoming = [each for each in incoming if self._table.destination.resolves(each.change.key)]
         states = row_states.load(self._tx, self.number, [each.key_bytes for each in incoming])
         updates = []
@@ -146,10 +142,7 @@ class Rows:
 
 
 class SnapshotPruner:
-    """Removes the rows that a snapshot omits. Each table's rows must arrive in key order.
-
-    `_table` is the table that is arriving, and `_after` the encoded key up to which it has been pruned.
-    """
+    """Removes the rows that a snapshot omits. Each table's rows must arrive in key order."""
 
     def __init__(self) -> None:
         self._table: str | None = None  # the one that the snapshot has reached
@@ -157,7 +150,6 @@ class SnapshotPruner:
         self._done: set[str] = set()  # the finished tables
 
     def rows(self, tx: Tx, feed: Feed, name: str, rows: Rows, incoming: Sequence[IncomingChange]) -> None:
-        """Remove the stored rows that this page of the snapshot skips."""
         if name != self._table:
             self._finish(tx, feed)
             self._table, self._after = name, b""
@@ -172,7 +164,6 @@ class SnapshotPruner:
                 self._finish(tx, feed)
 
     def _finish(self, tx: Tx, feed: Feed) -> None:
-        """Remove the current table's rows that come after the last one in the snapshot."""
         if self._table is not None and entry_of(tx, self._table).registered:
             self._remove(tx, feed, Rows(tx, self._table), upto=None, incoming=())
             self._done.add(self._table)
@@ -237,6 +228,5 @@ def _difference(incoming: IncomingChange, before: queries.Row | None, row: RowVi
 
 
 def _removal(op: str, before: queries.Row) -> RowEffect:
-    """Return the change that removes a row from the copy, with its old values but without an author or a time."""
     old = previous_values.old_values(before.columns.items(), frozenset(before.columns))
     return RowEffect(op, before.key_bytes, {}, [], b"", 0, 0, gone=op not in changes.HIDES, old=old)

@@ -59,7 +59,6 @@ class AppService:
             page, position = await self._runtime.storage.read(partial(_next_page, schema=named, position=position))
             if page is not None:
                 yield page
-            # The app has caught up.
             if position.cursor == before.cursor:
                 await self._runtime.storage.changed.wait(changed, self._runtime.poll_s)
 
@@ -95,7 +94,6 @@ class _Schema(NamedTuple):
         return cls(name)
 
     def has(self, text: str) -> bool:
-        """Return whether a qualified table name belongs to this schema."""
         return self.plain(text) is not None
 
     def plain(self, text: str) -> str | None:
@@ -106,7 +104,6 @@ class _Schema(NamedTuple):
         return name if schema == self.name else None
 
     def write(self, row: RowWrite) -> RequestedWrite:
-        """Validate an app's write and confine it to this schema."""
         if "." in row.table:
             raise UsageError(f"invalid table name {row.table[:40]!r}: an attached app must omit the schema")
         key = None if row.key is None else validate_values(row.key)
@@ -153,7 +150,6 @@ def _next_page(tx: Tx, schema: _Schema, position: _Position) -> tuple[Projection
         site=meta.read_bytes(tx, meta.SITE).hex(),
         epoch=epochs.current(tx).hex(),
         seq=next_cursor.seq,
-        # Keyed by whether the page begins the snapshot, and whether it ends it.
         rows=_PARTS[cursor.rows is None, next_cursor.rows is None] if is_snapshot else "",  # type: ignore[arg-type]
         current=next_cursor.rows is None and next_cursor.seq >= queries.last_change(tx),
         tables=None if shapes == position.shapes else shapes,
@@ -186,8 +182,6 @@ def _projected(schema: _Schema, change: ChangeView, row: RowView | None) -> Proj
 
 
 def _shapes(tx: Tx, schema: _Schema) -> list[TableShape]:
-    """Return the definitions of the schema's usable tables."""
-    # For an unusable table, `table` is the reason as a string.
     return [
         _shape(plain_name(entry.name), table)
         for entry, table in queries.registered_tables(tx)

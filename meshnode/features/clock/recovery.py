@@ -74,7 +74,6 @@ class FutureData:
 
     def other_authors(self) -> list[str]:
         """Return the names of the other signers of future data, which only they can reissue."""
-        # `counted` has the membership records that take effect.
         sites = {record.signer for record in self.records if record.record_id in self._membership.counted}
         sites.update(site for site in self._membership.by_site if any(self.events(site)))
         return [site_label(self._membership, site) for site in sorted(sites - {self.site})]
@@ -126,16 +125,12 @@ def is_ahead(context: Context) -> bool:
 
 
 def recover_if_confirmed(context: Context, tx: Tx, peer: bytes, peer_wall_ms: int, peer_holds: Hlc) -> bool:
-    """Recover if a peer's clock confirms ours and nothing is ambiguous. Return whether the HLC was rewound.
-
-    `peer_holds` is the newest event of this device that the peer has accepted.
-    """
+    """Recover if a peer's clock confirms ours and nothing is ambiguous. Return whether the HLC was rewound."""
     now_ms = context.env.wall_ms()
     is_confirmed = now_ms >= EARLIEST_PLAUSIBLE_MS and abs(peer_wall_ms - now_ms) < CLOCK_OFFSET_NOTICE_MS
     if not (is_ahead(context) and is_confirmed):
         return False
     future = FutureData(tx, context.membership, now_ms)
-    # The reason why the future-dated data cannot be reissued without the user, if there is one.
     obstacle = future.obstacle(peer, peer_holds)
     if obstacle:
         context.record_notice(
@@ -231,7 +226,6 @@ def _rewind(context: Context, tx: Tx, limit: Hlc, now_ms: int) -> None:
 
 
 def _sign_void(context: Context, key: SiteKey, readings: Sequence[Hlc], now_ms: int) -> bytes:
-    """Sign the smallest void record that covers these readings."""
     logical = max(hlc.logical for hlc in readings)
     void = Void(min(readings).physical, max(readings).physical, logical, context.tick(now_ms))
     return seal_record(key, context.mesh_id, void)

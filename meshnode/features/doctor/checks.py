@@ -89,10 +89,7 @@ def select_checks(names: Sequence[str]) -> list[Check]:
 async def diagnose(
     context: DiagnosticContext, names: Sequence[str] = (), tell: ProgressCallback = lambda _name: None
 ) -> DoctorView:
-    """Run the named checks, or all. An error in one check becomes a finding and does not stop the others.
-
-    `tell` gets each check's name before it runs. If the home has no node, only `standalone` checks can run.
-    """
+    """Run the named checks, or all. An error in one check becomes a finding and does not stop the others."""
     wanted = select_checks(names)
     if not context.founded:  # the `home` check explains how to create a node
         wanted = [check for check in CHECKS if check.standalone and (check in wanted or check.name == "home")]

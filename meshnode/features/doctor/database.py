@@ -113,10 +113,7 @@ def _advice_for_error(error: MeshError, path: Path) -> str:
 
 
 def _content_problems(facts: DatabaseFacts) -> Iterator[FindingView]:
-    """Yield the findings about a database that could be opened.
-
-    `facts.problems` is the damage that `quick_check` found. It makes reports of lost events or a timeout redundant.
-    """
+    """Yield the findings about a database that could be opened."""
     check = "database"
     if facts.problems:
         yield failed(check, f"{facts.path} is damaged: {'; '.join(facts.problems)}", REPAIR)

@@ -22,7 +22,6 @@ def failed(check: str, found: str, todo: str) -> FindingView:
 
 
 def format_list(names: Sequence[str]) -> str:
-    """Join the first few names and count the rest."""
     more = len(names) - MAX_LISTED
     return ", ".join(names[:MAX_LISTED]) + (f" and {more} more" if more > 0 else "")
 

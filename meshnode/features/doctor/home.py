@@ -69,7 +69,6 @@ def _private_files(home: Home) -> list[FileFacts]:
 
 
 def _unfinished_setup(home: Home) -> str:
-    """Return how to resume the setup that the home's marker file says was interrupted, or "" if none was."""
     try:
         return _RESUME_ADVICE.get(home.unfinished_path.read_bytes(), "run `meshnode init` again")
     except OSError:
@@ -77,7 +76,6 @@ def _unfinished_setup(home: Home) -> str:
 
 
 def _file_facts(path: Path, *, key: bool = False) -> FileFacts | None:
-    """Return a file's mode and owner, or None if it is missing or inaccessible. `key` marks a private key file."""
     try:
         found = path.stat()
     except OSError:
@@ -86,7 +84,6 @@ def _file_facts(path: Path, *, key: bool = False) -> FileFacts | None:
 
 
 def is_unreadable(path: Path) -> bool:
-    """Return whether the file exists but this user may not read it."""
     return path.exists() and not os.access(path, os.R_OK)
 
 

@@ -38,7 +38,6 @@ class _Stored:
 def _stored_identity(context: DiagnosticContext) -> _Stored:
     try:
         file = context.database()
-        # SQLite can read a database in a read-only folder only as immutable, which assumes that nothing writes to it.
         immutable = not context.running and file.is_immutable
         with closing(file.reader(immutable=immutable)) as reader, reader.snapshot() as tx:
             site, incarnation = meta.read_bytes(tx, meta.SITE), meta.read_bytes(tx, meta.INCARNATION)
@@ -88,7 +87,6 @@ def check_recovery(context: DiagnosticContext) -> list[FindingView]:
 
 
 def check_identity(context: DiagnosticContext) -> list[FindingView]:
-    """Check that this is the only active copy of the device."""
     return or_passed("identity", _identity_problems(context), "no other copy of this device was detected")
 
 

@@ -90,7 +90,6 @@ async def check_links(context: DiagnosticContext) -> list[FindingView]:
 
 
 def _link_findings(status: Status, discovery: DiscoverView) -> list[FindingView]:
-    """Report each unreachable member and configured address, with the dialer's reason."""
     members = {each.short: each for each in discovery.members if not each.retired}
     names = {short: f"{each.name} ({short})" for short, each in members.items()}
     peers = [peer for peer in status.peers if peer.short in members]
@@ -139,7 +138,6 @@ async def check_membership(context: DiagnosticContext) -> list[FindingView]:
 
 
 def _own_membership(own: MemberView | None) -> Iterator[FindingView]:
-    """Report if this device is retired or is not in the member list, in which case `own` is None."""
     if own is None:
         todo = "wait for its membership records to arrive, or get a new invite and join in a new home"
         yield failed("membership", "this device is not a member of its mesh", todo)
@@ -150,7 +148,6 @@ def _own_membership(own: MemberView | None) -> Iterator[FindingView]:
 
 
 def _authorities(members: Sequence[MemberView]) -> Iterator[FindingView]:
-    """Warn if the mesh has no authority, or this device is the only one. Only authorities have a `seniority`."""
     if members and not any(member.seniority is not None for member in members):
         todo = "appoint an authority with `meshnode role SITE authority --recovery FILE`"
         yield warned("membership", "no device can add or retire members", todo)

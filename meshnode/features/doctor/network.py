@@ -48,7 +48,6 @@ async def _selection(context: DiagnosticContext) -> Selection:
     selected = await asyncio.to_thread(select_interfaces, context.config)
     if not context.running:
         return selected.without((await make_wifi_guard(context.config).look(selected.used)).reasons)
-    # A `reason` says why the node avoids an interface. It is empty for one in use.
     reasons = {view.name: view.reason for view in (await context.discovery()).interfaces}
     return selected.without({each.name: reasons[each.name] for each in selected.used if reasons.get(each.name)})
 
@@ -73,7 +72,6 @@ def _interfaces(selected: Selection) -> tuple[InterfaceFacts, ...]:
 
 
 def evaluate_interfaces(every: Sequence[InterfaceFacts], *, is_private: bool = False) -> list[FindingView]:
-    # `reason` says why an interface is not used.
     used = [each for each in every if not each.reason]
     skipped = [each for each in every if each.reason]
     findings: list[FindingView] = []
@@ -92,7 +90,6 @@ def evaluate_interfaces(every: Sequence[InterfaceFacts], *, is_private: bool = F
 
 
 def _describe(interface: InterfaceFacts) -> str:
-    """Describe an interface in one line. `reason` says why it is unused, and `refused` why multicast fails on it."""
     use = f"not used ({interface.reason})" if interface.reason else "used (loopback)" if interface.loopback else "used"
     multicast = "" if interface.reason or interface.refused else ", multicast works"
     return f"{interface.name}: {use}{multicast}{'' if interface.mtu is None else f', MTU {interface.mtu}'}"

@@ -28,7 +28,6 @@ _PORT_TAKEN = (
 
 
 async def check_node(context: DiagnosticContext) -> list[FindingView]:
-    """Check that a node is running and responding."""
     if context.running:
         status = await context.status()
         return passed("node", f"running as process {status.pid}, {status.software}")
@@ -67,7 +66,6 @@ def _running_node_port(port: int, status: Status) -> list[FindingView]:
 
 
 def _tcp_ports_taken(config: Config, node_pid: int | None) -> list[FindingView]:
-    """Report each configured TCP port on which a process other than the node listens."""
     findings = []
     for setting, effect in ("metrics_port", "metrics are not served"), ("dashboard_port", "the dashboard cannot start"):
         port = getattr(config, setting)
@@ -111,10 +109,7 @@ def _try_udp_port(port: int, listen: str, node_pid: int | None) -> list[FindingV
 
 
 def process_at(port: int, kind: tuple[str, str] = UDP) -> int | None:
-    """Return the id of the process bound to a port, or None if Linux's /proc does not show it to this user.
-
-    `kind` is UDP or TCP: the name of the table in /proc/net, and the state that a listening socket has there.
-    """
+    """Return the id of the process bound to a port, or None if Linux's /proc does not show it to this user."""
     (name, state), proc = kind, Path("/proc")
     tables = (proc / "net" / name, proc / "net" / f"{name}6")
     sockets = {f"socket:[{inode}]" for table in tables for inode in _inodes(table, port, state)}

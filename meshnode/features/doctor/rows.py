@@ -91,7 +91,6 @@ def _held_finding(table: str, events: int, unusable: bool) -> FindingView:
 
 
 async def check_withheld(context: DiagnosticContext) -> list[FindingView]:
-    """Report rows that their table's constraints reject (profile §5)."""
     findings = [
         warned(
             "withheld",
@@ -116,7 +115,6 @@ async def check_conflicts(context: DiagnosticContext) -> list[FindingView]:
 
 
 async def check_streams(context: DiagnosticContext) -> list[FindingView]:
-    """Report stalled or failing delivery streams (profile §8)."""
     retired = {peer.site for peer in (await context.status()).peers if peer.retired}
     reported = [state for state in await context.require_node.sync_state() if state.site not in retired]
     findings = [finding for state in reported for finding in _stream_problems(state)]
@@ -141,7 +139,6 @@ def _stream_problems(state: SyncStateView) -> Iterator[FindingView]:
 
 
 async def check_notices(context: DiagnosticContext) -> list[FindingView]:
-    """Report unacknowledged notices (profile §6)."""
     kinds: Counter[str] = Counter()
     for notice in (await context.status()).notices:
         if not notice.is_expected:

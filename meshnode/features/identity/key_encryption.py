@@ -32,10 +32,7 @@ def unprotect(home: Home) -> KeysView:
 
 
 def _rewrite(home: Home, passphrase: str | None, *, keyring: bool) -> KeysView:
-    """Write every key file under a new passphrase, or unencrypted if it is None.
-
-    With `keyring`, the passphrase is also saved in the OS keyring, under an entry that each key file names.
-    """
+    """Write every key file under a new passphrase, or unencrypted if it is None."""
     secret = None if passphrase is None else normalize_passphrase(passphrase)
     finish_renewal(home)  # an interrupted `identity renew` may have yet to install its site key
     site_key, old_entry = home.site_key(), keyring_entry_name(home.site_key_path)
@@ -44,10 +41,8 @@ def _rewrite(home: Home, passphrase: str | None, *, keyring: bool) -> KeysView:
     entry = site_text(site_key.site) if keyring else None
     if entry is not None and passphrase is not None:
         os_keyring.save_passphrase(entry, passphrase)
-    # The site key goes last, so an interrupted change can be repeated with the old passphrase.
     for path, file_key in (*other_keys, (home.site_key_path, site_key)):
         write_key(path, file_key.seed, secret, entry)
-    # Update the cached passphrase, which this process uses for further key files.
     if secret is None:
         home.passphrase.forget()
     else:

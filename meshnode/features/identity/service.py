@@ -23,17 +23,13 @@ class IdentityService:
         self._status = status
 
     async def resume(self) -> IdentityView:
-        """Store a new random incarnation id in both the database and the home, and start sending again.
-
-        Sending is paused while the two ids differ, because the database may then be a copy.
-        """
+        """Store a new random incarnation id in both the database and the home, and start sending again."""
         incarnation = secrets.token_bytes(INCARNATION_BYTES)
         # `asked` counts the peers from which this device's own events are requested.
         asked = await self._runtime.storage.write(
             lambda engine: delivery_incarnation.resume(engine.context, incarnation)
         )
         await asyncio.to_thread(self._runtime.home.write_incarnation, incarnation)
-        # The marker keeps a home from starting once its identity has been moved elsewhere.
         clear_move_marker(self._runtime.home)
         if self._runtime.running:
             self._mesh.settings = replace(self._mesh.settings, publishing=True)

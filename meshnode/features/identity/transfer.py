@@ -48,7 +48,6 @@ def export_device(home: Home, file: Path, passphrase: str | None) -> MovedView:
     key, protected = home.site_key(), is_protected(home.site_key_path)
     secret = home.passphrase.said() if protected else normalize_passphrase(passphrase or "")
     assert secret is not None
-    # The export must not overwrite one of the node's own files.
     check_output_path(home, file)
     _check_not_copy(home, key)
     temporary = file.with_name(f".{file.name}.{os.getpid()}")

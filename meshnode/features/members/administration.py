@@ -93,14 +93,12 @@ def retire(
 
 
 def leave(engine: Engine) -> LeaveView:
-    """Retire this device, signing with its own key."""
     view = _signed(engine, None, lambda context, tx: issue_retirement(context, tx, own_key(context).site, signer=None))
     assert view.cutoff is not None
     return LeaveView(site=view.site, short=view.short, name=view.name, cutoff=view.cutoff)
 
 
 def with_told(left: LeaveView, peers: Iterable[PeerView], told: Container[str]) -> LeaveView:
-    """Add the names of the members that know this device has left, and of those that do not."""
     names = {peer.site: peer.name or peer.short for peer in peers if not peer.retired}
     return msgspec.structs.replace(
         left,
@@ -124,7 +122,6 @@ def _check_recovery_key(context: Context, recovery: SiteKey | None) -> None:
 
 
 def _record_view(context: Context, data: bytes, before: Membership) -> RecordView:
-    """Describe the newly stored record `data`. `before` is the membership without it."""
     record = parse_record_untrusted(split_record_untrusted(data), data)
     after = context.membership
     body = record.body

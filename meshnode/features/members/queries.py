@@ -37,9 +37,7 @@ class MemberQueries:
     ) -> RetirementPreview:
         def read(mesh: MeshSnapshot) -> RetirementPreview:
             site = find_site(subject, named_sites(mesh.tx, mesh.membership.members()))
-            # Unless `alone` is set, the devices that `site` admitted after `at_ms` are retired with it.
             preview = self._preview(mesh, site, at_ms, alone=alone)
-            # The sync folder may hold writes of that device which have not been imported yet.
             if site != mesh.own and self._mesh.unread_files_reason({site_text(site): subject}):
                 return replace(preview, warnings=[*preview.warnings, _UNREAD_FILES])
             return preview

@@ -29,7 +29,6 @@ def member_views(mesh: MeshSnapshot) -> list[MemberView]:
 
 
 def membership_warnings(home: Home, membership: Membership, own: bytes) -> list[str]:
-    """Return the membership problems that the user should act on."""
     if membership.retired(own) is not None:
         return [RETIRED_HERE]
     warnings = [] if own in membership.by_site else [NO_MEMBER_HERE]
@@ -53,7 +52,6 @@ def membership_warnings(home: Home, membership: Membership, own: bytes) -> list[
 def _view(
     mesh: MeshSnapshot, member: Member, seniority: int | None, retirement: Record | None, stored_addresses: list[str]
 ) -> MemberView:
-    """Describe one member. Only an active authority has a `seniority`, and only a retired device a `retirement`."""
     stored_peer, live = mesh.rows.get(member.site), mesh.peer_states.get(member.site, PeerState())
     acknowledged, unacknowledged = ((), ()) if retirement is None else acknowledgements(mesh, retirement)
     return MemberView(

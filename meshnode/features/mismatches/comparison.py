@@ -69,25 +69,21 @@ class MismatchBuilder(msgspec.Struct, frozen=True):
 
 
 def name_of(definition: TableDefinition) -> str:
-    """Return the name by which the commands know a defined table."""
     return table_text(definition.schema, definition.table)
 
 
 def describe(definition: TableDefinition) -> str:
-    """Format a table's key and columns."""
     columns = ", ".join(map(_column_text, _visible(definition.columns)))
     return f"key ({_key_text(definition)})" + (f", columns ({columns})" if columns else "")
 
 
 def compare(report: MismatchBuilder, ours: TableDefinition, theirs: TableDefinition) -> Iterator[MismatchView]:
-    """Yield the differences between two definitions of a table."""
     # The replicated names differ if only one side has the extra key column for ids that SQLite assigns.
     if ours.table != theirs.table or _key(ours) != _key(theirs):
         here, there = _key_text(ours), _key_text(theirs)
         message = f"the key is ({here}) on {HERE} and ({there}) on {report.device}, so rows do not sync"
         advice = "recreate the table with the same key on one of the devices"
         yield report.mismatch("key", message, advice, here=here, there=there)
-    # Only an adopted table has `file`, with its name in the application's database.
     if ours.file and theirs.file and ours.file.name != theirs.file.name:
         here, there = ours.file.name, theirs.file.name
         message = f"it is named {quoted(here)} on {HERE} and {quoted(there)} on {report.device}"
@@ -162,7 +158,6 @@ def _is_renamed(one: ColumnDefinition, other: ColumnDefinition) -> bool:
 
 
 def _name_mismatch(report: MismatchBuilder, ours: ColumnDefinition, theirs: ColumnDefinition) -> MismatchView:
-    """Report a column that the devices name differently, and advise the one with the older name to rename it."""
     if _is_renamed(ours, theirs):
         message = f"column {quoted(ours.name)} is named {quoted(theirs.name)} on {report.device}"
     else:

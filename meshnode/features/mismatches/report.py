@@ -75,7 +75,6 @@ def _published(mesh: MeshSnapshot) -> dict[bytes, dict[str, TableDefinition]]:
 
 def _supports_definitions(mesh: MeshSnapshot, site: bytes) -> bool:
     """Return whether the member would publish its tables if it had any."""
-    # `offered` has the scope and features of the member's last hello, or is None if none is known.
     offered = mesh.peer_states.get(site, PeerState()).offered
     return offered is not None and FEATURE_SCHEMA in offered.features
 
@@ -85,7 +84,6 @@ def _own_tables(mesh: MeshSnapshot, published: Tables) -> tuple[Tables, set[str]
     tables = {name: each for name, each in published.items() if each.removed}
     unusable, adopted = set(), pending_rows.adopted_tables(mesh.tx)
     for entry, table in queries.registered_tables(mesh.tx):
-        # A definition has `file` only if it was published for a table of an adopted file.
         in_file = published.get(entry.text)
         if not isinstance(table, ReplicatedTable):
             unusable.add(entry.text)
@@ -99,7 +97,6 @@ def _own_tables(mesh: MeshSnapshot, published: Tables) -> tuple[Tables, set[str]
 def _mismatches_with(
     mesh: MeshSnapshot, site: bytes, all_ours: Tables, all_theirs: Tables, schemas: Callable[[], MeshSchema]
 ) -> Iterator[MismatchView]:
-    """Yield the mismatches with one member, in the tables that the two devices are meant to sync."""
     in_scope = offered_to(mesh.tx, site, mesh.peer_states.get(site, PeerState())).scope.contains
 
     def is_exchanged(each: TableDefinition) -> bool:
@@ -137,7 +134,6 @@ def _case_mismatch(report: MismatchBuilder, theirs: str) -> MismatchView:
 def _missing_table(
     report: MismatchBuilder, ours: TableDefinition | None, theirs: TableDefinition | None
 ) -> Iterator[MismatchView]:
-    """Report a table that one device has and the other lacks or removed."""
     is_here = ours is not None and not ours.removed
     present, absent = (ours, theirs) if is_here else (theirs, ours)
     if present is None or present.removed:
@@ -213,7 +209,6 @@ class TableDetailService:
 def _details(mesh: MeshSnapshot, schema: str, name: str) -> TableDetails:
     """Describe a table, even one that was removed or that only other members have. Raises NotFoundError otherwise."""
     entry = TableNumbers().named(mesh.tx, schema, name)
-    # The adopted tables whose file has been compared with the mesh, so that the rows in the file can be counted.
     in_files = file_rows.countable_tables(mesh.tx)
     details = TableDetails(
         table=entry.text,

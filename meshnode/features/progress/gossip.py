@@ -105,12 +105,9 @@ class Gossip:
         return ReportJob(arrivals, refresh) if arrivals or refresh or members_changed else None
 
     def finished(self, result: ReportResult, monotonic_ms: int) -> None:
-        """Update the exchange with the result of a committed job."""
         self._reports, self._members = result.reports, result.members
-        # Our report is now current as of this count of database commits.
         if result.refreshed:
             self._refreshed_at, self.deferred = result.commits, False
-        # Signing is rate-limited by a token bucket. Each report postpones the time at which it is full again.
         if result.signed:
             self._bucket_full_ms = max(self._bucket_full_ms, monotonic_ms) + REPORT_INTERVAL_MS
 

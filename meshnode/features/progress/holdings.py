@@ -54,16 +54,13 @@ def read_holdings(tx: Tx) -> Holdings:
         tables[tag] = KnownTable((schema, name), days)
         if days:  # the days of history that replicate: 0 for a table that stays on this device
             tags[number] = tag
-    # `counts` marks the membership records that are in effect.
     valid_records = tx.execute("SELECT record_id FROM meshnode_records WHERE counts = 1 ORDER BY position DESC")
     records = tuple(record_id[:ID_BYTES] for (record_id,) in valid_records)
     return Holdings(mesh_id, policy.scope, tables, _groups(tx, tags), records, _is_thinned(tx))
 
 
 def _groups(tx: Tx, tags: dict[int, bytes]) -> dict[tuple[bytes, bytes], GroupProgress]:
-    """Summarize each group of the tables in `tags`, which maps table numbers to tags."""
     sites = dict(tx.execute("SELECT no, site FROM meshnode_sites").fetchall())
-    # The groups with events that have arrived, but wait for a missing or unusable table.
     held = set(tx.execute("SELECT site_no, table_no FROM meshnode_held WHERE events > 0"))
     sums, marks = log_checksums.by_group(tx), _received_watermarks(tx)
     groups = {}

@@ -56,7 +56,6 @@ class ReportExchange:
         self._postponed_rounds = 0
 
     def connected(self, driver: PeerSession) -> None:
-        """Add a connection after its hello, if the peer supports reports."""
         if FEATURE_PROGRESS in driver.offered.features:
             self._drivers[driver.peer] = driver
             self.gossip.connected(driver.peer)
@@ -131,7 +130,6 @@ class ReportExchange:
             return True
 
     def _send_all(self) -> bool:
-        """Send each peer a frame, and return whether there may be more to send."""
         has_more = [self._send(driver) for driver in list(self._drivers.values())]
         return any(has_more)
 

@@ -80,7 +80,6 @@ def _sign_if_changed(context: Context, tx: Tx, latest: Mapping[bytes, SignedRepo
 
 
 def _own_report(tx: Tx, reported_tables: set[bytes]) -> Report:
-    """Describe what this node has and wants. `reported_tables` has the hashed table names in others' reports."""
     holdings = read_holdings(tx)
     # Tables that we want for a limited number of days. A private one (0 days) is listed only after another member has
     # reported it, so that its hash reveals no new name.

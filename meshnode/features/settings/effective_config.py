@@ -20,11 +20,7 @@ DEFAULT, FILE, COMMAND_LINE = "default", "file", "command line"
 
 
 class EffectiveConfig(msgspec.Struct, frozen=True):
-    """An immutable snapshot of a running node's configuration.
-
-    `config` is in effect, including startup options. `loaded` is the file as last read, and `started` the file at
-    startup. Their `named` are the settings that the file sets explicitly.
-    """
+    """An immutable snapshot of a running node's configuration."""
 
     config: Config  # in effect
     loaded: ParsedConfig  # `config.toml` as last read
@@ -32,7 +28,6 @@ class EffectiveConfig(msgspec.Struct, frozen=True):
 
     @classmethod
     def begin(cls, loaded: ParsedConfig, given: Config | None = None) -> EffectiveConfig:
-        """Return the initial snapshot. `given`, if set, overrides the file."""
         return cls(given or loaded.config, loaded, loaded)
 
     def with_file_config(self, loaded: ParsedConfig, named: Iterable[str] = ()) -> tuple[EffectiveConfig, list[str]]:
@@ -71,11 +66,9 @@ class EffectiveConfig(msgspec.Struct, frozen=True):
 
     @property
     def overridden(self) -> tuple[str, ...]:
-        """The settings that startup options override."""
         return tuple(name for name in SETTINGS if self.source(name) == COMMAND_LINE)
 
     def source(self, name: str) -> str:
-        """Return the origin of a setting's effective value."""
         loaded = self.loaded if SETTINGS[name].live else self.started
         if getattr(self.config, name) != getattr(loaded.config, name):
             return COMMAND_LINE
@@ -95,5 +88,4 @@ class EffectiveConfig(msgspec.Struct, frozen=True):
 
 
 def config_digest(config: Config) -> str:
-    """Return the BLAKE3 digest of all settings in deterministic CBOR."""
     return blake3_256(cbor.encode(msgspec.structs.asdict(config))).hex()

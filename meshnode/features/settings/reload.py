@@ -83,10 +83,7 @@ class LiveConfig:
             return receipt_of(done, result)
 
     async def _reload(self, named: Iterable[str]) -> ReloadView:
-        """Apply the file as it is on disk, so that the result describes exactly that file.
-
-        For the `named` settings, the file's values replace startup options, unless that needs a restart.
-        """
+        """Apply the file as it is on disk, so that the result describes exactly that file."""
         try:
             parsed = await asyncio.to_thread(self._read)
         except ConfigError as error:
@@ -106,7 +103,6 @@ class LiveConfig:
         )
 
     async def _apply(self, config: Config, changed: Sequence[str]) -> None:
-        """Pass the `changed` settings to the store, the background tasks, and discovery and dialing."""
         await store_policy(self._runtime, config)
         updated = replace(self._mesh.settings.config, **{name: getattr(config, name) for name in changed})
         self._mesh.settings = replace(self._mesh.settings, config=updated)
@@ -128,7 +124,6 @@ class LiveConfig:
         except ConfigError:
             return True  # the notice says why
         except MeshError as error:
-            # Log each error once, not on every retry.
             if self._last_error != str(error):
                 log_event(LOG, logging.ERROR, LogEvent.CONFIG_REFUSED, reason=f"not applied yet: {error}")
             self._last_error = str(error)

@@ -68,7 +68,6 @@ class SettingsService:
     async def set_policy(self, setting: PolicyName, value: PolicyValue) -> PolicyView:
         if setting not in POLICY:
             raise ConfigError(f"unknown policy setting {quoted(setting)}: choose from {', '.join(POLICY)}")
-        # Settings hold lists, but a caller may pass any sequence, such as a tuple.
         plain = [*value] if isinstance(value, Sequence) and not isinstance(value, str | bytes) else value
         await self.set_config({setting: plain})
         return await self.policy()

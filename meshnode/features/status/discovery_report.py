@@ -67,7 +67,6 @@ class DiscoveryService:
             interfaces = select_interfaces(self._mesh.settings.config)
             return DiscoverySnapshot(OFFLINE_MESSAGE, interfaces, isolation_reason=OFFLINE_MESSAGE), OFFLINE_MESSAGE
 
-        # The node is stopped, so browse with a temporary mDNS listener.
         def read(tx: Tx) -> MeshKeys:
             own = meta.read_bytes(tx, meta.SITE)
             membership = self._runtime.membership(tx)
@@ -161,7 +160,6 @@ def _why_unused(interface: Interface, scan: DiscoverySnapshot) -> str:
 
 
 def _announcement_view(seen: SeenAnnouncement) -> AnnouncementView:
-    """Describe an mDNS announcement. Its site and mesh tag are blank if they could not be read from it."""
     return AnnouncementView(
         instance=seen.instance.removesuffix(SERVICE),
         standing=seen.standing.value,
@@ -176,7 +174,6 @@ def _announcement_view(seen: SeenAnnouncement) -> AnnouncementView:
 def _member_view(
     mesh: MeshSnapshot, member: Member, seen: list[AnnouncementView], scan: DiscoverySnapshot, disabled_reason: str
 ) -> FoundMemberView:
-    """Describe a member, its announcements (`seen`) and its dial state. A `disabled_reason` stops all dialing."""
     peer = mesh.peer_states.get(member.site, PeerState())
     retired = member.cutoff is not None
     reason = scan.dialing.get(member.site, DialReason(DialState.NO_TARGET))
@@ -193,7 +190,6 @@ def _member_view(
 
 
 def _static_peer_view(address: DialAddress, scan: DiscoverySnapshot, disabled_reason: str) -> PeerAddressView:
-    """Describe an address from the `peers` setting, with the site that answered there, if any."""
     site = scan.owners.get(address)
     return PeerAddressView(
         address=address.text(),
@@ -230,7 +226,6 @@ def dial_words(reason: DialReason, peer: PeerState) -> str:
         words.append(f"{_counted(reason.failures, 'failure', 'failures')} so far")
     if reason.error and reason.state not in _SETTLED:
         words.append(f"last error: {reason.error}")
-    # `elsewhere` has the addresses at which another site has answered.
     for address, site in reason.elsewhere:
         words.append(f"skipped {address.text()}, which belongs to {short_text(site)}")
     return "; ".join(words)

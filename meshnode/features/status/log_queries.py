@@ -88,7 +88,6 @@ class LogService:
 
 
 def _acknowledge(engine: Engine, ids: Sequence[int] | None) -> int:
-    """Acknowledge the notices with these ids, or all notices if `ids` is None. Return how many."""
     with engine.context.transaction() as tx:
         if ids is None:
             return notices.acknowledge_all(tx)
@@ -161,10 +160,7 @@ class _Page:
         self._tables: dict[int, tuple[str, str] | None] = {}
 
     def view(self, entry: Entry, before: int) -> EventView:
-        """Describe one log entry. A damaged one is shown with its fault, and with blanks for what cannot be read.
-
-        `before` is the position of the previous event shown, from which removed events are counted.
-        """
+        """Describe one log entry. A damaged one is shown with its fault, and with blanks for what cannot be read."""
         site = self._site(entry.site_no)
         table = self._table(entry.table_no)
         verify = self._query.verify

@@ -40,11 +40,7 @@ SOFTWARE: Final = f"meshnode/{__version__}"
 
 
 def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, encrypted: bool) -> Status:
-    """Build the status of a stopped node. A running node then fills in its own fields.
-
-    `incarnation` is the id by which a copied or restored database is detected (profile §8). It comes from the home, and
-    is None if unreadable.
-    """
+    """Build the status of a stopped node. A running node then fills in its own fields."""
     tx, site, member = mesh.tx, mesh.own, mesh.membership.by_site.get(mesh.own)
     lagging, move_marker = lagging_groups(mesh), read_move_marker(home)
     tables, mismatches = row_queries.table_views(tx), find_mismatches(mesh)

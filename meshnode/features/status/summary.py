@@ -17,24 +17,18 @@ from meshnode.model.formatting import pluralize
 
 
 class Problem(NamedTuple):
-    """Something that needs the user of this device."""
-
     label: str  # a few words, for a badge
     text: str
     is_severe: bool = False
 
 
 class _Work(NamedTuple):
-    """Something that has yet to be synced."""
-
     text: str
     reason: str = ""  # a file's own words, which may name a command
 
 
 def with_states(status: Status) -> Status:
-    """Fill in the state of each peer and of the node."""
     peers = with_peer_states(status.peers, status.unusable, status.waiting, status.mismatches, retired=status.retired)
-    # `available` lists other members' databases that could be adopted here, which a retired device cannot sync.
     status = replace(status, peers=peers, available=[] if status.retired else status.available)
     status = replace(status, files=[_with_advice(file, status) if file.whole else file for file in status.files])
     if problem := next(problems(status), None):
@@ -173,7 +167,6 @@ def _data_problems(status: Status) -> Iterator[Problem]:
 
 
 def download_text(status: Status) -> str:
-    """Describe the content that this device has yet to download."""
     return f"{pluralize(status.blobs.missing_bytes, 'byte')} of large values or attachments to download"
 
 

@@ -21,8 +21,6 @@ _KINDS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """A state as a colour class and a label."""
-
     kind: str  # good, busy, warn, bad, idle
     text: str
 

@@ -55,12 +55,10 @@ class Picture:
 
 
 def members_of(status: Status) -> list[PeerView]:
-    """Return the active peers in diagram order."""
     return sorted((peer for peer in status.peers if not peer.retired), key=lambda peer: peer.site)
 
 
 def summary_of(status: Status) -> str:
-    """Summarize the diagram in one sentence."""
     members = members_of(status)
     if not members:
         return f"{shown(status.name, 40)} is the only device in this mesh."

@@ -27,7 +27,6 @@ def qr_of(text: str) -> QrCode:
 
 
 def _line(row: Iterable[int], y: int) -> str:
-    """Return the SVG path of one row, with a rectangle for each run of dark modules."""
     x, drawn = 0, []
     for dark, run in groupby(row):
         width = len(list(run))

@@ -26,8 +26,6 @@ INSIDE: Final = 4000  # characters of the expanded values of one change together
 
 @dataclass(frozen=True, slots=True)
 class DisplayValue:
-    """A formatted value. `text` is a short preview."""
-
     kind: str  # text, empty, number, truth, bytes, attachment, null, cleared or unmaterialized
     text: str
     large: str = ""  # the full size, if `text` is truncated
@@ -64,7 +62,6 @@ def display_value(value: Any, inside: int = 0, most: int = CUT) -> DisplayValue:
 
 
 def _text_shown(value: str, inside: int, most: int) -> DisplayValue:
-    """Format text as a preview of `most` characters, which expands to `inside` characters."""
     preview = "".join(value[:most].splitlines(keepends=True)[:LINES])
     if preview == value:
         return DisplayValue("text", whole(value))  # `whole` escapes control characters but keeps line breaks
@@ -96,7 +93,6 @@ def cells_of(columns: Sequence[str], values: Values, cleared: Sequence[str]) -> 
 
 
 def key_token(key: Values) -> str:
-    """Encode a row key as one line of JSON for a URL."""
     return to_json(key)
 
 
@@ -143,15 +139,12 @@ def element_id(*parts: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class DisplayChange:
-    """A column's values before and after a change."""
-
     column: str
     old: DisplayValue
     new: DisplayValue
 
 
 def display_changes(changes: Sequence[CellChange]) -> list[DisplayChange]:
-    """Format the changed cells of one row."""
     room = INSIDE // max(len(changes), 1)
     return [
         DisplayChange(shown(each.column, 40), display_value(each.old, room), display_value(each.new, room))

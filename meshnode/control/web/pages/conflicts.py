@@ -101,7 +101,6 @@ def _typed_value(form: Form) -> Value:
 
 
 def _report(web: Web, request: Request, receipts: Sequence[SettleReceipt]) -> Response:
-    """Tell the user the outcome: in detail for one card, and as counts for several."""
     still_open = [each for each in receipts if not each.settled]
     if len(receipts) == 1 and still_open:
         raise UsageError(f"nothing was changed: {still_open[0].text}")

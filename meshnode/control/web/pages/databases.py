@@ -30,8 +30,6 @@ _CHOICES: Final = ("file", "schema", "profile", "local", "whole", "small-ids")  
 
 @dataclass(frozen=True, slots=True)
 class DisplayedFile:
-    """One adopted file."""
-
     view: AdoptedFileView
     name: str
     mark: str
@@ -54,7 +52,6 @@ async def databases(web: Web, _query: Query) -> Context:
 
 
 def _displayed(file: AdoptedFileView, tables: dict[str, TableView], advice: str) -> DisplayedFile:
-    """Prepare an adopted file for display. If it has a `question`, the page shows a form for the answer."""
     names = {name: table_text(file.schema, name) for name in file.tables}
     only_others_must_upgrade = file.state == states.VERSIONS_DIFFER and not file.versions_here
     question = (file.database, file.question, [each.column for each in file.suspects])
@@ -137,7 +134,6 @@ def _with_prefix(form: Form, prefix: str) -> dict[str, str]:
 
 
 def _outcome(view: AdoptedView) -> str:
-    """Describe the result of adoption. `waiting` says why the file does not sync yet, if it does not."""
     name = shown(PurePath(view.database).name)
     if view.question:
         text = f"{name} is adopted, but needs your answer before it syncs."

@@ -39,7 +39,6 @@ class CheckRow:
 
     @property
     def badge(self) -> tuple[str, str]:
-        """The badge's colour class and label."""
         if self.current:
             return "idle", "running"
         return ("idle", "pending") if self.result is None else (_BADGES[self.result.verdict], self.result.verdict)
@@ -56,7 +55,6 @@ class CheckRow:
 
     @property
     def _fine(self) -> bool:
-        """Whether the check has passed, or has no result yet."""
         return self.result is None or self.result.verdict == PASS
 
 

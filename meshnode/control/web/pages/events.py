@@ -110,7 +110,6 @@ async def _choices(web: Web, query: Query) -> Context:
 
 
 async def _event_details(web: Web, query: Query) -> Context:
-    """Return the template variables for one event. With `verify` in the URL, the node checks the event again."""
     verify = bool(query.get("verify"))
     event = await event_at(web, query, verify=verify)
     data = bytes.fromhex(str(event.bytes))
@@ -130,7 +129,6 @@ async def _event_details(web: Web, query: Query) -> Context:
 
 
 async def event_at(web: Web, query: Query, *, verify: bool = False) -> EventView:
-    """Return the event at the requested position. Raises NotFoundError."""
     position = _position(query, "position") or 0
     found = await web.operations.events(EventQuery(bytes=True, verify=verify), after=max(position - 1, 0), limit=1)
     if not found.events or found.events[0].position != position:

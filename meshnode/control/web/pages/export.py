@@ -43,7 +43,6 @@ class Download(StreamingResponse):
 
 
 async def download_table(web: Web, request: Request) -> Response:
-    """Serve a table, or the rows that the URL selects, in the requested format."""
     table, kind = request.query_params.get("table", ""), request.query_params.get("format", "csv")
     selection = selection_of(await table_named(web, request.query_params), request.query_params, web.now_ms())
     chunks = web.operations.export_text(table, format=kind, **asdict(selection) if selection else {})

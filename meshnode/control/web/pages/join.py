@@ -14,7 +14,6 @@ from meshnode.control.web.page_context import OVERVIEW, Context, Form, Fragment,
 
 
 async def _warning(web: Web, _query: Query) -> Context:
-    """Return a warning if joining would leave other devices behind."""
     names = [each.name for each in await web.reads.members() if not (each.own or each.retired)]
     return {"leaving": leaving_text(names) if names else ""}
 

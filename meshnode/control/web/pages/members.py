@@ -17,16 +17,13 @@ _ROLES: Final = (AUTHORITY, MEMBER, READER)
 
 
 async def _join_requests(web: Web, _query: Query) -> Context:
-    """Return the devices that await approval."""
     status = await web.reads.status()
     return {"asking": status.asking[:QUESTIONS], "asking_more": max(len(status.asking) - QUESTIONS, 0)}
 
 
 async def _pairing(web: Web, _query: Query) -> Context:
-    """Return the template variables for invites and nearby pairing."""
     status, members = await web.reads.status(), await web.reads.members()
     invites = await web.invites.look(web.operations)
-    # Invites that were not created on the dashboard are listed separately.
     dashboard_ids = {invite.id for invite, _ in invites}
     elsewhere = [each for each in await web.operations.invites() if each.id not in dashboard_ids]
     return {
@@ -41,14 +38,12 @@ async def _pairing(web: Web, _query: Query) -> Context:
 
 
 async def _device(web: Web, query: Query) -> Context:
-    """Return the variables of the panel for the device that the URL selects, which are blank if there is none."""
     members = await web.reads.members()
     device = next((each for each in members if each.site == query.get("device")), None)
     return {
         "device": device,
         "retirement": None if device is None else await web.operations.preview_retirement(device.site),
         "device_standing": None if device is None else roster.member_state(device),
-        # `by_site` is the authority that added the member.
         "device_by_own": device is not None and any(each.own and each.site == device.by_site for each in members),
         "device_rank": "" if device is None else roster.rank_of(device),
         "untouchable": "" if device is None else roster.cannot_edit_reason(device, members),

@@ -27,7 +27,6 @@ async def _invite(web: Web, request: Request, form: Form) -> Response:
     if minutes not in dict(TTLS):
         raise UsageError("invalid invite lifetime; choose one of the times on the page")
     view = await web.operations.invite(int(minutes) * _MINUTE_MS, confirm="confirm" in form)
-    # The Devices page follows the state of the invites that were created on it.
     web.invites.add(view)
     context = {"invite": view, "qr": qr_of(view.invite), "now_ms": web.now_ms(), "scripted": is_htmx_request(request)}
     if is_htmx_request(request):
@@ -45,7 +44,6 @@ async def _withdraw(web: Web, request: Request, form: Form) -> Response:
 
 
 async def _decide(web: Web, request: Request, form: Form) -> Response:
-    """Approve or deny a device that has presented an invite."""
     yes = form.get("answer") == "yes"
     who = await web.operations.decide(form.get("site", ""), approve=yes)
     name = f"{shown(who.name, 40)} ({who.short})"
@@ -59,7 +57,6 @@ async def _nearby_open(web: Web, request: Request, _form: Form) -> Response:
 
 
 async def _nearby_answer(web: Web, request: Request, form: Form) -> Response:
-    """Pass on the user's answer to whether both devices show the same pairing digits."""
     yes = form.get("answer") == "yes"
     view = await web.operations.nearby_answer(form.get("code", ""), yes=yes)
     if not yes:

@@ -102,7 +102,6 @@ def _lagging_text(group: LaggingView) -> str:
 
 
 async def request_sync(web: Web, request: Request, form: Form) -> Response:
-    """Ask one device or all, for one table or for everything."""
     table = form.get("table") or None
     receipt = await web.operations.request_sync(form.get("peer") or None, table=table)
     text = asked(shown(table or "everything"), len(receipt.asked), sum(each.linked for each in receipt.asked))

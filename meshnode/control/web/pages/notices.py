@@ -44,7 +44,6 @@ class NoticeLine:
 
 
 async def _lines(web: Web, query: Query) -> Context:
-    """Return the template variables for one page of notices. `show=all` includes the acknowledged ones."""
     everything, kind = query.get("show") == "all", query.get("kind") or None
     notices = await web.operations.notices(everything=everything)
     status = await web.reads.status()

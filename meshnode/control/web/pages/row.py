@@ -74,7 +74,6 @@ class DisplayedCell:
 
 
 async def _row(web: Web, query: Query) -> Context:
-    """Return the template variables for a row, without the protocol's internal columns."""
     table, key = query.get("table", ""), key_of(query.get("key", ""))
     explanation = await web.operations.explain(table, key)
     if explanation is None:
@@ -117,7 +116,6 @@ def _badge(found: RowExplanation) -> tuple[str, str]:
 
 def _cell(query: Query, cell: CellView, labels: SiteLabels, room: int) -> DisplayedCell:
     """Format one column in up to `room` characters, with a link to the full value if it does not fit."""
-    # A cell is `cleared` by a delete, and `unmaterialized` if it was never written.
     value = {"cleared": CLEARED, "unmaterialized": UNMATERIALIZED}.get(cell.state)
     # UNSET means that the cell was written, but its value is no longer available.
     if value is None:
@@ -148,7 +146,6 @@ async def full_value(web: Web, request: Request) -> Response:
 
 
 def download(data: bytes, name: str) -> Response:
-    """Return bytes as a file download."""
     headers = {"Content-Disposition": f'attachment; filename="{name}"'}
     return Response(data, media_type="application/octet-stream", headers=headers)
 

@@ -48,8 +48,6 @@ class DisplayedRow:
 
 @dataclass(frozen=True, slots=True)
 class Listing:
-    """One page of rows, with the URLs of its neighbours."""
-
     rows: Sequence[RowView] = ()
     first: str = ""
     previous: str = ""
@@ -60,8 +58,6 @@ class Listing:
 
 @dataclass(frozen=True, slots=True)
 class Heading:
-    """A column heading that sorts the rows."""
-
     label: str
     href: str
     order: str  # the current order as an `aria-sort` value, or empty
@@ -81,7 +77,6 @@ async def table_named(web: Web, query: Query) -> TableView:
 
 
 async def _rows(web: Web, query: Query) -> Context:
-    """Return the variables for one page of rows. There is a `selection` only with a filter, order or time."""
     table = await table_named(web, query)
     selection, problem = None, ""
     try:
@@ -116,7 +111,6 @@ def _link(query: Query, **changes: str) -> str:
 
 
 def _heading(name: str, query: Query) -> Heading:
-    """Return a column's heading, whose link sorts by it, or reverses the order if it already does."""
     order = "" if query.get("sort") != name else "descending" if query.get("descending") else "ascending"
     return Heading(shown(name, 40), _link(query, sort=name, descending="1" if order == "ascending" else ""), order)
 
@@ -182,7 +176,6 @@ async def _list_by_key(web: Web, table: TableView, query: Query) -> Listing:
 def _line(
     table: str, names: Sequence[str], row: RowView, hidden: Mapping[str, str], *, uncertain: bool
 ) -> DisplayedRow:
-    """Format one row. `hidden` says, by key, why an adopted file does not show a row."""
     token = key_token(row.key)
     href = address("/tables/row", table=table, key=token)
     return DisplayedRow(
