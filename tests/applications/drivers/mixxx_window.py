@@ -6,12 +6,13 @@ The first line names a track to load. Mixxx cannot list its library, so that is 
 import json
 import sqlite3
 import sys
+import time
 from contextlib import closing
 from pathlib import Path
 
 import x11
 
-KEYS = {"star": "s", "hotcue 1": "1", "hotcue 2": "2", "queue": "q"}
+KEYS = {"star": "s", "hotcue 1": "1", "hotcue 2": "2"}
 SHORTCUTS = """
 [Channel1]
 stars_up s
@@ -35,21 +36,30 @@ QUEUE = """
     SELECT entry.position, title FROM PlaylistTracks AS entry JOIN library ON library.id = track_id
     WHERE playlist_id = (SELECT id FROM Playlists WHERE name = 'Auto DJ') ORDER BY 1
 """
-HISTORY = "SELECT count(*) FROM PlaylistTracks JOIN Playlists ON Playlists.id = playlist_id WHERE hidden = 2"
+ENTRIES = "SELECT count(*) FROM PlaylistTracks"
 
 file = Path(sys.argv[1])
 
 
-def history_length():
+def count_entries():
     with closing(sqlite3.connect(file)) as db:
-        return db.execute(HISTORY).fetchone()[0]
+        return db.execute(ENTRIES).fetchone()[0]
+
+
+def add_entry(*keys):
+    """Press keys that add a track to a playlist. A busy Mixxx may miss them, so repeat until it has."""
+    before = count_entries()
+    while count_entries() == before:
+        x11.xdotool("key", *keys)
+        deadline = time.monotonic() + 5
+        while count_entries() == before and time.monotonic() < deadline:
+            time.sleep(0.1)
 
 
 def play():
     """Play the loaded track in a loop, until Mixxx has counted it."""
-    before = history_length()
     x11.xdotool("key", "r")
-    x11.until(lambda: x11.xdotool("key", "p") and history_length() > before)
+    add_entry("p")
     x11.xdotool("key", "o")
 
 
@@ -73,11 +83,12 @@ with x11.running("mixxx", "--safeMode", "--logLevel", "debug", *tracks):
         x11.xdotool("key", "Escape")  # leaves the search box
         if action == "play":
             play()
-            continue
-        if action == "queue":
-            x11.xdotool("key", "n")
-        x11.xdotool("key", KEYS.get(action, "ctrl+shift+n"))
-        if action not in KEYS:
+        elif action == "queue":
+            add_entry("n", "q")
+        elif action in KEYS:
+            x11.xdotool("key", KEYS[action])
+        else:
+            x11.xdotool("key", "ctrl+shift+n")
             x11.answer("Create New Crate", action.removeprefix("crate "))
     x11.focus("Mixxx$")
     x11.xdotool("key", "ctrl+q")
