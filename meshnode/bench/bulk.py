@@ -24,8 +24,10 @@ from aioquic.quic.events import QuicEvent, StreamDataReceived
 from cryptography.hazmat.primitives.asymmetric import ed25519
 
 from meshnode.model.site import SiteKey
-from meshnode.net.quic.certificates import self_signed
-from meshnode.net.quic.endpoint import Admission, Endpoint, EndpointIdentity, Link
+from meshnode.net.quic.certificates import EndpointIdentity, self_signed
+from meshnode.net.quic.endpoint import Endpoint
+from meshnode.net.transport.config import Admission
+from meshnode.net.transport.link import Link
 from meshnode.runtime.storage import wall_ms
 
 HOST: Final = "127.0.0.1"

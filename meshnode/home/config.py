@@ -310,7 +310,7 @@ def _texts(config: Config) -> tuple[tuple[str, list[str]], ...]:
 
 
 def _peer_errors(peers: list[str]) -> Iterator[str]:
-    from meshnode.net.host.static_peers import parse_peer  # read-only commands do not need it
+    from meshnode.net.host.addresses import parse_peer  # read-only commands do not need it
 
     for peer in peers:
         try:

@@ -28,7 +28,9 @@ from aioquic.asyncio import connect, serve
 from aioquic.quic.configuration import QuicConfiguration
 from support.quic import ALICE, CAROL, bare_configuration, identity
 
-from meshnode.net.quic.endpoint import Admission, Endpoint, Link
+from meshnode.net.quic.endpoint import Endpoint
+from meshnode.net.transport.config import Admission
+from meshnode.net.transport.link import Link
 
 MIB = 1024 * 1024
 _CHUNK = 64 * 1024

@@ -30,7 +30,10 @@ from meshnode.net.mdns.announcement import attestation_opener
 from meshnode.net.mdns.announcement_cache import DiscoveredSite
 from meshnode.net.mdns.discovery import Discovery, DiscoveryTiming
 from meshnode.net.mdns.responder import AnnouncedService
-from meshnode.net.quic.endpoint import Admission, Endpoint, EndpointConfig, EndpointIdentity, Link
+from meshnode.net.quic.certificates import EndpointIdentity
+from meshnode.net.quic.endpoint import Endpoint
+from meshnode.net.transport.config import Admission, EndpointConfig
+from meshnode.net.transport.link import Link
 from support.announcer import MESH_ID, say, site_key
 from support.lines import stdin_lines
 

@@ -22,7 +22,10 @@ from cryptography.x509 import load_pem_x509_certificates
 
 from meshnode.errors import CloseCode
 from meshnode.model.site import SiteKey
-from meshnode.net.quic.endpoint import ALPN_SYNC, Admission, Endpoint, EndpointConfig, EndpointIdentity, Link
+from meshnode.net.quic.certificates import EndpointIdentity
+from meshnode.net.quic.endpoint import Endpoint
+from meshnode.net.transport.config import ALPN_SYNC, Admission, EndpointConfig
+from meshnode.net.transport.link import Link
 from support.datagrams import datagram_endpoint
 from support.transport import TRANSPORT, IrohStation
 

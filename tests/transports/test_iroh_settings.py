@@ -20,7 +20,7 @@ from meshnode.home.config import with_settings
 from meshnode.home.config_file import change_settings
 from meshnode.home.iroh_settings import iroh_options
 from meshnode.model.iroh_address import IrohAddress, parse_iroh_address_untrusted
-from meshnode.net.host.static_peers import parse_peer
+from meshnode.net.host.addresses import parse_peer
 from meshnode.net.iroh import library
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.private_files import write_private

@@ -6,8 +6,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
-from meshnode.features.blobs.row_needs import RowNeeds
-from meshnode.features.blobs.wanted import needed_blobs, replicated_tables, wanted_blobs
+from meshnode.features.blobs.wanted import RowNeeds, needed_blobs, replicated_tables, wanted_blobs
 from meshnode.model.blobs import Blob
 from meshnode.store.blobs import content, holders, references, waiting_rows
 from meshnode.store.blobs.content import Problem, StoredBlob

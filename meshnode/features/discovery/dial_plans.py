@@ -20,8 +20,7 @@ from meshnode.home.config import Config
 from meshnode.model.iroh_address import PREFIX as IROH_PREFIX
 from meshnode.model.iroh_address import IrohAddress, parse_iroh_address_untrusted
 from meshnode.model.transports import PUBLIC_RELAYS, TRANSPORT_HYPERSWARM, TRANSPORT_IROH, TRANSPORT_QUIC
-from meshnode.net.host.addresses import Address, parse_address
-from meshnode.net.host.static_peers import parse_peer
+from meshnode.net.host.addresses import Address, parse_address, parse_peer
 from meshnode.net.transport.happy_eyeballs import STAGGER_S, race
 from meshnode.net.transport.interface import Route, Tunnel
 from meshnode.util.log_events import LogEvent, log_event

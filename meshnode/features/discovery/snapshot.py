@@ -12,8 +12,7 @@ from meshnode.home.config import DISABLED, Config
 from meshnode.home.interfaces import make_wifi_guard, select_interfaces
 from meshnode.model.site import mesh_tag
 from meshnode.net.host.interfaces import Selection
-from meshnode.net.mdns.announcement import attestation_opener
-from meshnode.net.mdns.announcement_status import SeenAnnouncement
+from meshnode.net.mdns.announcement import SeenAnnouncement, attestation_opener
 from meshnode.net.mdns.discovery import Discovery
 from meshnode.wire.pairing_code import NO_MESH
 

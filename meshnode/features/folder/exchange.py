@@ -1,36 +1,53 @@
-"""Reading one peer's files, and keeping the files for it current (profile §8.13).
+"""Read one peer's files, and keep the files for it current (profile §8.13).
 
-In a `FolderState`, `written` is our latest, `read` is the peer's latest that we have imported, and `read_by_peer` is
-our latest that it has. `due` is what the peer has yet to get, and its `summary` is a digest of the requests, blobs and
-settings in that.
+Each blob has its own file, so that replacing a bundle does not upload it again. That file holds the blob's parts, each
+with a length prefix. The proof that a device has left also has its own file, because members refuse its bundles.
+
+In a `FolderState`, `written` is our latest bundle, `read` is the peer's latest that we have imported, and
+`read_by_peer` is our latest that it has.
 """
 
 from __future__ import annotations
 
 import asyncio
 import struct
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
 import msgspec
 
+from meshnode.codec import cbor
+from meshnode.codec.digest import blake3_256
+from meshnode.engine.apply import deferred_merges
+from meshnode.engine.core.context import Context
+from meshnode.engine.delivery.peer_filter import PeerFilter
+from meshnode.engine.members.membership import accept_retirement_untrusted, load_retirement_proof
+from meshnode.errors import MalformedError, NoRoomError
+from meshnode.features.blobs import parts
+from meshnode.features.blobs.outgoing import unconfirmed
+from meshnode.features.blobs.upload import write_part_untrusted
 from meshnode.features.blobs.wanted import wanted_blobs
 from meshnode.features.bundles.bundle_file import BundleReader, BundleWriter
+from meshnode.features.bundles.bundle_format import FEATURES, decode_part_untrusted
 from meshnode.features.bundles.service import BundleService
-from meshnode.features.folder.blob_files import read_blob, write_blob
-from meshnode.features.folder.channel import RETIREMENT_NAME, Channel, bundle_name
-from meshnode.features.folder.outstanding import Outstanding, read_outstanding
-from meshnode.features.folder.retirement_file import read_retirement
-from meshnode.limits import KIB
+from meshnode.features.folder.channel import RETIREMENT_NAME, Channel, EncryptedInput, bundle_name
+from meshnode.limits import BLOB_CHUNK_BYTES, INTRODUCE_BYTES, KIB
 from meshnode.model.blobs import Blob
 from meshnode.model.member import Member
 from meshnode.runtime.runtime import Runtime
-from meshnode.runtime.storage import wall_ms
-from meshnode.store.delivery import folder_state
+from meshnode.runtime.storage import Storage, wall_ms
+from meshnode.store.blobs import content, holders
+from meshnode.store.delivery import folder_state, inbound, peers, policies, resend_queue
+from meshnode.store.delivery.backlog import count_unacknowledged
 from meshnode.store.delivery.folder_state import FolderState
+from meshnode.store.delivery.outbound_stream import Stream
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.util.tasks import run_in_thread_shielded as in_thread
-from meshnode.wire.frames import REQUEST_ID_BYTES
+from meshnode.wire.blob_frames import pack_addresses
+from meshnode.wire.frames import REQUEST_ID_BYTES, Introduce, encode_frame
+from meshnode.wire.stream_state import BUNDLE_PATH
 
 # Each bundle repeats all that is unacknowledged, so a large one is replaced less often.
 REWRITE_BYTES_PER_S: Final = 16 * KIB
@@ -38,6 +55,8 @@ MAX_PAUSE_S: Final = 600.0
 _PREFIX: Final = struct.Struct(">?Q")  # whether to reply, and the last sequence number that the writer read
 _MAX_NUMBER: Final = 10**15  # leaves room to count on within the 16 digits of a name
 _NO_REQUEST: Final = bytes(REQUEST_ID_BYTES)
+
+_LENGTH_BYTES: Final = 4
 
 
 class PeerExchange:
@@ -191,3 +210,104 @@ def _is_outdated(state: FolderState, due: Outstanding) -> bool:
         # The peer has read a later bundle than we remember, as after a restore, and would ignore this one.
         or state.read_by_peer > state.written
     )
+
+
+async def write_blob(storage: Storage, channel: Channel, blob: Blob) -> bool:
+    """Write a blob's file. Return False if part of the blob is gone or damaged here."""
+    async with channel.create(channel.blob_name(blob)) as file:
+        for number in range(blob.chunks + 1):
+            data = await storage.read(partial(_stored_part, blob=blob, number=number))
+            if data is None:
+                return False
+            await in_thread(partial(file.write, len(data).to_bytes(_LENGTH_BYTES) + data))
+        await in_thread(file.commit)
+    return True
+
+
+async def read_blob(storage: Storage, channel: Channel, blob: Blob, peer: bytes) -> bool:
+    """Store a blob from its file. Return False, with a notice, if it is wrong or does not fit."""
+    try:
+        missing = set(await storage.transact(partial(parts.missing_parts, blob=blob), peer))
+        async with channel.open(channel.blob_name(blob)) as file:
+            for number in range(blob.chunks + 1):
+                data = await in_thread(partial(_next_part_untrusted, file))
+                if number in missing:
+                    await write_part_untrusted(storage, peer, blob, number, data)
+    except (NoRoomError, MalformedError) as error:
+        await storage.transact(partial(parts.record_failure, peer, blob, error), peer)
+        return False
+    await storage.transact(partial(_record_holder, peer=peer, blob=blob))
+    # Apply the events that were waiting for this content.
+    while storage.engine.context.pending.waiting_rows:
+        await storage.transact(deferred_merges.step)
+    return True
+
+
+def _stored_part(tx: Tx, *, blob: Blob, number: int) -> bytes | None:
+    """Return a part from this device's store, or None if it is missing or damaged."""
+    stored = content.find(tx, blob)
+    return None if stored is None else parts.read_part(tx, stored, number)
+
+
+def _next_part_untrusted(file: EncryptedInput) -> bytes:
+    size = int.from_bytes(file.read(_LENGTH_BYTES))
+    if size > BLOB_CHUNK_BYTES:
+        raise MalformedError("a part of a blob is too large")
+    return file.read(size)
+
+
+def _record_holder(context: Context, tx: Tx, *, peer: bytes, blob: Blob) -> None:
+    """Keep the blob from being sent back to the device that it came from."""
+    if stored := content.find(tx, blob):
+        holders.add(tx, context.sites.number(tx, peer), [stored.no])
+
+
+@dataclass(frozen=True, slots=True)
+class Outstanding:
+    needs_reply: bool  # some events, records or answers are not acknowledged
+    is_written: bool  # the latest bundle has all of those events and records
+    summary: bytes  # digest of everything else that the peer must hear of when it changes
+    blobs: list[Blob]
+
+
+def read_outstanding(tx: Tx, peer: bytes, own_name: str, now_ms: int) -> Outstanding:
+    """Return what a peer has yet to get. Apart from events and records, any such change alters `summary`."""
+    site_no, scope = SiteNumbers().find(tx, peer), peers.scope_of(tx, peer)
+    # A peer that has no site number yet gets -1, which matches nothing.
+    stream = Stream(peer, site_no or -1, BUNDLE_PATH)
+    # Our requests that the peer has yet to answer, and its requests that we have yet to answer.
+    requests, answers = sorted(inbound.requests(tx, stream)), sorted(resend_queue.answers(tx, stream))
+    # The blobs that the peer has not confirmed, and then those that this device lacks.
+    blobs = [each.stored.blob for each in unconfirmed(tx, site_no, PeerFilter(scope, FEATURES), now_ms)]
+    wants = sorted(pack_addresses([each.blob]) for each in wanted_blobs(tx))
+    scopes = [list(each.patterns) for each in (scope, policies.read(tx).scope)]
+    return Outstanding(
+        needs_reply=bool(answers or count_unacknowledged(tx, peer, scope.contains, now_ms)),
+        is_written=folder_state.covers_backlog(tx, peer, scope.contains, now_ms),
+        summary=blake3_256(cbor.encode([requests, answers, pack_addresses(blobs), wants, scopes, own_name])),
+        blobs=blobs,
+    )
+
+
+async def write_retirement(runtime: Runtime, channel: Channel) -> None:
+    """Write the records that retire this device, unless the channel has them."""
+    if await in_thread(partial(channel.is_intact, RETIREMENT_NAME)):
+        return
+    proof = await runtime.storage.transact(lambda context, tx: load_retirement_proof(context, tx, context.site))
+    async with channel.create(RETIREMENT_NAME) as file:
+        await in_thread(partial(file.write, encode_frame(Introduce(tuple(proof)))))
+        await in_thread(file.commit)
+
+
+async def read_retirement(runtime: Runtime, channel: Channel, peer: bytes) -> bool:
+    """Store the channel's records if they retire its writer. Return whether they do."""
+    async with channel.open(RETIREMENT_NAME) as file:
+        frame = decode_part_untrusted(await in_thread(partial(file.read, INTRODUCE_BYTES)))
+    if not isinstance(frame, Introduce):
+        raise MalformedError("a retirement file has no records")
+    accept = partial(accept_retirement_untrusted, records=frame.records, site=peer, peer=peer)
+    is_retired = await runtime.storage.transact(accept, peer)
+    if is_retired:
+        await runtime.peers.membership_changed()
+        runtime.peers.log_grew()  # pass the records on to the connected peers
+    return is_retired

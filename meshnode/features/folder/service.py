@@ -17,8 +17,7 @@ from meshnode.errors import MeshError, reason_of
 from meshnode.features.bundles.service import BundleService
 from meshnode.features.folder.channel import channels
 from meshnode.features.folder.drive import NO_ANSWER, Drive
-from meshnode.features.folder.exchange import PeerExchange
-from meshnode.features.folder.retirement_file import write_retirement
+from meshnode.features.folder.exchange import PeerExchange, write_retirement
 from meshnode.features.replication.mesh import FolderInbox, Mesh
 from meshnode.home.config import sync_folder_of
 from meshnode.model.site import site_text

@@ -6,31 +6,47 @@ import asyncio
 import os
 import platform
 import secrets
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from ipaddress import ip_address
 from pathlib import Path
 
 from meshnode.api.views.pairing import JoinView
-from meshnode.errors import CloseCode, PairingError, UnansweredError, UsageError
+from meshnode.errors import CloseCode, PairingError, TransportError, UnansweredError, UsageError
+from meshnode.features.discovery.dial_state import DialAddress
 from meshnode.features.pairing.invite_format import Invite, parse_invite_untrusted
 from meshnode.features.pairing.invite_handshake import run_joiner
-from meshnode.features.pairing.invite_protocol import DECLINED_MESSAGE, Joined
-from meshnode.features.pairing.inviter_search import InviterSearch
+from meshnode.features.pairing.invite_protocol import DECLINED_MESSAGE, REFUSED, Joined
 from meshnode.features.pairing.proofs import PairingParties
-from meshnode.home.config import Config, require_enabled
+from meshnode.home.config import Config, require_enabled, require_pairing_transport
 from meshnode.home.directory import JOINING, Home
-from meshnode.home.iroh_settings import require_extra
+from meshnode.home.interfaces import make_wifi_guard, select_interfaces
+from meshnode.home.iroh_settings import iroh_options, require_extra
 from meshnode.home.lock import acquire_lock
-from meshnode.model.site import SiteKey, short_text
-from meshnode.net.quic.endpoint import Link
+from meshnode.model.site import SiteKey, mesh_tag, short_text
+from meshnode.model.transports import TRANSPORT_IROH, TRANSPORT_QUIC
+from meshnode.net.host.adapters import loopback_selection
+from meshnode.net.host.addresses import Address, parse_address, parse_host
+from meshnode.net.mdns.announcement import attestation_opener
+from meshnode.net.mdns.announcement_cache import DiscoveredSite
+from meshnode.net.mdns.discovery import Discovery
+from meshnode.net.quic.certificates import EndpointIdentity
+from meshnode.net.transport.config import ALPN_PAIRING, Admission, EndpointConfig
+from meshnode.net.transport.happy_eyeballs import race
 from meshnode.net.transport.interface import Route
+from meshnode.net.transport.link import Link
+from meshnode.net.transports import Transports
 from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, check_name, initialize_joined_home, join_view
 from meshnode.runtime.storage import wall_ms
-from meshnode.util.tasks import run_in_thread_shielded
+from meshnode.util.tasks import ChangeNotifier, run_in_thread_shielded
 
 AGAIN_S = 0.5  # delay before retrying an undecided handshake
 
 ProgressCallback = Callable[[str], None]
 """Receives progress messages for the user during pairing."""
+
+ROUND_S = 1.0  # interval between attempts on one address
+DIAL_S = 4.0  # timeout per address
 
 
 async def join(
@@ -139,3 +155,93 @@ def _handshake(link: Link, invite: Invite, key: SiteKey, name: str, on_asked: Ca
     return run_joiner(
         link, parties, invite, key=key, name=name, random_bytes=secrets.token_bytes, now_ms=wall_ms, on_asked=on_asked
     )
+
+
+class InviterSearch:
+    """Finds the inviter by the invite's addresses and by mDNS (profile §10)."""
+
+    def __init__(self, invite: Invite, key: SiteKey, config: Config) -> None:
+        self._invite = invite
+        self._config = config
+        # A joiner only dials, so it refuses every incoming connection.
+        self._transports = Transports(
+            EndpointIdentity.create(invite.mesh_id, key, wall_ms()),
+            EndpointConfig(),
+            admit=lambda _site, _key, _alpn: Admission.REFUSED,
+            on_link=lambda _link: None,
+        )
+        require_pairing_transport(config)
+        self._uses_quic = TRANSPORT_QUIC in config.transports
+        self._uses_iroh = TRANSPORT_IROH in config.transports and invite.iroh is not None
+        self._addresses: dict[DialAddress, None] = {}
+        if self._uses_quic:
+            self._addresses.update(dict.fromkeys(parse_address(text) for text in invite.addrs))
+        if self._uses_iroh and invite.iroh is not None:
+            self._addresses[invite.iroh] = None
+        self._failures: dict[DialAddress, str] = {}
+        self._found = ChangeNotifier()
+        self._discovery = Discovery(
+            None,
+            # A joiner knows no member's key yet, so it cannot verify announcements.
+            open_attestation=attestation_opener(invite.mesh_id, lambda _site: None),
+            on_sighting=self._on_sighting,
+            scan=loopback_selection if self._on_this_machine() else lambda: select_interfaces(config),
+            guard=make_wifi_guard(config),
+        )
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        """Open the transports and browse mDNS. Incoming connections are refused."""
+        try:
+            if self._uses_quic:
+                await self._transports.listen_quic("", 0)
+            if self._uses_iroh:  # under a temporary id, so that no stale path to the device's own id remains
+                await self._transports.listen_iroh(iroh_options(self._config, secrets.token_bytes(SEED_BYTES)))
+            async with self._discovery.running(enabled=self._config.mdns_enabled and self._uses_quic):
+                yield
+        finally:
+            await self._transports.close(CloseCode.DONE, "")
+
+    async def reach(self) -> Link:
+        while True:
+            change = self._found.listen()
+            link = await race(self._addresses, lambda address, _: self._try_dial(address), stagger_s=0)
+            if link is not None:
+                return link
+            # Retry after ROUND_S, or as soon as mDNS finds an address.
+            await self._found.wait(change, ROUND_S)
+
+    async def _try_dial(self, address: DialAddress) -> Link | None:
+        """Dial one address, or record the failure and return None. Raises PairingError if the inviter refuses."""
+        try:
+            return await self._transports.dial(
+                address, alpn=ALPN_PAIRING, expect_site=self._invite.site, timeout=DIAL_S
+            )
+        except TransportError as error:
+            # A retry would not change a refusal, unless it came from another device at that address.
+            if error.code in REFUSED and error.site in (None, self._invite.site):
+                raise PairingError(REFUSED[error.code], error.code) from error
+            self._failures[address] = str(error)
+            return None
+
+    def _on_this_machine(self) -> bool:
+        """Return whether the invite has only loopback addresses, so that the network need not be searched."""
+        # Iroh addresses are not considered. `parse_host` returns None for a host name.
+        hosts = [parse_host(address.host) for address in self._addresses if isinstance(address, Address)]
+        return bool(hosts) and all(host is not None and ip_address(host).is_loopback for host in hosts)
+
+    def _on_sighting(self, sighting: DiscoveredSite) -> None:
+        """Add announced addresses. They are unverified until the TLS binding proves the site (profile §11)."""
+        if sighting.site == self._invite.site and sighting.tag == mesh_tag(self._invite.mesh_id):
+            self._addresses.update(dict.fromkeys(Address(host, sighting.port) for host in sighting.addresses))
+            self._found.notify()
+
+    def unreachable(self) -> str:
+        """Return an error message with the outcome for each address."""
+        tried = "; ".join(self._failures.get(address, f"{address.label}: no answer") for address in self._addresses)
+        hint = "is `meshnode up` running there" + ("?" if self._uses_iroh else ", on the same network?")
+        if not self._uses_iroh:
+            hint += " Over a VPN, add its interface to `allow_interfaces` there, and create a new invite."
+        if self._invite.iroh is not None and not self._uses_iroh:
+            hint += " To join from another network, enable iroh with `meshnode join --iroh`"
+        return f"the inviter {short_text(self._invite.site)} cannot be reached (tried {tried or 'nothing'}): {hint}"

@@ -23,7 +23,10 @@ from meshnode.net.host.addresses import Address, parse_address
 from meshnode.net.mdns.announcement import attestation_opener
 from meshnode.net.mdns.announcement_cache import DiscoveredSite
 from meshnode.net.mdns.discovery import Discovery
-from meshnode.net.quic.endpoint import ALPN_NEARBY, Admission, Endpoint, EndpointIdentity, Link
+from meshnode.net.quic.certificates import EndpointIdentity
+from meshnode.net.quic.endpoint import Endpoint
+from meshnode.net.transport.config import ALPN_NEARBY, Admission
+from meshnode.net.transport.link import Link
 from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, check_name, initialize_joined_home, join_view
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.tasks import ChangeNotifier

@@ -19,7 +19,7 @@ from meshnode.features.pairing.nearby_protocol import (
     Welcome,
 )
 from meshnode.limits import FRAME_BYTES, HANDSHAKE_S, HELLO_BYTES, NEARBY_CONFIRM_S
-from meshnode.net.quic.endpoint import ALPN_NEARBY, EndpointConfig
+from meshnode.net.transport.config import ALPN_NEARBY, EndpointConfig
 from meshnode.util.tasks import cancel_and_wait
 from meshnode.wire.pairing_code import NearbyParties
 

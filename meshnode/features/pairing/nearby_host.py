@@ -29,7 +29,10 @@ from meshnode.features.replication.network import Network
 from meshnode.home.interfaces import reachable_addresses
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.model.site import short_text, site_text
-from meshnode.net.quic.endpoint import Admission, Endpoint, EndpointIdentity, Link
+from meshnode.net.quic.certificates import EndpointIdentity
+from meshnode.net.quic.endpoint import Endpoint
+from meshnode.net.transport.config import Admission
+from meshnode.net.transport.link import Link
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.tasks import cancel_and_wait, shielded

@@ -3,29 +3,42 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, NearbyView, OpenInviteView
-from meshnode.errors import NotFoundError, UsageError
-from meshnode.features.pairing import approval, invite_management
+from meshnode.errors import EnvelopeError, MembershipError, NotFoundError, UsageError
+from meshnode.features.pairing import approval, invite_store
+from meshnode.features.pairing.invite_store import StoredInvite
 from meshnode.features.replication.mesh import Mesh
-from meshnode.home.config import require_enabled, require_pairing_transport
-from meshnode.limits import INVITE_TTL_MS, NEARBY_LONGEST_MS, NEARBY_TTL_MS
-from meshnode.model.iroh_address import IrohAddress
-from meshnode.model.transports import TRANSPORT_IROH, TRANSPORT_QUIC
+from meshnode.home.config import Config, require_enabled, require_pairing_transport
+from meshnode.limits import INVITE_TRIES, INVITE_TTL_MS, NEARBY_LONGEST_MS, NEARBY_TTL_MS
+from meshnode.model.formatting import quoted
+from meshnode.model.iroh_address import IrohAddress, iroh_id, open_iroh_record_untrusted
+from meshnode.model.membership import Membership
+from meshnode.model.record import MEMBER
+from meshnode.model.site import short_text, site_id_of, site_text
+from meshnode.model.transports import PUBLIC_RELAYS, TRANSPORT_IROH, TRANSPORT_QUIC
 from meshnode.runtime.runtime import NOT_RUNNING, Runtime
 from meshnode.runtime.storage import wall_ms
+from meshnode.store.delivery import iroh_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.util.tasks import ChangeNotifier
+from meshnode.wire.frames import INVITE_ID_BYTES
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # keeps read-only commands fast
     from meshnode.features.pairing.nearby_host import PairingMode
+    from meshnode.runtime.engine import Engine
 
 V = TypeVar("V", InvitedView, NearbyView)
 
 EXPIRY_POLL_S = 1.0  # an invite expires without a change notification
+
+
+OPEN = "open"
 
 
 class PairingService:
@@ -41,9 +54,7 @@ class PairingService:
         addresses = self._mesh.addresses() if TRANSPORT_QUIC in self._mesh.config.transports else []
         iroh = await self._iroh_address()
         view = await self._runtime.write(
-            lambda engine: invite_management.open_invite(
-                engine, addresses, ttl_ms, confirm=confirm, role=role, iroh=iroh
-            )
+            lambda engine: open_invite(engine, addresses, ttl_ms, confirm=confirm, role=role, iroh=iroh)
         )
         if self._mesh.network is not None:  # None while the node is offline
             # The network accepts pairing connections only until the last invite expires.
@@ -56,14 +67,12 @@ class PairingService:
         if self._mesh.network is not None:
             return await self._mesh.network.iroh_address()
         if TRANSPORT_IROH in config.transports:
-            return await self._runtime.write(lambda engine: invite_management.stored_iroh_address(engine, config))
+            return await self._runtime.write(lambda engine: stored_iroh_address(engine, config))
         return None
 
-    async def invited(
-        self, invite_id: str, *, seen: str = invite_management.OPEN, timeout_s: float = 0.0
-    ) -> InvitedView:
+    async def invited(self, invite_id: str, *, seen: str = OPEN, timeout_s: float = 0.0) -> InvitedView:
         def read(tx: Tx) -> InvitedView:
-            return invite_management.invite_status(tx, self._runtime.membership(tx), invite_id, wall_ms())
+            return invite_status(tx, self._runtime.membership(tx), invite_id, wall_ms())
 
         return await self._long_poll(lambda: self._runtime.storage.read(read), seen, timeout_s)
 
@@ -79,10 +88,10 @@ class PairingService:
             await ChangeNotifier.wait(changed, min(deadline - clock(), EXPIRY_POLL_S))
 
     async def invites(self) -> list[OpenInviteView]:
-        return await self._runtime.storage.read(lambda tx: invite_management.open_invites(tx, wall_ms()))
+        return await self._runtime.storage.read(lambda tx: open_invites(tx, wall_ms()))
 
     async def withdraw_invite(self, invite_id: str) -> OpenInviteView:
-        return await self._runtime.write(lambda engine: invite_management.withdraw(engine, invite_id))
+        return await self._runtime.write(lambda engine: withdraw(engine, invite_id))
 
     async def decide(self, named: str, *, approve: bool) -> CandidateView:
         """Approve or deny a waiting joiner, given by name or id. Only an approval changes the membership."""
@@ -98,7 +107,7 @@ class PairingService:
             raise UsageError(f"the pairing time must be positive and at most {NEARBY_LONGEST_MS // 60_000} minutes")
         if TRANSPORT_QUIC not in self._mesh.config.transports:
             raise UsageError('nearby pairing needs "quic" in the setting `transports`: use `meshnode invite` instead')
-        founder = await self._runtime.storage.write(invite_management.founder_public_key)
+        founder = await self._runtime.storage.write(founder_public_key)
         async with self._mesh.lock:
             await self.stop_nearby("pairing was opened again")
             network = self._mesh.require_network()
@@ -129,3 +138,108 @@ class PairingService:
     async def stop_nearby(self, reason: str) -> None:
         if self._nearby is not None:
             await self._nearby.close(reason)
+
+
+def open_invite(
+    engine: Engine,
+    addresses: Sequence[str],
+    ttl_ms: int,
+    *,
+    confirm: bool,
+    role: str = MEMBER,
+    iroh: IrohAddress | None = None,
+) -> InviteView:
+    from meshnode.features.pairing.invite_validation import create_invite  # loads the engine
+
+    with engine.context.transaction() as tx:
+        invite = create_invite(engine.context, tx, addrs=addresses, ttl_ms=ttl_ms, confirm=confirm, role=role)
+    return InviteView(
+        invite=replace(invite, iroh=iroh).text(),
+        expires_ms=invite.expires_ms,
+        addresses=list(invite.addrs),
+        id=invite.invite_id.hex(),
+        confirm=confirm,
+        role=role,
+    )
+
+
+def stored_iroh_address(engine: Engine, config: Config) -> IrohAddress:
+    """Return the iroh address of a node that is not online: the last one, or its id and first relay."""
+    from meshnode.engine.members.authority import own_key  # loads the engine
+
+    context = engine.context
+    record = context.transact(lambda tx: iroh_records.read(tx, context.site))
+    with suppress(EnvelopeError):
+        if address := open_iroh_record_untrusted(record, context.mesh_id, context.membership.key_of).address:
+            return address
+    # No usable address was stored. PUBLIC_RELAYS is a keyword of the setting, not a URL.
+    relay = next((url for url in config.iroh_relays if url != PUBLIC_RELAYS), "")
+    return IrohAddress(iroh_id(own_key(context), context.mesh_id), relay)
+
+
+def founder_public_key(engine: Engine) -> bytes:
+    """Return the founder's public key for nearby pairing. Raises MembershipError on a non-authority."""
+    from meshnode.features.pairing.invite_validation import (  # loads the engine
+        may_admit,
+        no_authority_message,
+    )
+
+    if not may_admit(engine.context):
+        raise MembershipError(no_authority_message(engine.context))
+    return engine.context.founder
+
+
+def open_invites(tx: Tx, now_ms: int) -> list[OpenInviteView]:
+    """Return the usable invites, soonest expiry first."""
+    return [_open_view(each) for each in invite_store.list_open(tx, now_ms)]
+
+
+def withdraw(engine: Engine, invite_id: str) -> OpenInviteView:
+    """Withdraw an invite in a new transaction. Raises UsageError for a malformed id."""
+    from meshnode.features.pairing.invite_validation import withdraw as withdraw_invite  # loads the engine
+
+    context, raw_id = engine.context, _id_bytes(invite_id)
+    return _open_view(context.transact(lambda tx: withdraw_invite(context, tx, raw_id)))
+
+
+def invite_status(tx: Tx, membership: Membership, invite_id: str, now_ms: int) -> InvitedView:
+    """Return the state of an invite. Raises UsageError for a malformed id."""
+    invite = invite_store.get(tx, _id_bytes(invite_id))
+    if invite is None:
+        return InvitedView(state="expired")  # expired invites are deleted when a new one is created
+    # The device that asked for approval, if any. Without one, "burnt" means too many wrong proofs.
+    candidate = approval.candidate_of(invite)
+    if invite.consumed_by is not None:
+        return InvitedView(state="joined", who=_joined_view(membership, invite.consumed_by, invite))
+    if invite.withdrawn:
+        return InvitedView(state="withdrawn", who=candidate)
+    if invite.tries >= INVITE_TRIES:  # denying a device uses up all the tries
+        return InvitedView(state="burnt" if candidate is None else "denied", who=candidate)
+    if now_ms > invite.expires_ms:
+        return InvitedView(state="expired", who=candidate)
+    return InvitedView(state=OPEN if candidate is None else "asks", who=candidate)
+
+
+def _id_bytes(text: str) -> bytes:
+    try:
+        raw = bytes.fromhex(text)
+    except ValueError:
+        raw = b""
+    if len(raw) != INVITE_ID_BYTES:
+        raise UsageError(f"invalid invite id {quoted(text)}: expected {2 * INVITE_ID_BYTES} hex digits")
+    return raw
+
+
+def _joined_view(membership: Membership, public_key: bytes, invite: StoredInvite) -> CandidateView:
+    """Describe the device that used an invite. It may have lost its membership since."""
+    site = site_id_of(public_key)
+    member = membership.by_site.get(site)
+    name = member.name if member is not None else invite.candidate_name
+    return CandidateView(site=site_text(site), short=short_text(site), name=name, expires_ms=invite.expires_ms)
+
+
+def _open_view(invite: StoredInvite) -> OpenInviteView:
+    hex_id, who = invite.invite_id.hex(), approval.candidate_of(invite)
+    return OpenInviteView(
+        id=hex_id, expires_ms=invite.expires_ms, confirm=bool(invite.confirm), who=who, role=invite.role
+    )

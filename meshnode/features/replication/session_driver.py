@@ -20,8 +20,17 @@ from meshnode.engine.delivery.relay_watermarks import save_peer_watermarks_untru
 from meshnode.engine.members.membership import accept_introduction_untrusted, accept_retirement_untrusted
 from meshnode.errors import CloseCode, CorruptStateError, MeshError, ProtocolError
 from meshnode.features.replication.peer_status import PeerState
-from meshnode.features.replication.session_jobs import OutboundJob, Reply, run_commit, run_outbound, stream_failed
-from meshnode.features.replication.verify_ahead import PendingResults, VerifyAhead, verified, verify_frame
+from meshnode.features.replication.session_jobs import (
+    OutboundJob,
+    PendingResults,
+    Reply,
+    VerifyAhead,
+    run_commit,
+    run_outbound,
+    stream_failed,
+    verified,
+    verify_frame,
+)
 from meshnode.limits import HANDSHAKE_S, UNCOMMITTED_BYTES
 from meshnode.model.site import short_text
 from meshnode.net.transport.interface import PEER_FULL, TOO_MANY_PEERS

@@ -27,7 +27,7 @@ from meshnode.model.member import Member
 from meshnode.model.site import short_text, site_text
 from meshnode.net.host.addresses import Address
 from meshnode.net.host.interfaces import ALLOW, DENY, OFF_LINE
-from meshnode.net.mdns.announcement_status import AnnouncementStatus, SeenAnnouncement
+from meshnode.net.mdns.announcement import AnnouncementStatus, SeenAnnouncement
 from meshnode.runtime.runtime import NOT_RUNNING, Runtime
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx

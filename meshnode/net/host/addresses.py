@@ -6,16 +6,20 @@ import re
 from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from itertools import islice
+from typing import Final
 
 import msgspec
 
 from meshnode.errors import UsageError
 from meshnode.limits import ADDRESS_CHARS, ADDRESSES_PER_SITE, HOSTS_PER_ANNOUNCEMENT
+from meshnode.model.iroh_address import PREFIX, IrohAddress, parse_iroh_address_untrusted
 from meshnode.net.host.interfaces import Interface
 
 NAME_CHARS = 253  # of a host name (RFC 1035)
 _LABEL = re.compile(r"[A-Za-z0-9_-]{1,63}")
 _SCOPE = re.compile(r"[A-Za-z0-9_.:-]{1,64}")
+
+_IROH: Final = re.compile(rf"(?:{PREFIX})?([0-9a-fA-F]{{64}})(,.*)?")
 
 
 class Address(msgspec.Struct, frozen=True):
@@ -152,3 +156,12 @@ def _distance(bare: IPv4Address | IPv6Address, interfaces: Sequence[Interface]) 
         if any(bare in network.network for network in interface.addresses if network.version == bare.version):
             return 2 if interface.is_virtual else 0
     return 3
+
+
+def parse_peer(text: str) -> Address | IrohAddress:
+    """Parse an entry of the setting `peers`: `host:port`, or an iroh id with optional hints. Raises MeshError."""
+    if found := _IROH.fullmatch(text):  # 64 hex digits, with an optional `iroh:` prefix and hints
+        return parse_iroh_address_untrusted(PREFIX + found[1].lower() + (found[2] or ""))
+    if text.startswith(PREFIX) and not text.removeprefix(PREFIX).isdigit():  # a host may be named "iroh"
+        return parse_iroh_address_untrusted(text)  # malformed, so this raises with the expected form
+    return parse_address(text)

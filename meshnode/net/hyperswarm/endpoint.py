@@ -17,7 +17,7 @@ from meshnode.net.transport.config import ALPN_SYNC
 from meshnode.net.transport.interface import Route, Tunnel
 from meshnode.net.transport.link import Link
 from meshnode.net.transport.network_change import fatal_network_change
-from meshnode.net.udp.segmentation import Datagram
+from meshnode.net.udp.datagram_socket import Datagram
 from meshnode.util.tasks import BackgroundTasks, cancel_and_wait
 
 _TOPIC_CONTEXT = "meshnode 2026 hyperswarm topic v1"

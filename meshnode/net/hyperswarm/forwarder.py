@@ -25,7 +25,7 @@ from meshnode.limits import PROBATION_S, PROBATION_TUNNELS, TUNNEL_DATAGRAM_BYTE
 from meshnode.model.transports import HYPERSWARM_CONNECTING, HYPERSWARM_ON
 from meshnode.net.hyperswarm.installation import locate
 from meshnode.net.transport.interface import Tunnel
-from meshnode.net.udp.segmentation import Datagram
+from meshnode.net.udp.datagram_socket import Datagram
 from meshnode.util.child_processes import start_process
 from meshnode.util.log_events import LogEvent, log_event
 

@@ -8,8 +8,7 @@ import msgspec
 
 from meshnode.errors import BadSignatureError, EnvelopeError, UnknownSignerError
 from meshnode.limits import ADDRESSES_PER_SITE, ANNOUNCEMENTS_PER_SITE, REFUSED_ANNOUNCEMENTS, SEEN_SITES
-from meshnode.net.mdns.announcement import Announcement, OpenAttestation
-from meshnode.net.mdns.announcement_status import AnnouncementStatus, SeenAnnouncement
+from meshnode.net.mdns.announcement import Announcement, AnnouncementStatus, OpenAttestation, SeenAnnouncement
 
 FORGED = "its attestation is forged or damaged: the device that it names did not sign it for this mesh"
 _UNVERIFIABLE = {

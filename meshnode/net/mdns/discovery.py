@@ -21,7 +21,7 @@ from meshnode.net.host.adapters import selection
 from meshnode.net.host.addresses import Address, announced_addresses, dialable_untrusted, is_own
 from meshnode.net.host.interfaces import ALLOW, OFF_LINE, Selection
 from meshnode.net.host.wifi_guard import BlockedInterfaces, WifiGuard
-from meshnode.net.mdns.announcement import OpenAttestation, parse_txt_untrusted
+from meshnode.net.mdns.announcement import AnnouncementStatus, OpenAttestation, SeenAnnouncement, parse_txt_untrusted
 from meshnode.net.mdns.announcement_cache import (
     AnnouncementCache,
     DiscoveredSite,
@@ -29,7 +29,6 @@ from meshnode.net.mdns.announcement_cache import (
     IgnoredAnnouncement,
     SiteLost,
 )
-from meshnode.net.mdns.announcement_status import AnnouncementStatus, SeenAnnouncement
 from meshnode.net.mdns.multicast import Paths, multicast_paths
 from meshnode.net.mdns.responder import AnnouncedService, ResolvedInstance, Responder
 from meshnode.util.tasks import ChangeNotifier

@@ -1,5 +1,5 @@
 """Mutually authenticated QUIC connections.
 
-`endpoint.py` routes datagrams to a `connection.py`, whose `driver.py` feeds aioquic. `admission.py` decides whether a
-handshake may start, and `certificates.py` which site completed it.
+`endpoint.py` owns the socket, and `multiplexer.py` routes its datagrams to a `connection.py`, whose `driver.py` feeds
+aioquic. `certificates.py` tells which site completed a handshake.
 """

@@ -33,13 +33,11 @@ from aioquic.quic.exceptions import QuicError
 from meshnode.errors import CloseCode
 from meshnode.limits import LABEL_BYTES, LINK_MOVE_S
 from meshnode.net.quic.aioquic_private import MutualConnection, is_side_stream
-from meshnode.net.quic.driver import Driver
+from meshnode.net.quic.driver import Driver, Keepalive
 from meshnode.net.quic.error_messages import APPLICATION_ERROR, describe_quic_error
-from meshnode.net.quic.keepalive import Keepalive
 from meshnode.net.quic.side_streams import SideStreams, StreamEvent
 from meshnode.net.transport.interface import CloseInfo, SideStream, Sink, close_code_of
-from meshnode.net.udp.datagram_socket import address_text, host_of
-from meshnode.net.udp.source_address import Address
+from meshnode.net.udp.datagram_socket import Address, address_text, host_of
 
 if TYPE_CHECKING:
     from meshnode.net.quic.multiplexer import Multiplexer

@@ -12,10 +12,7 @@ from meshnode.net.quic.certificates import EndpointIdentity
 from meshnode.net.quic.multiplexer import Multiplexer
 from meshnode.net.transport.authentication import Authenticator
 from meshnode.net.transport.config import (
-    ALPN_NEARBY,
-    ALPN_PAIRING,
     ALPN_SYNC,
-    Admission,
     Admit,
     EndpointConfig,
     OnNotice,
@@ -24,20 +21,7 @@ from meshnode.net.transport.counters import EndpointCounts
 from meshnode.net.transport.happy_eyeballs import STAGGER_S, race
 from meshnode.net.transport.interface import Route
 from meshnode.net.transport.link import Link
-from meshnode.net.udp.datagram_socket import DatagramSocket, address_text, open_socket, resolve
-from meshnode.net.udp.segmentation import Datagram
-from meshnode.net.udp.source_address import Address
-
-__all__ = [
-    "ALPN_NEARBY",
-    "ALPN_PAIRING",
-    "ALPN_SYNC",
-    "Admission",
-    "Endpoint",
-    "EndpointConfig",
-    "EndpointIdentity",
-    "Link",
-]
+from meshnode.net.udp.datagram_socket import Address, Datagram, DatagramSocket, address_text, open_socket, resolve
 
 
 class Endpoint(Multiplexer):

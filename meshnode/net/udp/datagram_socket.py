@@ -3,24 +3,22 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import errno
 import ipaddress
 import select
 import socket
+import struct
 import sys
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 
 from aioquic.asyncio.fragmentation import prevent_fragmentation
 
 from meshnode.errors import TransportError
-from meshnode.limits import HANDSHAKE_S
+from meshnode.limits import ANSWERED_ADDRESSES, HANDSHAKE_S
 from meshnode.net.host.addresses import Address as HostAddress
 from meshnode.net.host.resolver import HostResolver
-from meshnode.net.udp.segmentation import Datagram, Segmentation, bursts, segment_size, split_datagrams_untrusted
-from meshnode.net.udp.source_address import Address, SourceAddresses
 
 DRAIN_DATAGRAMS = 64  # datagrams to read before replying and yielding to the event loop
 _DATAGRAM_BYTES = 65_535
@@ -30,11 +28,28 @@ _ERRORS_KEPT = 256
 _MAPPED = "::ffff:"
 _ANY = ("", "::", "0.0.0.0")  # noqa: S104
 
+# A socket address: (host, port) or (host, port, flow, scope).
+Address = tuple[str, int] | tuple[str, int, int, int]
+
+_IP_PKTINFO = getattr(socket, "IP_PKTINFO", 8)  # Linux's number; the socket module names it from Python 3.12 on
+
+Datagram = tuple[bytes, Address]
+Ancillary = tuple[int, int, bytes]
+
+# From <linux/udp.h>; the socket module lacks them.
+_SOL_UDP, _UDP_SEGMENT, _UDP_GRO = 17, 103, 104
+SEGMENTS = 64  # the lowest UDP_MAX_SEGMENTS of any kernel
+SEGMENTED_BYTES = 65_000  # per call: the maximum UDP size, less IPv4 or IPv6 headers
+_UNSUPPORTED = frozenset({errno.EIO, errno.ENOPROTOOPT, errno.EOPNOTSUPP})  # unsupported by the card or kernel
+_NO_ROUTE = frozenset({errno.ENETUNREACH, errno.EHOSTUNREACH})  # says nothing about GSO; a dial is a burst too
+_FAILURES = 8  # consecutive other errors after which GSO is disabled
+_TRUNCATED = getattr(socket, "MSG_TRUNC", 0x20) | getattr(socket, "MSG_CTRUNC", 0x08)
+
 
 def open_socket(host: str, port: int) -> socket.socket:
     """Bind; an unspecified host means every interface, IPv6 and IPv4 on one socket where possible."""
     if host in _ANY:
-        with contextlib.suppress(OSError):
+        with suppress(OSError):
             return _bind(socket.AF_INET6, "::", port)
         return _bind(socket.AF_INET, "0.0.0.0", port)  # noqa: S104
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
@@ -49,7 +64,7 @@ def _bind(family: socket.AddressFamily, host: str, port: int) -> socket.socket:
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0 if host == "::" else 1)
         for option in (socket.SO_RCVBUF, socket.SO_SNDBUF):
-            with contextlib.suppress(OSError):
+            with suppress(OSError):
                 sock.setsockopt(socket.SOL_SOCKET, option, _BUFFER_BYTES)
         sock.bind(socket.getaddrinfo(host, port, family, socket.SOCK_DGRAM, flags=socket.AI_NUMERICHOST)[0][4])
     except BaseException:
@@ -92,7 +107,7 @@ def address_text(address: Address) -> str:
 def host_of(address: Address) -> str:
     """Return the host for use in notices. IPv6 is reduced to its /64, since one machine may own the whole prefix."""
     host = address[0].removeprefix(_MAPPED).partition("%")[0]
-    with contextlib.suppress(ValueError):
+    with suppress(ValueError):
         if ":" in host:
             return str(ipaddress.ip_network(f"{host}/64", strict=False))
     return host
@@ -113,7 +128,7 @@ class DatagramSocket:
         self._closed = False
 
     async def start(self) -> None:
-        with contextlib.suppress(OSError, AttributeError):
+        with suppress(OSError, AttributeError):
             if ipaddress.ip_address(self._sock.getsockname()[0]).is_unspecified:
                 self._sources = SourceAddresses(self._sock)  # to reply from the dialed address, where supported
         # Enable GRO where the kernel has it, so that one read can return several datagrams.
@@ -268,3 +283,164 @@ class _Watcher:
                 self._on_readable()
         finally:
             self._handled.release()
+
+
+class SourceAddresses:
+    """Replies from the local address that a peer dialed, since it drops replies from any other (profile §7.5).
+
+    A host can have many addresses: stable and temporary IPv6 ones, bridges and tunnels. On a wildcard socket the kernel
+    chooses the source by route, which often differs from the dialed address.
+    """
+
+    def __init__(self, sock: socket.socket) -> None:
+        """Enable packet info. Raises OSError or AttributeError if the platform lacks it."""
+        self._level, self._kind = _enable_packet_info(sock)
+        self._sock = sock
+        self._packet_info: dict[Address, bytes] = {}  # by peer, the packet info that selects our source address
+
+    def note(self, address: Address, ancillary: Iterable[tuple[int, int, bytes]]) -> None:
+        # Of the ancillary items, only the packet info (IP_PKTINFO or IPV6_PKTINFO) holds that address.
+        for level, kind, info in ancillary:
+            if level == self._level and kind == self._kind:
+                self._remember(address, info)
+
+    def pin(self, address: Address) -> list[tuple[int, int, bytes]]:
+        """Return the `sendmsg` ancillary data that selects the source address for a peer."""
+        pin = self._packet_info.get(address)
+        return [] if pin is None else [(self._level, self._kind, pin)]
+
+    def send(self, data: bytes, address: Address) -> None:
+        """Send from the remembered source address, or let the kernel choose if that address is gone."""
+        pin = self._packet_info.get(address)
+        if sys.platform != "win32" and pin is not None:
+            try:
+                self._sock.sendmsg([data], [(self._level, self._kind, pin)], 0, address)
+                return
+            except OSError as error:
+                # The source address is not at fault.
+                if isinstance(error, BlockingIOError) or error.errno == errno.EMSGSIZE:
+                    raise
+                del self._packet_info[address]
+        self._sock.sendto(data, address)
+
+    def forget(self) -> None:
+        self._packet_info.clear()
+
+    def _remember(self, address: Address, info: bytes) -> None:
+        """Record the local address at which a peer reached this socket. At the limit, drop the oldest entry."""
+        pin = _outgoing_packet_info(info)
+        if self._packet_info.get(address) == pin:
+            return
+        # Remove it first, so that the changed entry becomes the newest.
+        self._packet_info.pop(address, None)
+        if len(self._packet_info) >= ANSWERED_ADDRESSES:
+            del self._packet_info[next(iter(self._packet_info))]
+        self._packet_info[address] = pin
+
+
+def _enable_packet_info(sock: socket.socket) -> tuple[int, int]:
+    """Ask for the local address of each datagram. Return the level and type of its ancillary data."""
+    if sys.platform != "win32" and sock.family == socket.AF_INET6:
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
+        return socket.IPPROTO_IPV6, socket.IPV6_PKTINFO
+    if sys.platform.startswith("linux"):
+        sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
+        return socket.IPPROTO_IP, _IP_PKTINFO
+    raise OSError("packet info is not supported on this platform")
+
+
+def _outgoing_packet_info(info: bytes) -> bytes:
+    """Convert received packet info for sending. The interface is kept only for link-local addresses."""
+    if len(info) == 20:  # struct in6_pktinfo: address, interface
+        link_local = info[0] == 0xFE and info[1] & 0xC0 == 0x80
+        return info if link_local else info[:16] + bytes(4)
+    return bytes(4) + info[4:8] + bytes(4)  # struct in_pktinfo: interface, the local address, the header's destination
+
+
+class Segmentation:
+    """Tracks whether Linux GSO (`sends`) and GRO (`receives`), which save system calls, are enabled (`udp(7)`).
+
+    GSO sends equal-sized buffers, optionally ending with a smaller one, in one `sendmsg`. If the card or kernel lacks
+    support (EIO, ENOPROTOOPT), they are sent individually. GRO returns consecutive datagrams from one sender as a
+    single buffer, with the segment size as ancillary data.
+    """
+
+    def __init__(self, sock: socket.socket) -> None:
+        self.sends = self._has_segments = _supports_option(sock, _UDP_SEGMENT)
+        self.receives = False
+        self._failures = 0
+
+    def listen(self, sock: socket.socket) -> None:
+        """Enable GRO if the kernel supports it. The reader must then split coalesced datagrams."""
+        if sys.platform == "linux":
+            try:
+                sock.setsockopt(_SOL_UDP, _UDP_GRO, 1)
+            except OSError:
+                return
+            self.receives = True
+
+    def sent(self) -> None:
+        self._failures = 0
+
+    def failed(self, number: int | None) -> None:
+        """Record a failed segmented send by errno, and disable GSO if the error is permanent or repeated."""
+        self._failures += number not in _NO_ROUTE
+        if number in _UNSUPPORTED or self._failures >= _FAILURES:
+            self.sends = False
+
+    def rerouted(self) -> None:
+        """Enable GSO again, since the new route may use a different card."""
+        self.sends, self._failures = self._has_segments, 0
+
+
+def _supports_option(sock: socket.socket, option: int) -> bool:
+    if sys.platform != "linux":
+        return False
+    try:
+        sock.getsockopt(_SOL_UDP, option)
+    except OSError:
+        return False
+    return True
+
+
+def bursts(flight: Sequence[Datagram]) -> Iterator[Sequence[Datagram]]:
+    """Split datagrams into ordered GSO bursts: same address and same size, except for a smaller last one."""
+    begin = total = 0
+    for index, (data, address) in enumerate(flight):
+        first_data, first_address = flight[begin]
+        fits = (
+            address == first_address
+            and len(data) <= len(first_data) == len(flight[index - 1][0])
+            and index - begin < SEGMENTS
+            and total + len(data) <= SEGMENTED_BYTES
+        )
+        if index > begin and not fits:
+            yield flight[begin:index]
+            begin = index
+            total = 0
+        total += len(data)
+    if flight:
+        yield flight[begin:]
+
+
+def segment_size(burst: Sequence[Datagram]) -> Ancillary:
+    """Return the ancillary data that sets a burst's segment size."""
+    return (_SOL_UDP, _UDP_SEGMENT, struct.pack("=H", len(burst[0][0])))
+
+
+def split_datagrams_untrusted(data: bytes, ancillary: Iterable[Ancillary], flags: int) -> Iterator[bytes]:
+    """Yield the datagrams of one read, or nothing if it was truncated and their boundaries are unknown."""
+    if flags & _TRUNCATED:
+        return
+    segment_bytes = next(
+        (_native_int(value) for level, kind, value in ancillary if (level, kind) == (_SOL_UDP, _UDP_GRO)), 0
+    )
+    if not 0 < segment_bytes < len(data):  # GRO joined nothing
+        yield data
+        return
+    for begin in range(0, len(data), segment_bytes):
+        yield data[begin : begin + segment_bytes]
+
+
+def _native_int(value: bytes) -> int:
+    return int.from_bytes(value[:4], sys.byteorder, signed=True) if len(value) >= 4 else 0

@@ -5,8 +5,8 @@ from contextlib import closing
 
 import pytest
 
+from meshnode.features.folder.channel import CHUNK_BYTES, EncryptedInput, EncryptedOutput, is_authentic
 from meshnode.features.folder.drive import Drive
-from meshnode.features.folder.encryption import CHUNK_BYTES, EncryptedInput, EncryptedOutput, is_authentic
 
 KEY = bytes(range(32))
 

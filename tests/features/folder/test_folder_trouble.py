@@ -12,7 +12,7 @@ from support.folder import LOOPBACK, files, notes, paired, settle, sync
 
 from meshnode import Node
 from meshnode.errors import ConfigError
-from meshnode.features.folder import channel, drive, encryption, service
+from meshnode.features.folder import channel, drive, service
 from meshnode.features.settings.receipt_text import path_warning
 from meshnode.home import output_file
 
@@ -59,7 +59,7 @@ async def test_the_setting_is_checked_and_applied_at_once(two, folder, tmp_path)
 
 
 @pytest.mark.parametrize(
-    ("owner", "name"), [(channel.Channel, "_list"), (encryption, "open_input"), (output_file, "sync_to_disk")]
+    ("owner", "name"), [(channel.Channel, "_list"), (channel, "open_input"), (output_file, "sync_to_disk")]
 )
 async def test_a_hung_drive_is_reported_and_the_node_stops(two, monkeypatch, owner, name):
     a, b = two

@@ -21,8 +21,10 @@ from meshnode.features.pairing.nearby_guest import pair_nearby
 from meshnode.features.pairing.nearby_protocol import CodeComparison
 from meshnode.home.directory import Home
 from meshnode.model.site import SiteKey
-from meshnode.net.quic.certificates import BINDING_OID, self_signed
-from meshnode.net.quic.endpoint import ALPN_NEARBY, ALPN_PAIRING, ALPN_SYNC, Admission, Endpoint, EndpointIdentity, Link
+from meshnode.net.quic.certificates import BINDING_OID, EndpointIdentity, self_signed
+from meshnode.net.quic.endpoint import Endpoint
+from meshnode.net.transport.config import ALPN_NEARBY, ALPN_PAIRING, ALPN_SYNC, Admission
+from meshnode.net.transport.link import Link
 from meshnode.wire.pairing_code import NO_MESH
 
 GUEST = SiteKey.from_seed(b"a guest without a mesh anywhere ")

@@ -22,8 +22,11 @@ from meshnode.features.pairing.invite_handshake import UnknownInvites, run_invit
 from meshnode.features.pairing.invite_protocol import Joined
 from meshnode.model.membership import Membership
 from meshnode.model.site import SiteKey
-from meshnode.net.quic.endpoint import ALPN_PAIRING, ALPN_SYNC, Endpoint, EndpointIdentity, Link
-from meshnode.net.quic.endpoint import Admission as Admitted
+from meshnode.net.quic.certificates import EndpointIdentity
+from meshnode.net.quic.endpoint import Endpoint
+from meshnode.net.transport.config import ALPN_PAIRING, ALPN_SYNC
+from meshnode.net.transport.config import Admission as Admitted
+from meshnode.net.transport.link import Link
 
 FIRST, PHONE, LAPTOP = site_key(1), site_key(2), site_key(3)
 

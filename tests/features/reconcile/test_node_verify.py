@@ -14,7 +14,7 @@ from support.nodes import TABLE, free_port, linked, loopback, note, pair_of_home
 from meshnode import Node
 from meshnode.api.views.reconcile import VerifyProgress
 from meshnode.errors import CloseCode, TransportError, UsageError
-from meshnode.features.reconcile import coordinator, initiator, verification
+from meshnode.features.reconcile import coordinator, initiator, service
 from meshnode.features.replication.session_driver import SessionDriver
 from meshnode.model.formatting import key_text
 from meshnode.model.hlc import ZERO, Hlc
@@ -151,10 +151,10 @@ async def test_a_closed_connection_aborts_the_comparison_unless_replaced(
             monkeypatch.setattr(coordinator, "answer_request", real)
             driver(b, a).link.close(CloseCode.DONE, "a test")
 
-        monkeypatch.setattr(verification, "RELINK_S", 20.0)
+        monkeypatch.setattr(service, "RELINK_S", 20.0)
         report, _ = await asyncio.gather(a.verify("b"), cut())
         assert report.equal
-        monkeypatch.setattr(verification, "RELINK_S", 0.0)
+        monkeypatch.setattr(service, "RELINK_S", 0.0)
         ended, _ = await asyncio.gather(a.verify("b"), cut(), return_exceptions=True)
         assert isinstance(ended, TransportError)
         await until(b, lambda: _served(b))

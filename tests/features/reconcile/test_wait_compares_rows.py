@@ -11,7 +11,7 @@ from support.nodes import PATIENCE_S, TABLE, add_notes, note
 
 from meshnode import BehindError
 from meshnode.features.replication import network
-from meshnode.features.replication.row_check import CHANGING_ROUNDS
+from meshnode.features.replication.service import CHANGING_ROUNDS
 from meshnode.features.retention.erasure import remove_row
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.log import event_log, removed_ranges

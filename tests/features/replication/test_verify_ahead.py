@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from concurrent.futures import Future
 
 from meshnode.engine.core.signature_verification import VerificationResult
-from meshnode.features.replication.verify_ahead import VerifyAhead, verified
+from meshnode.features.replication.session_jobs import VerifyAhead, verified
 from meshnode.wire.frames import Answered, BatchFrame
 from meshnode.wire.stream_state import ReceivedFrame
 

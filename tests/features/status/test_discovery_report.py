@@ -18,7 +18,7 @@ from meshnode.features.status.discovery_report import dial_words, discover_view,
 from meshnode.model.site import SiteKey
 from meshnode.net.host.addresses import Address
 from meshnode.net.host.interfaces import Selection
-from meshnode.net.mdns.announcement_status import AnnouncementStatus, SeenAnnouncement
+from meshnode.net.mdns.announcement import AnnouncementStatus, SeenAnnouncement
 from meshnode.node.local import open_local
 
 HERE, THERE = Address("10.0.0.1", 4747), Address("fe80::1%2", 4747)

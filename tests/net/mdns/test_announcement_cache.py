@@ -14,9 +14,15 @@ from support.announcer import MESH_ID, boot_of, service_of, site_key
 
 from meshnode.errors import BadSignatureError, MalformedError, UnknownSignerError
 from meshnode.limits import ADDRESSES_PER_SITE, ANNOUNCEMENTS_PER_SITE, REFUSED_ANNOUNCEMENTS, SEEN_SITES
-from meshnode.net.mdns.announcement import Announcement, Attested, attestation_opener, parse_txt_untrusted
+from meshnode.net.mdns.announcement import (
+    Announcement,
+    AnnouncementStatus,
+    Attested,
+    SeenAnnouncement,
+    attestation_opener,
+    parse_txt_untrusted,
+)
 from meshnode.net.mdns.announcement_cache import AnnouncementCache, DiscoveredSite, IgnoredAnnouncement, SiteLost
-from meshnode.net.mdns.announcement_status import AnnouncementStatus, SeenAnnouncement
 
 TAG = bytes(8)
 OWN = b"o" * 16

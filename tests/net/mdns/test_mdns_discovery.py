@@ -27,9 +27,8 @@ from meshnode.net.host.interfaces import Interface, Rules, Selection, select
 from meshnode.net.host.wifi_guard import WifiGuard
 from meshnode.net.host.wifi_policy import Network, Wifi, WifiPolicy
 from meshnode.net.mdns import multicast
-from meshnode.net.mdns.announcement import attestation_opener
+from meshnode.net.mdns.announcement import AnnouncementStatus, attestation_opener
 from meshnode.net.mdns.announcement_cache import DiscoveredSite
-from meshnode.net.mdns.announcement_status import AnnouncementStatus
 from meshnode.net.mdns.discovery import MULTICAST_BLOCKED, ONLY_LOOPBACK, Discovery, DiscoveryState, DiscoveryTiming
 from meshnode.net.mdns.multicast import Paths, multicast_paths
 from meshnode.net.mdns.responder import (

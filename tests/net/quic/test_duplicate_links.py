@@ -13,7 +13,7 @@ from meshnode.codec.framing import frame
 from meshnode.errors import CloseCode, TransportError
 from meshnode.model.hlc import ZERO
 from meshnode.model.site import SiteKey
-from meshnode.net.quic.endpoint import Link
+from meshnode.net.transport.link import Link
 from meshnode.net.transport.link_registry import Keep, decide
 from meshnode.wire.frames import Hello, encode_frame
 

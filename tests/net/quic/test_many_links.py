@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from support.quic import ALICE, BOB, PATIENCE_S, Station, station
 
-from meshnode.net.quic.endpoint import Link
+from meshnode.net.transport.link import Link
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,8 @@ from support.lan import Lan
 from support.quic import ALICE, BOB, FAST, PATIENCE_S, Station, identity
 
 from meshnode.model.site import SiteKey
-from meshnode.net.quic.endpoint import Endpoint, Link
+from meshnode.net.quic.endpoint import Endpoint
+from meshnode.net.transport.link import Link
 
 pytestmark = [pytest.mark.full, pytest.mark.needs("root", "ip", "tc")]
 

@@ -23,8 +23,8 @@ from support.quic import (
 )
 
 from meshnode.errors import CloseCode, TransportError
-from meshnode.net.quic.endpoint import ALPN_PAIRING, ALPN_SYNC
 from meshnode.net.quic.error_messages import describe_quic_error
+from meshnode.net.transport.config import ALPN_PAIRING, ALPN_SYNC
 
 BAD_CERTIFICATES = [
     "no-binding",

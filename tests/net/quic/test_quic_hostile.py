@@ -16,7 +16,8 @@ from support.quic import ALICE, BOB, PATIENCE_S, Bare, Station, bare_client, bar
 
 from meshnode.errors import CloseCode, ProtocolError
 from meshnode.net.quic.connection import Connection
-from meshnode.net.quic.endpoint import Admission, Link
+from meshnode.net.transport.config import Admission
+from meshnode.net.transport.link import Link
 
 
 async def still_listens(here: Station) -> None:

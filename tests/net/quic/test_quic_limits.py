@@ -13,7 +13,7 @@ from support.quic import ALICE, BOB, CAROL, PATIENCE_S, STRANGER, Bare, Station,
 from meshnode import limits
 from meshnode.errors import CloseCode, TransportError
 from meshnode.model.site import SiteKey
-from meshnode.net.quic.endpoint import EndpointConfig
+from meshnode.net.transport.config import EndpointConfig
 from meshnode.net.transport.notice_throttle import NoticeThrottle
 
 CROWD = [SiteKey.from_seed(bytes([n]) * 32) for n in range(1, 8)]

@@ -17,10 +17,18 @@ from meshnode.errors import TransportError
 from meshnode.limits import ANSWERED_ADDRESSES, LARGEST_DATAGRAM_BYTES
 from meshnode.net.host import socket_errors
 from meshnode.net.quic.endpoint import Endpoint
-from meshnode.net.udp import datagram_socket, source_address
-from meshnode.net.udp.datagram_socket import DatagramSocket, address_text, host_of, open_socket, resolve
-from meshnode.net.udp.segmentation import Datagram, Segmentation
-from meshnode.net.udp.source_address import Address, SourceAddresses
+from meshnode.net.udp import datagram_socket
+from meshnode.net.udp.datagram_socket import (
+    Address,
+    Datagram,
+    DatagramSocket,
+    Segmentation,
+    SourceAddresses,
+    address_text,
+    host_of,
+    open_socket,
+    resolve,
+)
 
 
 def ipv6_works() -> bool:
@@ -109,10 +117,10 @@ async def test_remembered_sources_are_bounded_and_forgotten_when_they_fail() -> 
 
 def test_an_interface_is_pinned_only_for_link_local_addresses() -> None:
     link_local = bytes.fromhex("fe80") + bytes(14) + b"\3\0\0\0"
-    assert source_address._outgoing_packet_info(link_local) == link_local
+    assert datagram_socket._outgoing_packet_info(link_local) == link_local
     wide = bytes.fromhex("2001") + bytes(14)
-    assert source_address._outgoing_packet_info(wide + b"\3\0\0\0") == wide + bytes(4)
-    assert source_address._outgoing_packet_info(b"\1\0\0\0" + bytes([10, 0, 0, 1]) + b"\xff" * 4) == bytes(4) + bytes(
+    assert datagram_socket._outgoing_packet_info(wide + b"\3\0\0\0") == wide + bytes(4)
+    assert datagram_socket._outgoing_packet_info(b"\1\0\0\0" + bytes([10, 0, 0, 1]) + b"\xff" * 4) == bytes(4) + bytes(
         [10, 0, 0, 1]
     ) + bytes(4)
 

@@ -13,18 +13,20 @@ from typing import Any
 import pytest
 from support.quic import ALICE, CAROL, PATIENCE_S, Station, station
 
-from meshnode.net.udp import segmentation
-from meshnode.net.udp.datagram_socket import DRAIN_DATAGRAMS, DatagramSocket, open_socket
-from meshnode.net.udp.segmentation import (
+from meshnode.net.udp import datagram_socket
+from meshnode.net.udp.datagram_socket import (
+    DRAIN_DATAGRAMS,
     SEGMENTED_BYTES,
     SEGMENTS,
+    Address,
     Datagram,
+    DatagramSocket,
     Segmentation,
     bursts,
+    open_socket,
     segment_size,
     split_datagrams_untrusted,
 )
-from meshnode.net.udp.source_address import Address
 
 HERE: Address = ("127.0.0.1", 1)
 THERE: Address = ("127.0.0.1", 2)
@@ -208,8 +210,8 @@ def test_dials_to_unreachable_addresses_leave_gso_on() -> None:
 
 
 async def test_a_kernel_without_either_option(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(segmentation, "_UDP_SEGMENT", 10_103)
-    monkeypatch.setattr(segmentation, "_UDP_GRO", 10_104)
+    monkeypatch.setattr(datagram_socket, "_UDP_SEGMENT", 10_103)
+    monkeypatch.setattr(datagram_socket, "_UDP_GRO", 10_104)
     async with station(CAROL) as carol, station(ALICE) as alice:
         for here in (carol, alice):
             assert not here.endpoint._socket._segmentation.sends

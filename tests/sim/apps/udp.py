@@ -7,8 +7,7 @@ import socket
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from meshnode.net.udp.segmentation import Datagram
-from meshnode.net.udp.source_address import Address
+from meshnode.net.udp.datagram_socket import Address, Datagram
 from sim.apps.loop import Loop
 
 HOST = "127.0.0.1"
