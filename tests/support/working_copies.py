@@ -13,7 +13,7 @@ from meshnode.engine.members.membership import add_records
 from meshnode.features.adoption import lifecycle
 from meshnode.features.adoption.file.access import Timing
 from meshnode.features.adoption.lifecycle import Request
-from meshnode.features.adoption.profiles import toml_format
+from meshnode.features.adoption.profiles import catalog
 from meshnode.features.adoption.working_copy import WorkingCopy
 from meshnode.features.conflicts.causes import Causes
 from meshnode.features.conflicts.conflict_queries import stored_conflicts
@@ -112,7 +112,7 @@ class Device:
 
     def adopt(self, profile=None, *, touch=True, **request):
         """`profile` is the text of one. With `touch`, the file was last written just now."""
-        request["profile"] = None if profile is None else toml_format.parse(profile)
+        request["profile"] = None if profile is None else catalog.parse(profile)
         if touch:
             self.touch()
         known = self.transact(lambda _, tx: adopted_files.find(tx, self.path.parent, self.path, released=True))

@@ -3,7 +3,7 @@
 import pytest
 
 from meshnode.errors import UsageError
-from meshnode.features.adoption.profiles.toml_format import parse
+from meshnode.features.adoption.profiles.catalog import parse
 from meshnode.home.config_toml import find_config_errors
 from meshnode.util.toml_text import load_toml
 

@@ -12,7 +12,7 @@ from meshnode.features.adoption.file import checkout_schema
 from meshnode.features.adoption.file.tables import AppTable
 from meshnode.features.adoption.file.writer import Edit
 from meshnode.features.adoption.profiles import catalog
-from meshnode.features.adoption.profiles.toml_format import Companion
+from meshnode.features.adoption.profiles.catalog import Companion
 from meshnode.model.profiles import Profile
 from meshnode.util.sqlite_uri import sqlite_uri
 

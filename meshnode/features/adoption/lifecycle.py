@@ -36,8 +36,8 @@ from meshnode.features.adoption.file import app_file, roots, schema, setup
 from meshnode.features.adoption.file.paths import Root
 from meshnode.features.adoption.file.setup import Catalog
 from meshnode.features.adoption.file.tables import AppTable
-from meshnode.features.adoption.migrations import announce, stated_renames
-from meshnode.features.adoption.profiles import changes, fit, selection
+from meshnode.features.adoption.migrations import announce, renames
+from meshnode.features.adoption.profiles import fit, selection
 from meshnode.features.adoption.session import Host, is_expected
 from meshnode.features.adoption.sync import bindings
 from meshnode.features.adoption.sync.bindings import Scan
@@ -156,7 +156,7 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
     only_adds_tables = active is not None and request.tables and request.profile is None  # as `table add` does
     # Running `adopt` is the user's consent to other devices creating the tables in the profile's `create`.
     accepted = before.accepted if only_adds_tables else chosen.profile.create
-    before = replace(changes.with_profile(before, chosen), accepted=accepted)
+    before = replace(selection.with_profile(before, chosen), accepted=accepted)
     profile_warnings += selection.check_roots(before, request.roots or ())
     records = host.transact(lambda _, tx: adopted_files.read_all(tx, released=True))
     file = _read_file(path, before, request, [each for each in records if each.state.released], is_store=is_store)
@@ -232,7 +232,7 @@ def _with_renames(
     if not stated:
         return options
     bound = bindings.read_bindings(tx, file.no).values() if file else ()
-    return stated_renames.add(options, stated, tables, bound, mesh)
+    return renames.add_stated(options, stated, tables, bound, mesh)
 
 
 def _check_not_foreign(context: Context, path: Path, file: _FileFacts) -> None:
@@ -415,7 +415,7 @@ def _check_change(tx: Tx, file: AdoptedFile, after: FileOptions, local: Mapping[
 
     `local` has the tables that would not sync under `after`, with reasons.
     """
-    reason = changes.refusal(file.options, after, bindings.read_bindings(tx, file.no).values())
+    reason = selection.refusal(file.options, after, bindings.read_bindings(tx, file.no).values())
     if file.options.chosen != after.chosen:  # the profile has changed
         # `file.state.local` has the tables that already do not sync.
         stopped = (name for name in after.tables if name in local and name not in file.state.local)

@@ -28,9 +28,9 @@ from meshnode.features.adoption.file import app_file, checkout_schema, id_blocks
 from meshnode.features.adoption.file.app_file import Stamp
 from meshnode.features.adoption.file.setup import Catalog, Traces
 from meshnode.features.adoption.file.tables import AppTable, Values
-from meshnode.features.adoption.migrations import announce, empty_file, table_set
+from meshnode.features.adoption.migrations import announce, table_set
 from meshnode.features.adoption.migrations.mesh_schema import MeshTable
-from meshnode.features.adoption.profiles import fit, sharing
+from meshnode.features.adoption.profiles import fit, selection
 from meshnode.features.adoption.questions import flags
 from meshnode.features.adoption.session import FileChangedError, Session, is_expected
 from meshnode.features.adoption.sync import bindings
@@ -69,7 +69,7 @@ class Preparation:
         # `_problem` is a key that differs by `--own-numbers`, and `_token_problem` one that a profile or a
         # migration has changed.
         if self._needs_application:
-            return empty_file.RUN_APPLICATION
+            return table_set.RUN_APPLICATION
         return self._problem or self._token_problem or self._lost_problem
 
     def run(self, db: sqlite3.Connection, sign_captured: Callable[[], None]) -> None:
@@ -299,7 +299,7 @@ class Preparation:
     def _follow_store(self, workspace: Workspace, state: FileState, present: set[str]) -> list[str]:
         """Apply the members' profile, answers and renames. Return the CREATE statements of the tables to add."""
         self._notice_new_inode(workspace, state)
-        sharing.follow_members(workspace, self._session.read_file(workspace.tx))
+        selection.follow_members(workspace, self._session.read_file(workspace.tx))
         self._token_problem = ""
         for table in bindings.with_other_key_form(workspace.tx, workspace.tables.values()):
             self._handle_key_mismatch(workspace, table)
@@ -351,7 +351,7 @@ class Preparation:
         if options.primary:  # it also shows the tables of `meshnode table add`
             options = table_set.include_added_tables(workspace, options, present)
         if options.was_empty:  # it gets the tables of the members' files, unless their migrations must create them
-            statements = empty_file.missing_tables(workspace, options.schema, present)
+            statements = table_set.members_tables(workspace, options.schema, present)
             is_still_empty = set(options.tables) <= set(options.created)  # it has only tables that the node created
             self._needs_application = statements is None and is_still_empty
             if statements is not None:

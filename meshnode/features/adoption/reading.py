@@ -23,20 +23,18 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from meshnode.features.adoption import backups, questions
-from meshnode.features.adoption.file import app_file, id_blocks, key_notes, repeated_keys, setup
-from meshnode.features.adoption.file.app_file import FileRow
-from meshnode.features.adoption.file.key_notes import Key
+from meshnode.features.adoption.file import app_file, id_blocks, repeated_keys, setup
+from meshnode.features.adoption.file.app_file import FileRow, Key
 from meshnode.features.adoption.file.undeclared import Suspects
 from meshnode.features.adoption.migrations import announce
 from meshnode.features.adoption.migrations.created_tables import check_moved_ids
 from meshnode.features.adoption.migrations.migration import Migration
-from meshnode.features.adoption.migrations.seeds import Seeds
 from meshnode.features.adoption.root_rows import RootRows
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync import base_rows, bindings, key_changes
 from meshnode.features.adoption.sync.bindings import BoundTable, Scan
 from meshnode.features.adoption.sync.capturing import path_spellings
-from meshnode.features.adoption.sync.capturing.capture import Capture, VersionChanged
+from meshnode.features.adoption.sync.capturing.capture import Capture, Seeds, VersionChanged
 from meshnode.features.adoption.sync.first_contact import former_births, missed_deletes
 from meshnode.features.adoption.sync.first_contact.matching import Matcher
 from meshnode.features.adoption.sync.first_contact.replacing import REPLACED, Replacer
@@ -155,7 +153,7 @@ class FileReader:
 
     def _read_notes(self, table: BoundTable, after: int) -> None:
         """Capture the rows named in the notes after number `after`, and link the two halves of each key change."""
-        changes = key_notes.key_changes(self._db, table.app, after)
+        changes = app_file.key_changes(self._db, table.app, after)
         moved = {key for each in changes for key in (each.key, *each.former)}
         self.capture_rows(table, app_file.noted_rows(self._db, table.app, after), moved)
         if changes:
@@ -301,7 +299,7 @@ class FileReader:
         last = session.state.note_before_match  # the number and time of the last note captured under the old base
         captured = last[0] if last and app_file.last_note(db, last[0]) == last else 0  # a copy may reuse the number
         matcher = Matcher(table, session.state, stamp.at_ms if stamp else 0, captured, new_ids, root_id)
-        matcher.former_keys = {each.key: each.former for each in key_notes.key_changes(db, table.app, 0)}
+        matcher.former_keys = {each.key: each.former for each in app_file.key_changes(db, table.app, 0)}
         notes = {row.key: row._replace(values=None) for row in app_file.noted_rows(db, table.app, 0)}
 
         def rows() -> Iterator[FileRow]:

@@ -23,7 +23,7 @@ from meshnode.features.adoption import backups, lifecycle, preview, status, stor
 from meshnode.features.adoption.file.row_checks import RowChecks
 from meshnode.features.adoption.follower import Follower, LoopHost
 from meshnode.features.adoption.lifecycle import Request
-from meshnode.features.adoption.profiles import catalog, toml_format
+from meshnode.features.adoption.profiles import catalog
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.home.database_file import DatabaseFile, adopted_database, database_of
@@ -122,7 +122,7 @@ class AdoptionService:
         await asyncio.to_thread(lifecycle.check_adoptable, path)
         async with self._changing:
             try:
-                with toml_format.naming_lines(text, str(profile)):  # adds the line number to an error in the profile
+                with catalog.naming_lines(text, str(profile)):  # adds the line number to an error in the profile
                     return await self._adopt(path, request, dry_run=dry_run)
             finally:
                 self._adopting.pop(path, None)

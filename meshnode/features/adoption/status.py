@@ -13,14 +13,17 @@ from msgspec.structs import replace
 
 from meshnode.api.states import INCOMPLETE, PAUSED, file_state
 from meshnode.api.views.common import AdoptedFileView, SuspectView
+from meshnode.engine.members.membership import load_membership
 from meshnode.errors import BusyError, MeshError
 from meshnode.features.adoption.file import access, app_file, ledgers, schema, setup
-from meshnode.features.adoption.file.missing_parents import missing_parents
-from meshnode.features.adoption.migrations.report import version_differences
-from meshnode.features.adoption.migrations.versions import Order
+from meshnode.features.adoption.file.undeclared import missing_parents
+from meshnode.features.adoption.migrations.mesh_schema import MeshSchema
+from meshnode.features.adoption.migrations.versions import AppVersion, Order
 from meshnode.features.adoption.sync import base_rows
 from meshnode.features.adoption.sync.base_rows import Action, Unsigned
 from meshnode.model.formatting import pluralize
+from meshnode.model.site import short_text
+from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import AdoptedFile, FileState, Queue, Wait
@@ -36,6 +39,15 @@ _READER_MIGRATION: Final = (
     "{path} has {rows} that a migration changed, which this reader cannot send; such rows get updates again once a "
     "device that may write has made the same change. Upgrade the application there"
 )
+_VERSION_TEXTS: Final = {
+    Order.NEWER: "{device} has version {theirs} and this file has {ours}: its changes wait until the application is "
+    "upgraded on this device",
+    Order.OLDER: "{device} has version {theirs} and this file has {ours}: changes from here wait until the application "
+    "is upgraded there, and rows from there lack the migrations in between",
+    Order.UNORDERED: "{device} has version {theirs} and this file has {ours}, and neither is known to follow the "
+    "other: changes wait until both devices have the same version; only if both versions store the same data in the "
+    "same way, run `meshnode adopt` again with `--no-version-check`",
+}
 
 
 def file_views(tx: Tx, home: Path) -> list[AdoptedFileView]:
@@ -200,3 +212,36 @@ def _uncaptured(tx: Tx, path: Path, file: AdoptedFile) -> str:
             return position_problem(db, file) or schema_problem(tx, db, file)
     except MeshError as error:
         return str(error)
+
+
+def version_differences(tx: Tx, file: AdoptedFile) -> dict[str, Order]:
+    """Return a sentence for each member whose changes wait here, or for which this file's changes wait.
+
+    Each comes with the order of the other version relative to this file's.
+    """
+    if file.state.version is None:
+        return {}
+    mesh = MeshSchema(tx)
+    own = AppVersion.of(file.state.version)
+    site = meta.read_bytes(tx, meta.SITE)
+    others: dict[bytes, AppVersion] = {}  # of the members' files that share a table with this one
+    for table in mesh.tables.values():
+        # Each member has its own number for the file that contains this table.
+        files = {member: each.file for member, _, each in table.in_files()}
+        if files.get(site) == file.no:
+            others.update({member: version for member in files if (version := table.version_at(member))})
+    orders = {
+        other: order for other, each in others.items() if (order := mesh.versions.compare(each, own)) in _VERSION_TEXTS
+    }
+    membership = load_membership(tx, meta.read_bytes(tx, meta.FOUNDER)) if orders else None
+    active = {each.site: each.name for each in membership.members() if each.cutoff is None} if membership else {}
+    texts = {}
+    for other, order in sorted(orders.items()):
+        if other in active and other != site:
+            device = active[other] or short_text(other)
+            texts[_VERSION_TEXTS[order].format(device=device, theirs=others[other].label, ours=own.label)] = order
+    # Changes also wait if their author has since been retired or downgraded.
+    if file.state.waiting and not any(order.is_ahead for other, order in orders.items() if other in active):
+        text = f"some changes were written at a version after {own.label}, and wait until this file has it"
+        texts[text] = Order.NEWER
+    return texts

@@ -18,8 +18,8 @@ from meshnode.features.adoption.file import (
     repeated_keys,
     schema,
 )
-from meshnode.features.adoption.file.missing_parents import MissingParent, missing_parents
 from meshnode.features.adoption.file.tables import AppTable
+from meshnode.features.adoption.file.undeclared import MissingParent, missing_parents
 from meshnode.features.adoption.profiles import catalog
 from meshnode.features.adoption.questions import flags
 from meshnode.model.formatting import pluralize, quoted

@@ -15,9 +15,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from meshnode.features.adoption import file_conflicts, questions
-from meshnode.features.adoption.file.embedded_keys import KeyFinder
 from meshnode.features.adoption.file.tables import AppTable, Values, differing
-from meshnode.features.adoption.file.undeclared import Suspects, ValueSets
+from meshnode.features.adoption.file.undeclared import KeyFinder, Suspects, ValueSets
 from meshnode.features.adoption.file.writer import Edit
 from meshnode.features.adoption.profiles import catalog
 from meshnode.features.adoption.session import Session

@@ -51,9 +51,8 @@ from meshnode.features.adoption.migrations.runtime_tables import RuntimeTables
 from meshnode.features.adoption.preparation import Preparation
 from meshnode.features.adoption.questions import QuestionError
 from meshnode.features.adoption.reading import FileReader
-from meshnode.features.adoption.recent_commits import RecentCommits
 from meshnode.features.adoption.root_changes import RootChanges
-from meshnode.features.adoption.session import FileChangedError, Host, Session
+from meshnode.features.adoption.session import FileChangedError, Host, RecentCommits, Session
 from meshnode.features.adoption.sync.authoring import signing
 from meshnode.features.adoption.sync.authoring.signing import Signed
 from meshnode.features.adoption.sync.bindings import BoundTable

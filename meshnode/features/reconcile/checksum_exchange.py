@@ -24,7 +24,7 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import exchange_covering
 from meshnode.engine.delivery.session_setup import outstanding_requests
 from meshnode.errors import MeshError
-from meshnode.features.adoption.migrations.report import version_differences
+from meshnode.features.adoption.status import version_differences
 from meshnode.features.reconcile.table_negotiation import ReplicatedTables, key_shape
 from meshnode.features.replication.handlers import RowComparison
 from meshnode.features.replication.session_driver import SessionDriver

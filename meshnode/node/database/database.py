@@ -14,7 +14,7 @@ import msgspec
 
 from meshnode.api.views.history import RevertReport
 from meshnode.errors import BusyError, MeshError, NotFoundError, UsageError
-from meshnode.features.adoption.recent_commits import Span
+from meshnode.features.adoption.session import Span
 from meshnode.features.history import transactions
 from meshnode.features.tables.live_query import Params, live_rows, query_rows
 from meshnode.node.callbacks import ErrorCallback, Subscription, subscribe_on_loop

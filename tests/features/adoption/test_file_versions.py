@@ -7,7 +7,6 @@ from support import working_copies
 from support.working_copies import adopted, agreed, contested, devices, open_conflicts, sync
 
 from meshnode.features.adoption import status
-from meshnode.features.adoption.migrations import report
 
 pytestmark = pytest.mark.slow
 
@@ -38,7 +37,7 @@ def migrate(device, sql, version=1, ledger="user_version", **options):
 
 def reports(device):
     with patch.object(
-        report, "load_membership", lambda *_: device.bench.engine.context.membership
+        status, "load_membership", lambda *_: device.bench.engine.context.membership
     ):  # it has no records
         return device.bench.read(lambda tx: status.file_views(tx, device.path.parent))[0].versions
 

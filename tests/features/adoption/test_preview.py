@@ -4,7 +4,7 @@ import pytest
 from support.working_copies import adopted, agreed, devices, sync
 
 from meshnode.features.adoption import lifecycle, preview
-from meshnode.features.adoption.profiles import toml_format
+from meshnode.features.adoption.profiles import catalog
 from meshnode.store.tables.adopted_files import Existing
 
 NOTES = "CREATE TABLE notes (id INTEGER PRIMARY KEY, body);"
@@ -13,7 +13,7 @@ KEY = 'tables.marks.key = ["name"]'
 
 
 def view(device, profile=None, *, dry_run=True, **request):
-    request = lifecycle.Request(profile=profile and toml_format.parse(profile), **request)
+    request = lifecycle.Request(profile=profile and catalog.parse(profile), **request)
     proposal = lifecycle.propose(device, device.path, None, request, is_store=False)
     return preview.describe(device, device.path, proposal, dry_run=dry_run)
 

@@ -19,7 +19,7 @@ from __future__ import annotations
 import re
 import sqlite3
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -27,7 +27,6 @@ from itertools import chain, islice
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from meshnode.features.adoption.file import foreign_keys, ledgers, sql_text
-from meshnode.features.adoption.file.embedded_keys import LONG, KeyFinder
 from meshnode.features.adoption.file.naming import ColumnName, Match, TableName, split_words
 from meshnode.features.adoption.file.schema import application_tables
 from meshnode.features.adoption.file.tables import as_integer
@@ -48,6 +47,10 @@ _SMALL: Final = 2**20  # an integer below this may equal a key by chance
 _BULK: Final = 3  # this many different small integers are a clue
 _NO_ROW: Final = frozenset((0, -1, "", b""))  # what applications write instead of null
 _NEVER_A_KEY: Final = re.compile("bool|date|time|real|floa|doub")
+LONG: Final = 12  # bytes or digits; a shorter key could occur by chance
+_FEW: Final = 64  # keys for which a search each is faster than the index
+_PIECE: Final = 8
+_STRIDE: Final = LONG - _PIECE + 1  # so that one of the pieces that are looked up lies within a key's last LONG bytes
 
 
 class Suspect(NamedTuple):
@@ -373,3 +376,72 @@ def _read_table(db: sqlite3.Connection, name: str) -> _Table:
         table.sample = {column: {row[at] for row in sample} for at, column in enumerate(types)}
         table.is_complete = len(sample) < _SAMPLE_ROWS
     return table
+
+
+# --- Keys inside text and blobs, as in JSON or a pickled list
+
+
+class KeyFinder:
+    """Searches values for the long ones of some keys, in a time that hardly depends on their number."""
+
+    def __init__(self, keys: Iterable[Any]) -> None:
+        self.keys = {data: key for key in keys if len(data := _as_bytes(key)) >= LONG}
+        self._by_piece: dict[bytes, list[bytes]] = defaultdict(list)
+        for data in self.keys:
+            for at in range(_STRIDE):
+                self._by_piece[data[-LONG:][at : at + _PIECE]].append(data)
+
+    def inside(self, values: Iterable[Any]) -> Iterator[Any]:
+        """Yield the keys that occur in any of these values."""
+        for data in (_as_bytes(each) for each in values if self.keys and isinstance(each, str | bytes)):
+            candidates: Iterable[bytes] = self.keys
+            if len(self.keys) > _FEW:
+                pieces = self._by_piece.keys() & (data[at : at + _PIECE] for at in range(0, len(data), _STRIDE))
+                candidates = (each for piece in pieces for each in self._by_piece[piece])
+            yield from (self.keys[each] for each in candidates if each in data)
+
+
+def _as_bytes(value: Any) -> bytes:
+    return value if isinstance(value, bytes) else str(value).encode()
+
+
+# --- References to local tables
+
+
+class MissingParent(NamedTuple):
+    """A column of a synced table, and the local table that it refers to.
+
+    Its rows would reach other devices without their parents, and an application may delete them as damage.
+    """
+
+    table: str
+    column: str
+    parent: str
+    evidence: str = ""  # empty if the reference is declared
+
+    @property
+    def text(self) -> str:
+        refers = f"seems to refer to table {self.parent!r} ({self.evidence})"
+        return f"{self.table}.{self.column} {refers if self.evidence else f'refers to table {self.parent!r}'}"
+
+
+def missing_parents(
+    db: sqlite3.Connection, tables: Iterable[str], local: Collection[str], profile: Profile
+) -> list[MissingParent]:
+    """Return the declared and the likely references from `tables` to the `local` ones."""
+    children, parents = set(tables), {fold_case(name): name for name in local}
+    if not (children and parents):
+        return []
+    keys = [key for table in children for key in foreign_keys.of_table(db, table, profile)]
+    found = [MissingParent(key.table, key.columns[0], key.parent) for key in keys]
+    # Add the columns that look like references, although no foreign key says so.
+    for each in Suspects(db, profile).all:
+        # If several tables fit equally well and all are local, it does not matter which is the parent.
+        is_local_anyway = each.tied and all(fold_case(name) in parents for name in each.tied)
+        parent = each.tied[0] if is_local_anyway else each.likely
+        found.append(MissingParent(each.table, each.column, parent, each.evidence))
+    return sorted(
+        each._replace(parent=parents[fold_case(each.parent)])
+        for each in found
+        if each.table in children and fold_case(each.parent) in parents
+    )

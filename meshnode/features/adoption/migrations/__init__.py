@@ -4,7 +4,7 @@ Each device runs the application's migrations by itself, and capture sees only t
 that was written at a later version must stay out of a file until that file is migrated, or it would be converted twice.
 And a migration's results must not pass for a user's edits, or they would overwrite real ones.
 
-So each device publishes its file's versions and what its migrations did to each column (`evidence`, `announce`).
+So each device publishes its file's versions and what its migrations did to each column (`migration`, `announce`).
 `provenance` judges events by those records.
 
 | Term      | Meaning                                                                                        |

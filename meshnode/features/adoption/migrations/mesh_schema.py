@@ -10,7 +10,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from meshnode.codec.digest import blake3_256
-from meshnode.features.adoption.migrations.versions import AppVersion, Period, Versions
+from meshnode.features.adoption.migrations.versions import AppVersion, Order, Period, Versions
 from meshnode.model.hlc import ZERO, Rank, hlc_of_rank, split_clock
 from meshnode.model.schema_records import ColumnDefinition, FileTable, TableDefinition
 from meshnode.model.tokens import plain_name
@@ -146,3 +146,17 @@ class MeshSchema:
     def renamed(self, schema: str) -> dict[str, str]:
         """Return the replicated names of the tables that some member's application has renamed, by their new names."""
         return self._renamed.get(schema, {})
+
+
+def is_behind(mesh: MeshSchema, definition: TableDefinition, site: bytes, other: bytes) -> bool:
+    """Return whether `site`'s file lacks a migration of a table that `other`'s file has had."""
+    table = mesh.table(definition.schema, definition.table)
+    versions = mesh.versions
+    order = versions.compare(table.version_at(site), table.version_at(other))
+    if order not in (Order.SAME, Order.UNKNOWN):
+        return order is Order.OLDER
+    # Many applications add columns without recording a version. Then `site` is behind if only `other` has ever
+    # migrated, and has more columns.
+    columns = {member: {column.name for column in each.columns} for member, each, _ in table.in_files()}
+    migrated = {member for member, _, file in table.in_files() if versions.has_migrated(member, file.file)}
+    return other in migrated and site in columns.keys() - migrated and columns[site] < columns[other]

@@ -11,26 +11,34 @@ wrote a row. So the writes are signed like any others, and the members get the e
 from __future__ import annotations
 
 import sqlite3
+from collections import Counter
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from msgspec.structs import replace
 
 from meshnode.features.adoption.file import app_file, ledgers, schema
-from meshnode.features.adoption.migrations import announce, evidence, renames
+from meshnode.features.adoption.file.tables import AppTable, same_value
+from meshnode.features.adoption.migrations import announce, renames
 from meshnode.features.adoption.migrations.versions import AppVersion
-from meshnode.features.adoption.profiles.changes import declare_merge_rules
+from meshnode.features.adoption.profiles.selection import declare_merge_rules
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync import base_rows, bindings, limits
-from meshnode.features.adoption.sync.base_rows import Action
+from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import NAME_BYTES
 from meshnode.model.policy import TableClass
 from meshnode.model.schema_records import VersionChange
+from meshnode.store.tables import file_rows
 from meshnode.store.tables.adopted_files import FileState, Queue
+from meshnode.store.tables.definition import quote
 
 RECENT_MS: Final = 2000  # a migration may commit its writes this long before it records the version
 _DUE_QUIET_S: Final = 0.75  # another member has a later version, so a migration is likely
+_VERSIONS_KEPT: Final = 16
+_PAGE_ROWS: Final = 256
+_BLANK: Final = ("", 0, b"")
 
 
 def version_delay_s(session: Session, db: sqlite3.Connection) -> float:
@@ -72,7 +80,7 @@ class Migration:
         after = clock = workspace.context.clock
         if version is not None and self.changes_version:
             for table in session.tables:
-                evidence.record_rewrites(workspace, table, AppVersion.of(version))
+                _record_rewrites(workspace, table, AppVersion.of(version))
             # Changesets that were signed just before the version changed may be the migration's too.
             after = min([clock, *(before for before, at_ms in session.signed if workspace.now_ms - at_ms < RECENT_MS)])
             session.signed.clear()
@@ -83,7 +91,7 @@ class Migration:
         # Members attribute this device's events between `after` and `until_ms` to the migration.
         until_ms = max(workspace.now_ms, clock.physical + 1) if migrated or created else 0
         for table in self._with_new_columns:
-            evidence.record_fillers(workspace, table, until_ms)
+            _record_fillers(workspace, table, until_ms)
         change = VersionChange(session.file_no, version, after, migrated, until_ms, created=created, dropped=dropped)
         announce.announce_version(workspace, change)
         declare_merge_rules(workspace, session.options, state)
@@ -138,7 +146,7 @@ class Migration:
 
         `known` has the column's fillers on other devices. Return None if there is no value small enough to publish.
         """
-        filler = evidence.find_filler(self._db, table.app, name, known, is_fresh=self._session.saw_migration)
+        filler = _find_filler(self._db, table.app, name, known, is_fresh=self._session.saw_migration)
         default = table.checks.defaults.get(name)
         return default if filler is None and limits.fits_definition(default) else filler
 
@@ -152,3 +160,70 @@ def _date_early(workspace: Workspace, table: BoundTable) -> None:
         if change and change.action is Action.UPDATE and not change.written and migrated.issuperset(change.unproven):
             sql = "UPDATE meshnode_unsigned SET at_ms = min(at_ms, ?) WHERE table_no = ? AND key = ?"
             workspace.tx.execute(sql, (workspace.context.clock.physical, table.no, key))
+
+
+# --- Fillers and rewrites
+
+
+def _record_rewrites(workspace: Workspace, table: BoundTable, version: AppVersion) -> None:
+    """Remember the columns whose values the migration to `version` has changed."""
+    binding, changed = bindings.read_binding(workspace.tx, table.no), Counter[str]()
+    for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
+        if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
+            # The postponed columns changed with an earlier migration.
+            changed.update(set(base.unsigned.unproven).difference(base.unsigned.postponed, binding.added))
+    least = file_rows.count_shown(workspace.tx, table.no, 2)  # one changed row among several is more likely an edit
+    rewritten_by = dict(binding.rewritten_by)
+    for name in sorted(name for name, rows in changed.items() if rows >= least):
+        rewritten_by[name] = [*rewritten_by.get(name, []), version.id][-_VERSIONS_KEPT:]
+    bindings.save(workspace.tx, table.no, workspace.file_no, replace(binding, rewritten_by=rewritten_by))
+
+
+def _find_filler(db: sqlite3.Connection, table: AppTable, name: str, known: Sequence[Any], *, is_fresh: bool) -> Any:
+    """Return the value that a migration put in every row of a new column, or None if there is none.
+
+    Unless the column `is_fresh`, users may have typed into some rows since. `known` has its fillers on other devices.
+    """
+    column = quote(name)
+    for value in known:
+        if db.execute(f"SELECT 1 FROM {table.quoted} WHERE {column} = ? LIMIT 1", (value,)).fetchall():  # noqa: S608
+            return value
+    counted = f"SELECT {column}, count(*) FROM {table.quoted} GROUP BY {column} COLLATE BINARY"  # noqa: S608
+    found = db.execute(f"{counted} ORDER BY 2 DESC LIMIT 2").fetchall()
+    if not found:
+        return None
+    value, count = found[0]
+    runner_up = found[1][1] if len(found) > 1 else 0  # how many rows have the next commonest value
+    required = table.columns[name].not_null and table.columns[name].default is None
+    # The commonest value counts if it repeats. One row is enough if the migration had to supply a value.
+    if count > max(runner_up, 1) or (is_fresh and required and not runner_up and not known):
+        return value if limits.fits_definition(value) else None
+    return next((each for each, rows in found if each in _BLANK and rows == count), None)  # in a tie, a blank one
+
+
+def _record_fillers(workspace: Workspace, table: BoundTable, until_ms: int) -> None:
+    """Remember that the new columns were filled by `until_ms`, and whether every row has the filler.
+
+    Rows with other changes may have been edited since, so they count only if there are no others.
+    """
+    binding = bindings.read_binding(workspace.tx, table.no)
+    fillers = {name: value for name, value in binding.fillers.items() if name in binding.added}
+    # Both are counted separately for edited and unedited rows.
+    rows, filled = Counter[bool](), Counter[tuple[bool, str]]()
+    for base in _shown_rows(workspace, table) if fillers else ():
+        change, file_row = base.unsigned or Unsigned(Action.UPDATE), base.file_row
+        if change.action is Action.UPDATE:  # an inserted or deleted row says nothing about the filler
+            is_edited = not {*change.written, *change.unproven}.issubset(binding.added)
+            rows[is_edited] += 1
+            filled.update((is_edited, name) for name, value in fillers.items() if same_value(file_row.get(name), value))
+    # Use the counts of the unedited rows if there are any. A single row cannot show that a value is a filler.
+    all_edited = not rows[False]
+    found = {name: (until_ms, rows.total() > 1 and filled[all_edited, name] == rows[all_edited]) for name in fillers}
+    bindings.save(workspace.tx, table.no, workspace.file_no, replace(binding, filled={**binding.filled, **found}))
+
+
+def _shown_rows(workspace: Workspace, table: BoundTable) -> Iterator[BaseRow]:
+    after = b""
+    while page := base_rows.page(workspace.tx, table.no, after, _PAGE_ROWS):
+        yield from (base for _, base in page if not base.hidden)
+        after = page[-1][0]

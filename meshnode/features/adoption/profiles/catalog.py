@@ -1,21 +1,24 @@
-"""Find a profile: the one that the user names, or the shipped one that recognizes a file."""
+"""Find and read a profile: the one that the user names, or the shipped one that recognizes a file."""
 
 from __future__ import annotations
 
 import codecs
 import sqlite3
+from bisect import bisect_left
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from functools import cache
 from importlib import resources
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
-from msgspec import convert
+from msgspec import Struct, convert
 from msgspec.structs import replace
 
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.adoption.file import ledgers, schema
-from meshnode.features.adoption.profiles import fit, toml_format
-from meshnode.features.adoption.profiles.mistakes import suggestion
+from meshnode.features.adoption.profiles import fit
+from meshnode.features.adoption.profiles.mistakes import KeyPath, ProfileError, checked, suggestion
 from meshnode.limits import KIB, PROFILE_BYTES
 from meshnode.model.formatting import quoted
 from meshnode.model.profiles import Profile, match
@@ -26,17 +29,18 @@ from meshnode.util.toml_text import load_toml
 
 NONE: Final = "none"
 UNTESTED_ADVICE: Final = "upgrade meshnode, or sync the file with `--whole`, or check that those tables arrive intact"
+_ENDINGS: Final = ("", "]", "]}", "]}]")  # what may still be open at the end of a line
 
 
 @cache
 def shipped() -> dict[str, Profile]:
     """Return the shipped profiles by name."""
-    return {name: toml_format.parse(text, name) for name, text in _shipped_texts().items()}
+    return {name: parse(text, name) for name, text in _shipped_texts().items()}
 
 
-def shipped_keys(profile: Profile) -> toml_format.ShippedKeys:
+def shipped_keys(profile: Profile) -> ShippedKeys:
     """Return the unpublished keys of this release's profile with the same name."""
-    return convert(load_toml(_shipped_texts().get(profile.name, "")), toml_format.ShippedKeys)
+    return convert(load_toml(_shipped_texts().get(profile.name, "")), ShippedKeys)
 
 
 def recognize(db: sqlite3.Connection) -> Profile | None:
@@ -70,12 +74,12 @@ def load(choice: str | Path) -> tuple[Profile, str]:
     """Return the profile that the user has named, and its text. Raises NotFoundError or UsageError."""
     if is_name(choice):
         text = _shipped_texts().get(str(choice).lower(), "")  # "none" is the empty profile
-        return toml_format.parse(text), text
+        return parse(text), text
     path = path_of(choice, "profile")
     text = _read(path)
     if not text.strip():  # a failed draft leaves an empty file behind
         raise UsageError(f"the profile {path} is empty: to use none, pass `--profile {NONE}`")
-    profile = toml_format.parse(text, str(path))
+    profile = parse(text, str(path))
     return replace(profile, name=profile.name or path.stem), text
 
 
@@ -103,3 +107,60 @@ def _read(path: Path) -> str:
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         raise UsageError(f"{path}, line {line}: the text is not UTF-8; save it with that encoding") from None
+
+
+# --- The TOML format
+
+
+class Companion(Struct, frozen=True):
+    """A column of ids in a second database. `where` is SQL that selects the rows which refer to the table `?1`."""
+
+    file: str
+    table: str
+    column: str
+    where: str
+
+
+class ShippedKeys(Struct, frozen=True):
+    """The keys that only shipped profiles have. They are not published, since 0.2.0 refuses an unknown key."""
+
+    tested_tables: tuple[str, ...] = ()
+    lookup_tables: tuple[str, ...] = ()  # the application adds a row when it needs one, and deletes unused ones
+    ignore: tuple[str, ...] = ()  # patterns for further files that no file-sync tool may copy
+    companion: Companion | None = None
+
+
+def parse(text: str, source: str = "the profile") -> Profile:
+    """Return the profile in a text. Raises UsageError."""
+    try:
+        data = load_toml(text + "\n")  # without a line break, an error in the last line has no line number
+    except ValueError as error:
+        raise UsageError(f"{source} is not valid TOML: {error}") from error
+    with naming_lines(text, source):
+        return checked({key: value for key, value in data.items() if key not in ShippedKeys.__struct_fields__})
+
+
+@contextmanager
+def naming_lines(text: str, source: str) -> Iterator[None]:
+    """Add its place in the text to a ProfileError from the block."""
+    try:
+        yield
+    except ProfileError as error:
+        raise UsageError(f"{source}, line {_line_of(text, error.path)}: {error}") from error
+
+
+def _line_of(text: str, path: KeyPath) -> int:
+    """TOML parsers keep no positions, so find the shortest beginning of the text that has the value."""
+    lines = [line + "\n" for line in text.split("\n")]
+    return bisect_left(range(len(lines)), True, key=lambda count: _has("".join(lines[:count]), path))
+
+
+def _has(beginning: str, path: KeyPath) -> bool:
+    """Return whether the first lines of a document define a key. `_ENDINGS` closes what they leave open."""
+    for ending in _ENDINGS:
+        with suppress(ValueError, LookupError):
+            value: Any = load_toml(beginning + ending)
+            for part in path:
+                value = value[part]
+            return True
+    return False

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from meshnode.codec import cbor
 from meshnode.engine.apply.local_changes import LocalChange
-from meshnode.features.adoption.file.key_notes import KeyChange
+from meshnode.features.adoption.file.app_file import KeyChange
 from meshnode.features.adoption.file.tables import differing
 from meshnode.features.adoption.sync import base_rows, store_rows
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Hidden

@@ -4,7 +4,7 @@ import pytest
 from support.working_copies import agreed, open_conflicts, with_profile
 
 from meshnode.errors import UsageError
-from meshnode.features.adoption.profiles import toml_format
+from meshnode.features.adoption.profiles import catalog
 
 pytestmark = pytest.mark.slow
 
@@ -46,4 +46,4 @@ def test_edit_outside_the_group_merges(tmp_path):
 )
 def test_impossible_group_is_refused(profile, message):
     with pytest.raises(UsageError, match=message):
-        toml_format.parse(profile)
+        catalog.parse(profile)

@@ -10,7 +10,7 @@ from support.working_copies import agreed, devices
 
 from meshnode import Node
 from meshnode.control.server import ControlServer
-from meshnode.features.adoption.profiles import toml_format
+from meshnode.features.adoption.profiles import catalog
 from meshnode.features.adoption.profiles.draft import draft_profile
 from meshnode.model.profiles import OnClash, Profile, TableProfile, UniqueRule
 
@@ -76,7 +76,7 @@ def test_nothing_is_guessed_from_no_rows(device):
         CREATE TABLE blank (id INTEGER PRIMARY KEY, album_id, modified); INSERT INTO blank (id) VALUES (1)""")
     draft = draft_profile(device.path)
     assert "No rows, so no guesses: plays, temp_news." in draft
-    profile = toml_format.parse(uncommented(draft))
+    profile = catalog.parse(uncommented(draft))
     assert [profile.table(name) for name in ("temp_news", "plays", "blank")] == [TableProfile()] * 3
 
 
@@ -84,7 +84,7 @@ def test_no_rule_is_guessed_against_the_schema_or_the_values(device):
     device.do("""CREATE TABLE notes (id INTEGER PRIMARY KEY, owner, key, sequence, UNIQUE (owner, key));
         INSERT INTO notes VALUES (1, 'a', 'x', x'01'), (2, 'a', 'y', x'02');
         CREATE TABLE about (id INTEGER PRIMARY KEY, serial); INSERT INTO about VALUES (1, 12)""")
-    profile = toml_format.parse(uncommented(draft_profile(device.path)))
+    profile = catalog.parse(uncommented(draft_profile(device.path)))
     assert profile.table("notes").unique == (UniqueRule(("owner", "key"), OnClash.MERGE),)
     assert profile.table("about").unique == ()
 
@@ -94,7 +94,7 @@ def test_names_stay_text(device):
     device.do(f"CREATE TABLE '{name}' (id TEXT PRIMARY KEY, '{name} modified'); INSERT INTO '{name}' VALUES (1, 1)")
     draft = draft_profile(device.path)
     assert draft.replace("\n", "").isprintable()
-    assert toml_format.parse(uncommented(draft)).table(name).merge == {f"{name} modified": "latest"}
+    assert catalog.parse(uncommented(draft)).table(name).merge == {f"{name} modified": "latest"}
 
 
 @pytest.mark.slow

@@ -4,7 +4,7 @@ import pytest
 from support.working_copies import devices
 
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.features.adoption.profiles import catalog, toml_format
+from meshnode.features.adoption.profiles import catalog
 from meshnode.limits import PROFILE_BYTES
 from meshnode.model.profiles import Ids, Profile
 
@@ -36,7 +36,7 @@ CREATE TABLE pairs (a, b, PRIMARY KEY (a, b));
 )
 def test_a_mistake_is_named_with_its_line(text, message, newline):
     with pytest.raises(UsageError, match=message):
-        toml_format.parse(text.replace("|", newline))
+        catalog.parse(text.replace("|", newline))
 
 
 @pytest.mark.parametrize(
@@ -55,7 +55,7 @@ def test_a_profile_that_contradicts_the_file_changes_nothing(lines, message, tmp
     (a,), text = devices(tmp_path, 1), f"[tables.songs]\n{lines}"
     a.do(SCHEMA)
     before = a.back_up()
-    with pytest.raises(UsageError, match=message), toml_format.naming_lines(text, "profile"):
+    with pytest.raises(UsageError, match=message), catalog.naming_lines(text, "profile"):
         a.adopt(profile=text)
     assert a.back_up() == before
 
@@ -94,7 +94,7 @@ def test_each_shipped_profile_has_its_name_and_a_way_to_be_recognized():
 
 
 def test_a_tables_own_section_overrides_patterns():
-    profile = toml_format.parse("""
+    profile = catalog.parse("""
         tables.link_2.ids = "blocks"
         tables."link_*".references.value = "column_*"
         tables."*".ids = "dense"

@@ -7,7 +7,7 @@ from support.working_copies import adopted, agreed, devices, migrate, open_confl
 from meshnode.engine.schema import merge_rules
 from meshnode.errors import UsageError
 from meshnode.features.adoption.migrations import announce
-from meshnode.features.adoption.profiles import catalog, toml_format
+from meshnode.features.adoption.profiles import catalog
 from meshnode.model.profiles import Ids
 from meshnode.model.schema_records import PublishedProfile
 from meshnode.store.tables.adopted_files import decode_options
@@ -32,7 +32,7 @@ tables.notes.merge.views = "sum"
 @pytest.fixture
 def ship(monkeypatch):
     """Return a function that installs a release with the profile."""
-    return lambda: monkeypatch.setattr(catalog, "shipped", lambda: {"notes": toml_format.parse(PROFILE)})
+    return lambda: monkeypatch.setattr(catalog, "shipped", lambda: {"notes": catalog.parse(PROFILE)})
 
 
 def created(folder, count=2):

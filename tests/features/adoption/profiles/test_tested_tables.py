@@ -6,7 +6,7 @@ import pytest
 from support.working_copies import devices
 
 from meshnode.features.adoption import status
-from meshnode.features.adoption.profiles import catalog, sharing, toml_format
+from meshnode.features.adoption.profiles import catalog, selection
 
 RULES = """
 name = "notes"
@@ -29,7 +29,7 @@ def doctor(device):
 @pytest.fixture
 def device(tmp_path, monkeypatch):
     monkeypatch.setattr(catalog, "_shipped_texts", lambda: {"notes": PROFILE})
-    monkeypatch.setattr(catalog, "shipped", lambda: {"notes": toml_format.parse(PROFILE)})
+    monkeypatch.setattr(catalog, "shipped", lambda: {"notes": catalog.parse(PROFILE)})
     (made,) = devices(tmp_path, 1)
     create(made, "notes", "tags", "log_1", "field_1", "cache_1")
     return made
@@ -49,12 +49,12 @@ def test_a_users_copy_may_cover_a_new_table(device):
 
 def test_doctor_names_a_profile_that_this_release_has_updated(device, monkeypatch):
     device.adopt()
-    monkeypatch.setattr(catalog, "shipped", lambda: {"notes": toml_format.parse(PROFILE + 'tables.tags.ids = "dense"')})
+    monkeypatch.setattr(catalog, "shipped", lambda: {"notes": catalog.parse(PROFILE + 'tables.tags.ids = "dense"')})
     (warning,) = doctor(device)
     assert "another release's version of the profile notes" in warning
 
 
 def test_the_list_is_not_published_because_0_2_0_would_refuse_the_profile(device):
     chosen = device.adopt().options.chosen
-    assert chosen.profile == toml_format.parse(RULES)
-    assert "tested" not in sharing.published_form(chosen).json
+    assert chosen.profile == catalog.parse(RULES)
+    assert "tested" not in selection.published_form(chosen).json

@@ -20,14 +20,14 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from typing import Any, NamedTuple
 
+import msgspec
 from msgspec.structs import replace
 
 from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
-from meshnode.features.adoption.file.app_file import FileRow, Note
-from meshnode.features.adoption.file.key_notes import Key
+from meshnode.features.adoption.file.app_file import FileRow, Key, Note
 from meshnode.features.adoption.file.tables import Values, differing, same_value
-from meshnode.features.adoption.migrations.seeds import Seeds
+from meshnode.features.adoption.migrations.versions import Order
 from meshnode.features.adoption.sync import base_rows, exemptions, limits, store_rows
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Hidden, Role, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
@@ -39,6 +39,10 @@ from meshnode.store.tables import pending_rows, skipped_versions, whole_rows
 from meshnode.store.tables.adopted_files import Queue
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.token_keys import birth_token
+
+_encode = msgspec.msgpack.Encoder(
+    enc_hook=lambda value: bytes(value) if isinstance(value, bytes) else repr(value)
+).encode
 
 
 class VersionChanged(NamedTuple):
@@ -350,3 +354,41 @@ def new_base(workspace: Workspace, table: BoundTable, key: Values, values: Value
         parents=workspace.parent_claims(table, values),
         unsigned=unsigned,
     )
+
+
+class Seeds:
+    """The rows that other devices' migrations have inserted and this file lacks, indexed by their inserted values.
+
+    Such a row, like a default category, gets another id on each device, and would otherwise appear once per device.
+    """
+
+    def __init__(self) -> None:
+        self._keys: dict[int, dict[bytes, list[Values]]] = {}
+
+    def take(self, workspace: Workspace, table: BoundTable, values: Values) -> Values | None:
+        """Return the key of a row that equals this one apart from its id, or None. Each is returned once."""
+        if table.no not in self._keys:
+            self._keys[table.no] = _find(workspace, table)
+        keys = self._keys[table.no].get(_digest(table, workspace.in_mesh(table, values)))
+        return keys.pop(0) if keys else None
+
+
+def _find(workspace: Workspace, table: BoundTable) -> dict[bytes, list[Values]]:
+    """Return the keys of the rows that other devices' migrations have inserted and this file lacks, by content."""
+    absent = workspace.tx.execute(
+        "SELECT key FROM meshnode_rows AS r WHERE table_no = ?"
+        " AND NOT EXISTS (SELECT 1 FROM meshnode_base WHERE table_no = r.table_no AND key = r.key)",
+        (table.no,),
+    )
+    provenance, keys = workspace.provenance(table), dict[bytes, list[Values]]()
+    for _, events in whole_rows.histories(workspace.tx, table.no, [key for (key,) in absent]):
+        # A row's first event is its insert, unless it is a delete, which has no `columns`.
+        insert = events[0] if events and provenance.came_with_migration(events[0].rank) else None
+        # A row from an older version than the file's came with an earlier migration than the one that just ran.
+        if insert and insert.columns is not None and provenance.order(insert.rank) is not Order.OLDER:
+            keys.setdefault(_digest(table, dict(insert.columns)), []).append(dict(insert.key or {}))
+    return keys
+
+
+def _digest(table: BoundTable, values: Values) -> bytes:
+    return blake3_256(_encode([values.get(name) for name in table.app.columns]))

@@ -10,8 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from meshnode.features.adoption.file.app_file import FileRow, Note
-from meshnode.features.adoption.file.key_notes import KeyChange
+from meshnode.features.adoption.file.app_file import FileRow, KeyChange, Note
 from meshnode.features.adoption.file.tables import Values
 from meshnode.features.adoption.sync import base_rows, key_changes, limits, store_rows
 from meshnode.features.adoption.sync.bindings import BoundTable

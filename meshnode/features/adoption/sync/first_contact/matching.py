@@ -33,9 +33,8 @@ import msgspec
 
 from meshnode.codec.digest import blake3_256
 from meshnode.features.adoption import file_conflicts, questions
-from meshnode.features.adoption.file.app_file import FileRow, Note
+from meshnode.features.adoption.file.app_file import FileRow, Key, Note
 from meshnode.features.adoption.file.id_blocks import LAST_ID
-from meshnode.features.adoption.file.key_notes import Key
 from meshnode.features.adoption.file.tables import Rule, Unique, Values, differing, same_value
 from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.sync import base_rows, key_changes, limits, references, store_rows

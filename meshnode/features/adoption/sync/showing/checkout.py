@@ -6,12 +6,15 @@ that the file holds afterwards shows which of the two versions it has.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
 from typing import Final
 
 import msgspec
 
 from meshnode.engine.apply.local_writes import write_captured
+from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference
 from meshnode.features.adoption.file.writer import Edit
@@ -22,20 +25,23 @@ from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.sync.first_contact import missed_deletes
 from meshnode.features.adoption.sync.repairing import id_clashes, merged_rows
 from meshnode.features.adoption.sync.repairing.repairs import Repairs, parent_key
-from meshnode.features.adoption.sync.showing import cycles, unique_choices, visibility, visibility_feed
+from meshnode.features.adoption.sync.showing import cycles, unique_choices, visibility
 from meshnode.features.adoption.sync.showing.affected_rows import AffectedRows
 from meshnode.features.adoption.sync.showing.batches import next_batch
 from meshnode.features.adoption.sync.showing.edits import FileEdits
 from meshnode.features.adoption.sync.showing.incoming import Incoming
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.limits import MIB
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import Status
 from meshnode.model.hlc import Rank
 from meshnode.model.tokens import without_internal
+from meshnode.store.log import changes
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import pending_rows, whole_rows
+from meshnode.store.sqlite.id_maps import TableNumbers
+from meshnode.store.tables import pending_rows, previous_values, queries, whole_rows
 from meshnode.store.tables.adopted_files import CaptureGap
 from meshnode.store.tables.pending_rows import OF_FILE, RowId
 
@@ -105,7 +111,7 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits
         "INSERT INTO meshnode_undo VALUES (?, ?, ?)", [(*row, base and base_rows.pack(base)) for row, base in undo]
     )
     _record_hidden(workspace, affected, repairs.postponed, result)
-    visibility_feed.report(workspace, ((row, affected.before[row], base) for row, base in affected.after.items()))
+    _report_visibility(workspace, ((row, affected.before[row], base) for row, base in affected.after.items()))
     # Concurrent changes of parent can make a row its own ancestor, which gets a conflict too.
     cycles.record(workspace, affected.before, affected.after)
     if gap is not None:
@@ -181,7 +187,7 @@ def undo(workspace: Workspace) -> None:
         base_rows.replace(tx, row, planned, earlier)
         restored.append((row, planned, earlier))
         pending_rows.add(tx, [row], _UNDONE)
-    visibility_feed.report(workspace, restored)
+    _report_visibility(workspace, restored)
     confirm(tx, file_no)  # only discards the saved base rows
 
 
@@ -252,3 +258,39 @@ def _cause_side(workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRo
         return Version(unique_choices.claim_rank(workspace, (table.no, base.rival), cause), values)
     # A rival is dated by its last write to a unique column. A parent that is only hidden has no tombstone.
     return Version(cause.newest(table.app.claimed) if values else cause.state.tombstone or cause.latest, values)
+
+
+# --- The change feed
+
+
+def _report_visibility(workspace: Workspace, rows: Iterable[tuple[RowId, BaseRow | None, BaseRow | None]]) -> None:
+    """Add `withhold` or `show` to the feed for each row that is hidden in only one of its two bases."""
+    tx, changed = workspace.tx, defaultdict[int | None, dict[bytes, bool]](dict)
+    for (table_no, key), before, after in rows:
+        if _is_hidden(before) != _is_hidden(after):
+            changed[table_no][key] = _is_hidden(after)
+    for entry in TableNumbers().registered(tx) if changed else ():
+        if entry.no not in changed:
+            continue
+        entries = []
+        with suppress(NotFoundError, UsageError):  # the table is unusable, or has another primary key now
+            table = queries.Table(tx, entry.schema, entry.name)
+            for key, is_hidden in changed[entry.no].items():
+                row = table.get(without_internal(queries.key_of(key)))
+                if row is not None and row.key_bytes == key:  # otherwise it is deleted, or its id names another row
+                    seq = workspace.context.counters.allocate_change()
+                    entries.append(changes.row(seq, table.destination.no, _feed_entry(row, is_hidden=is_hidden)))
+        changes.append(tx, entries)
+
+
+def _is_hidden(base: BaseRow | None) -> bool:
+    return base is not None and base.hidden not in (Hidden.NO, Hidden.DELETED)
+
+
+def _feed_entry(row: queries.Row, *, is_hidden: bool) -> changes.RowEffect:
+    """Return a change without an author or a time. One that lacks a large value is `partial`."""
+    if is_hidden:
+        old = previous_values.old_values(row.columns.items(), frozenset(row.columns))
+        return changes.RowEffect(changes.WITHHOLD, row.key_bytes, {}, [], b"", 0, 0, old=old)
+    small = {name: each for name, each in row.columns.items() if not isinstance(each, str | bytes) or len(each) <= MIB}
+    return changes.RowEffect(changes.SHOW, row.key_bytes, small, [], b"", 0, 0, partial=len(small) < len(row.columns))
