@@ -21,7 +21,7 @@ _KEY_CONTEXT: Final = "meshnode manifest 1"
 
 
 class ManifestFile(msgspec.Struct, frozen=True):
-    """Implements `engine.core.manifest_writer.ManifestStore`."""
+    """Implements `store.tables.manifest.ManifestStore`."""
 
     path: Path
     encrypted: bool = False  # whether the database is encrypted

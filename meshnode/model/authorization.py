@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from typing import Final, TypeAlias
 
-from meshnode.model.member import Member
-from meshnode.model.membership import Membership
+from meshnode.model.membership import Member, Membership
 from meshnode.model.record import AUTHORITY, Retirement, Role, Vouch
 from meshnode.model.site import short_text, site_id_of
 

@@ -19,7 +19,6 @@ from meshnode.api.views.backup import BackupView, Progress
 from meshnode.api.views.common import IDENTITY_CHOICE_HINT, CheckReport
 from meshnode.api.views.replication import SyncStatus
 from meshnode.engine.core import ancestry_periods
-from meshnode.engine.core.publish_guard import may_publish
 from meshnode.errors import CloseCode, ClosedError, UsageError
 from meshnode.features.backup.backup import backup
 from meshnode.features.identity.renewal import finish_renewal
@@ -47,6 +46,7 @@ from meshnode.runtime.bootstrap import create_mesh
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import store_own_name
 from meshnode.runtime.storage import wall_ms
+from meshnode.store.sqlite.meta import may_publish
 from meshnode.util.paths import database_path, path_of
 from meshnode.util.tasks import cancel_and_wait, run_in_thread_shielded
 

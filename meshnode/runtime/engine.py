@@ -11,24 +11,23 @@ from meshnode.engine.apply import deferred_merges, materialize
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import write_changes
 from meshnode.engine.conflicts import repeats
-from meshnode.engine.core.context import Context, Hooks
+from meshnode.engine.core.context import Context, Hooks, commit_group
 from meshnode.engine.core.environment import Environment
-from meshnode.engine.core.group_commit import commit_group
 from meshnode.engine.core.signature_verification import VerificationResult, verify_untrusted
 from meshnode.engine.core.writer_state import LoadMembership
 from meshnode.engine.delivery.policy import NO_PEERS
 from meshnode.engine.members import purge
 from meshnode.engine.members.membership import load_membership
 from meshnode.engine.schema import merge_rules, registry, schema_changes
-from meshnode.engine.schema.alter import declare_renames
-from meshnode.engine.schema.claiming import claim
+from meshnode.engine.schema.alter import claim, declare_renames
 from meshnode.engine.schema.registry import TableSpec, adopt_rows
 from meshnode.errors import REPAIR_ADVICE, StoreError
 from meshnode.model.event import Event, KeyValue
 from meshnode.model.hlc import Hlc
 from meshnode.model.site import SiteKey, site_id_of
-from meshnode.store.blobs import uploads
-from meshnode.store.log import epochs, held
+from meshnode.store.blobs import content
+from meshnode.store.log import held
+from meshnode.store.log.changes import EPOCH_BYTES, begin_epoch
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Database, Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -175,8 +174,8 @@ class Engine:
 
 def _on_start(context: Context, tx: Tx) -> None:
     """Do the work due at every start: begin a change feed epoch, drop interrupted uploads and check the tables."""
-    epochs.begin(tx, context.env.random_bytes(epochs.EPOCH_BYTES))
-    uploads.abandon(tx)
+    begin_epoch(tx, context.env.random_bytes(EPOCH_BYTES))
+    content.abandon_upload(tx)
     # Runs once after an upgrade from a release that ignored references to blobs.
     deferred_merges.index_old_events(context, tx)
     registry.refresh(context, tx)

@@ -11,8 +11,7 @@ import msgspec
 from meshnode.api.views.members import MemberView
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.model.formatting import did_you_mean, quoted
-from meshnode.model.member import Member
-from meshnode.model.membership import Membership
+from meshnode.model.membership import Member, Membership
 from meshnode.model.site import parse_site, short_text, site_id_of, site_text
 from meshnode.store.delivery import peers
 from meshnode.store.sqlite import meta

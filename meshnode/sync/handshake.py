@@ -1,11 +1,17 @@
-"""Build our hello, validate the peer's, and decide from it whether our stream can resume (profile §8). Pure.
+"""Exchange hellos, and decide whether our stream can resume or this node was restored (profile §8). Pure.
 
 `inbound` is how far the peer says it has our stream.
+
+A *claim* is the HLC of the newest event by this device that the peer has. Returning `RolledBack` makes the driver
+request our own history. A claim beyond the skew bound waits for our clock.
+
+Each claimed HLC is requested once per connection, because the peer may no longer have the event. It is requested once
+more if an earlier request was in progress, since that answer covers only what the peer had when it began.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 import msgspec
 
@@ -16,7 +22,7 @@ from meshnode.model.hlc import ZERO, Hlc, beyond_skew
 from meshnode.model.scope import Scope, parse_scope_untrusted
 from meshnode.sync.effects import Effect, Notice, RolledBack, SendControl
 from meshnode.wire.frame_decoder import decode_control_untrusted
-from meshnode.wire.frames import FEATURE_COVERING, VERSION, Frame, Hello, Inbound, Request, encode_frame
+from meshnode.wire.frames import FEATURE_COVERING, VERSION, WHAT_SITE, Frame, Hello, Inbound, Request, encode_frame
 from meshnode.wire.stream_state import LinkState, OutboundStream, ReplacedEpoch, Staged
 
 
@@ -158,3 +164,61 @@ def rewind_wait_ms(rewound_ms: int, now_ms: int) -> int:
     if not rewound_ms:
         return 0
     return min(max(rewound_ms + GENESIS_REWIND_MS - now_ms, 0), GENESIS_REWIND_MS)
+
+
+class RestoreDetector:
+    """Follows one connection's claims. `outstanding` arguments are our unanswered requests to the peer, as CBOR."""
+
+    __slots__ = ("_deferred", "_in_progress", "_requested", "_site")
+
+    def __init__(self, site: bytes) -> None:
+        self._site = site
+        self._requested = ZERO  # the highest claimed HLC requested so far
+        self._in_progress: frozenset[bytes] = frozenset()  # requests whose answers may predate that event
+        self._deferred: Hlc | None = None  # claimed in the hello, but still beyond the skew bound
+
+    def hello_received(self, claimed: Hlc, *, skewed: bool, known: Hlc, outstanding: Iterable[bytes]) -> None:
+        """Record the claim in the peer's hello. `known` is the HLC of the newest own event that we have.
+
+        The handshake sends the request for it, unless it is `skewed`. Then `time_passed` does so later.
+        """
+        if skewed:
+            self._deferred = claimed if claimed > known else None
+            return
+        self._requested = claimed
+        if claimed > known:
+            self._in_progress = self._own_history_requests(outstanding)
+
+    def claim_received(self, claimed: Hlc | None, outstanding: Iterable[bytes]) -> list[RolledBack]:
+        """Request our history if the peer's watermarks claim a newer own event than was requested."""
+        return [] if claimed is None or claimed <= self._requested else self._request(claimed, outstanding)
+
+    def requests_answered(self, requests: Collection[bytes], known: Hlc) -> list[RolledBack]:
+        """Request again if these answers did not bring the claimed event. `known` is our newest own event."""
+        if self._in_progress.isdisjoint(requests):  # none of them was already in progress when the claim arrived
+            return []
+        self._in_progress = frozenset()
+        return [RolledBack(self._requested)] if self._requested > known else []
+
+    def time_passed(self, now_ms: int, outstanding: Iterable[bytes]) -> list[RolledBack]:
+        """Request a deferred claim once it is within the skew bound."""
+        deferred = self._deferred
+        if deferred is None or beyond_skew(deferred.physical, now_ms):
+            return []
+        self._deferred = None
+        return self._request(max(deferred, self._requested), outstanding)
+
+    def _request(self, claimed: Hlc, outstanding: Iterable[bytes]) -> list[RolledBack]:
+        self._requested = claimed
+        self._in_progress = self._own_history_requests(outstanding)
+        return [RolledBack(claimed)]
+
+    def _own_history_requests(self, outstanding: Iterable[bytes]) -> frozenset[bytes]:
+        """Return the IDs of those encoded requests that ask for this site's own events."""
+        # Stored requests may use the feature `covering`, whether or not this peer supports it.
+        decoded = (decode_control_untrusted(body, frozenset({FEATURE_COVERING})) for body in outstanding)
+        return frozenset(
+            each.id
+            for each in decoded
+            if isinstance(each, Request) and (each.what, each.site) == (WHAT_SITE, self._site)
+        )

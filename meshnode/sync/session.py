@@ -50,6 +50,7 @@ from meshnode.sync.effects import (
 from meshnode.sync.frame_counts import FrameCounts
 from meshnode.sync.handshake import (
     HelloInfo,
+    RestoreDetector,
     check_hello_untrusted,
     control_message,
     hello_effects,
@@ -61,7 +62,6 @@ from meshnode.sync.handshake import (
 )
 from meshnode.sync.link_reports import LinkReporter
 from meshnode.sync.receiver import EarlyFrames, Receiver
-from meshnode.sync.restore_detection import RestoreDetector
 from meshnode.sync.sender import Sender
 from meshnode.sync.watermarks import ReceivedWatermarks, SentWatermarks
 from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted

@@ -18,8 +18,7 @@ from support.records import FOUNDER, MESH_ID, founding, parsed, retirement, role
 
 from meshnode.model.hlc import Hlc
 from meshnode.model.introduction import evaluate_records_untrusted, introduction
-from meshnode.model.member import acceptable_beyond
-from meshnode.model.membership import Membership, evaluate_membership
+from meshnode.model.membership import Membership, acceptable_beyond, evaluate_membership
 from meshnode.model.record import Record
 
 VECTORS = json.loads((Path(__file__).parents[1] / "vectors" / "membership.json").read_text())

@@ -15,8 +15,7 @@ from meshnode.engine.core.signature_verification import VerificationResult, Veri
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.model.event import Event, author_event
 from meshnode.model.hlc import Hlc
-from meshnode.model.member import Member
-from meshnode.model.membership import Membership
+from meshnode.model.membership import Member, Membership
 from meshnode.model.scope import Scope
 from meshnode.model.site import SiteKey, site_id_of
 from meshnode.model.verdict import ValidationResult

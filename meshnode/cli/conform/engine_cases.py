@@ -18,8 +18,7 @@ from meshnode.engine.core.environment import Environment
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.model.event import CONTENT_TYPE
 from meshnode.model.hlc import Hlc
-from meshnode.model.member import Member
-from meshnode.model.membership import Membership
+from meshnode.model.membership import Member, Membership
 from meshnode.model.scope import Scope, parse_scope_untrusted
 from meshnode.model.site import SiteKey, site_id_of
 from meshnode.model.verdict import ValidationResult, Verdict

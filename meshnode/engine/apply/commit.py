@@ -28,8 +28,8 @@ from meshnode.engine.apply.validation import APPLIED, EventValidator
 from meshnode.engine.apply.watermark_tracker import Signer, Target, WatermarkTracker
 from meshnode.engine.conflicts.detection import ConflictDetector
 from meshnode.engine.core import own_pauses
-from meshnode.engine.core.completeness import StreamCompleteness
 from meshnode.engine.core.context import Context
+from meshnode.engine.core.missed_events import StreamCompleteness
 from meshnode.engine.core.signature_verification import (
     InvalidEvent,
     VerificationResult,

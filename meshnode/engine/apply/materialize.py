@@ -42,7 +42,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import pending_rows, row_states, withholding
 from meshnode.store.tables.definition import ReplicatedTable
-from meshnode.store.tables.previous_values import old_values, visible_rows, written_columns
+from meshnode.store.tables.queries import old_values, visible_rows, written_columns
 from meshnode.store.tables.table_writer import MergedRow, TableWriter
 from meshnode.store.tables.withholding import Cause
 

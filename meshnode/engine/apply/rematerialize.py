@@ -33,7 +33,7 @@ from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states, withholding
 from meshnode.store.tables.affinity import Affinity
 from meshnode.store.tables.definition import Column, ReplicatedTable, quote
-from meshnode.store.tables.previous_values import NOTHING, old_values, written_columns
+from meshnode.store.tables.queries import NOTHING, old_values, written_columns
 from meshnode.store.tables.table_writer import MergedRow, TableWriter, is_row_level
 from meshnode.store.tables.value_lookup import lookup_values
 

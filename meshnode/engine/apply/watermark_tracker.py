@@ -13,8 +13,8 @@ from collections.abc import Sequence
 
 import msgspec
 
-from meshnode.engine.core.completeness import StreamCompleteness
 from meshnode.engine.core.context import Context
+from meshnode.engine.core.missed_events import StreamCompleteness
 from meshnode.limits import UNKNOWN_GROUPS_PER_SITE
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.store.log import watermarks

@@ -2,18 +2,22 @@
 
 The state mirrors the database. It is reloaded after a failed transaction, so that memory never gets ahead of the disk
 (profile §8).
+
+In a *group commit*, queued jobs join the transaction that is about to commit, so that one fsync serves them all. A
+write thus becomes durable together with the frames that carry it to each peer. No job completes before the commit
+(profile §8.3 to §8.5). If anything fails after a second job has joined, the transaction rolls back and each job reruns
+alone. A joinable job must therefore be a single transaction with no other side effects.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from typing import TypeVar, cast
+from typing import Any, TypeVar, cast
 
 import msgspec
 
 from meshnode.engine.core.environment import Environment
-from meshnode.engine.core.manifest_writer import ManifestKeeper
 from meshnode.engine.core.writer_state import (
     Cache,
     Counters,
@@ -30,15 +34,16 @@ from meshnode.model.membership import Membership
 from meshnode.model.site import SiteKey
 from meshnode.store.blobs import references, waiting_rows
 from meshnode.store.delivery import policies
-from meshnode.store.log import event_log, history_gaps, notices, pending_purges
+from meshnode.store.log import event_log, gaps, history_gaps, notices
 from meshnode.store.log.notices import NoticeBuffer, StoredNotice
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Database, Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry, TableNumbers
+from meshnode.store.sqlite.writer import Job
 from meshnode.store.tables import pending_rows
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.eligibility import open_replicated_table
-from meshnode.store.tables.manifest import Manifest
+from meshnode.store.tables.manifest import Manifest, ManifestKeeper
 from meshnode.store.tables.table_writer import TransactionLostError
 
 T = TypeVar("T")
@@ -189,7 +194,7 @@ class Context:
         self.schema.reset()
         self.pending.jobs.clear()
         self.adopted = pending_rows.adopted_tables(tx)
-        self.pending.purge = bool(pending_purges.pending(tx))
+        self.pending.purge = bool(gaps.pending_purges(tx))
         # Waiting rows may be ready, and so may those withheld for lack of a large value.
         self.pending.waiting_rows = self.pending.waiting_rows or references.exist(tx) or waiting_rows.exist(tx)
         self.counters.load_sequences(tx)
@@ -305,3 +310,33 @@ class _SumsCache(Cache):
 def log_sums(context: Context, tx: Tx) -> history_gaps.LogSums:
     """Return the writer's cached checksums of the log, or new ones if this transaction has invalidated them."""
     return history_gaps.LogSums() if tx.log_touched else context.cache(_SumsCache).sums
+
+
+class _JoinedJobError(Exception):
+    """Wraps a joined job's error, so that the host job cannot mistake it for its own."""
+
+
+def commit_group(context: Context, first: Job, waiting: Iterable[Job]) -> None:
+    """Run `first` and any jobs taken from `waiting`, and complete their futures."""
+    joined: list[Job] = []
+    results: list[Any] = []
+
+    def join() -> None:
+        for job in waiting:
+            joined.append(job)
+            try:
+                results.append(job.work())
+            except Exception as error:
+                raise _JoinedJobError from error
+
+    commits_before = context.commits
+    # `join` runs inside the first job's transaction, if that is safe. `attempt` returns a callback that completes the
+    # job's future, which must wait until the commit is known to have succeeded.
+    complete_first = context.run_sharing_commit(first.attempt, join)
+    if joined and context.commits == commits_before:  # the shared transaction was rolled back
+        for job in (first, *joined):
+            job.run()
+        return
+    complete_first()
+    for job, result in zip(joined, results, strict=True):
+        job.future.set_result(result)

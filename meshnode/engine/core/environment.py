@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 if TYPE_CHECKING:
-    from meshnode.engine.core.manifest_writer import ManifestStore
+    from meshnode.store.tables.manifest import ManifestStore
 
 
 class Environment(msgspec.Struct, frozen=True):

@@ -37,12 +37,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
+import msgspec
 from msgspec.structs import replace
 
 from meshnode.errors import CorruptStateError
 from meshnode.limits import REQUESTS_PER_PEER
 from meshnode.model.scope import WILDCARD
-from meshnode.store.delivery import ack_history, backfills, bundles, outbound_stream, resend_queue
+from meshnode.store.delivery import ack_history, backfills, bundles, inbound, outbound_stream, resend_queue
 from meshnode.store.delivery.backfills import BackfillSelector
 from meshnode.store.delivery.inbound import read_request
 from meshnode.store.delivery.outbound_stream import Cursors, Outbound, Stream
@@ -268,3 +269,36 @@ def restart_answers(context: Context, tx: Tx, stream: Stream, before: Outbound) 
     if may_have_acked and resend_queue.answers(tx, stream, 1) and context.newest.get(tx, stream.no) is not None:
         peer_events = BackfillSelector(WILDCARD, WILDCARD, stream.peer, own=True)
         backfills.add(tx, stream, peer_events, passed=0, passed_others=0, last=context.next_position - 1)
+
+
+# --- Completeness: what a stream may have missed
+
+
+class StreamCompleteness(msgspec.Struct, frozen=True):
+    """The groups for which a stream may advance watermarks, within a transaction (SSP/1 §14.2, profile §6).
+
+    The check fails closed. An epoch joined midway is complete for no group. A group with an unanswered request is
+    incomplete too, because some of its events were dropped here or never sent. Local writes use the default.
+    """
+
+    peer: bytes = b""
+    has_whole_epoch: bool = True  # every frame of the epoch was received
+    requests: tuple[Request | None, ...] = ()  # our unanswered requests to the peer
+    restored: tuple[Request | None, ...] = ()  # the same, but only relayed events may be missing
+
+    def is_complete_for(self, site: bytes, schema: str, table: str) -> bool:
+        """Return whether the stream has delivered this group without gaps so far."""
+        # A request made after our restore only concerns events that the peer relays, not those that it wrote.
+        unanswered = self.requests if site == self.peer else (*self.requests, *self.restored)
+        return self.has_whole_epoch and not any(covers(each, site, schema, table) for each in unanswered)
+
+
+def read_completeness(tx: Tx, stream: Stream) -> StreamCompleteness:
+    """Read a stream's current completeness. Committing an `answered` frame changes it."""
+    unanswered = inbound.incomplete_requests(tx, stream)
+    return StreamCompleteness(
+        stream.peer,
+        inbound.is_complete(tx, stream),
+        tuple(request for request, restored in unanswered if not restored),
+        tuple(request for request, restored in unanswered if restored),
+    )

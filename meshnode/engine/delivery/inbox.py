@@ -22,13 +22,12 @@ import msgspec
 
 from meshnode.engine.apply.commit import commit_events
 from meshnode.engine.apply.forked_writes import keep_hidden_values
-from meshnode.engine.core.completeness import read_completeness
 from meshnode.engine.core.context import Context
-from meshnode.engine.core.missed_events import asks_for_own_events
+from meshnode.engine.core.missed_events import asks_for_own_events, read_completeness
 from meshnode.engine.core.signature_verification import VerificationResult, verify_untrusted
 from meshnode.engine.delivery.catch_up_receiver import record_phase_untrusted
+from meshnode.engine.delivery.offer_planner import PeerCaches
 from meshnode.engine.delivery.outbox import stream_of
-from meshnode.engine.delivery.peer_cache import PeerCaches
 from meshnode.engine.delivery.relay_watermarks import (
     apply_relay_watermarks_untrusted,
     note_answered,

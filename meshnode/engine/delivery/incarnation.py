@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from meshnode.engine.core.missed_events import RESUMED, request_site
-from meshnode.engine.core.publish_guard import DUPLICATE_IDENTITY
 from meshnode.engine.members.membership import add_records
 from meshnode.engine.members.transitions import OWN_RETIREMENT
 from meshnode.errors import PairingError
@@ -19,6 +18,7 @@ from meshnode.store.delivery import outbound_stream
 from meshnode.store.log import notices, relay_positions, watermarks
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.meta import DUPLICATE_IDENTITY
 
 if TYPE_CHECKING:  # read-only commands must not load the engine
     from meshnode.engine.core.context import Context

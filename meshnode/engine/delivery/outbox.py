@@ -30,7 +30,7 @@ from meshnode.engine.core.missed_events import resend_schema_records, restart_an
 from meshnode.engine.delivery import catch_up
 from meshnode.engine.delivery.backfill import Coverages
 from meshnode.engine.delivery.catch_up import CatchUpPlans
-from meshnode.engine.delivery.peer_cache import PeerCache, PeerCaches
+from meshnode.engine.delivery.offer_planner import PeerCache, PeerCaches
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.engine.delivery.staging import FrameStager, LiveCursor
 from meshnode.errors import CorruptStateError
@@ -363,7 +363,7 @@ def claimable(context: Context, tx: Tx, offered: PeerFilter, waiting: Collection
     To fail closed, this omits groups that the policy accepts only in part, own groups while own events are requested
     from an unretired peer, and the authors in `waiting`, whose offers are delayed (profile §14).
 
-    Other requests only stop watermarks from advancing (`engine.core.completeness`), so a peer that never answers
+    Other requests only stop watermarks from advancing (`engine.core.missed_events`), so a peer that never answers
     cannot suppress the reports.
     """
     requests = [

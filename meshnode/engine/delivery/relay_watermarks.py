@@ -9,9 +9,8 @@ from collections.abc import Mapping, Sequence
 from math import inf
 
 from meshnode.engine.apply import changesets, deferred_merges
-from meshnode.engine.core.completeness import read_completeness
 from meshnode.engine.core.context import Context
-from meshnode.engine.core.missed_events import asks_for_own_events
+from meshnode.engine.core.missed_events import asks_for_own_events, read_completeness
 from meshnode.engine.core.writer_state import Cache
 from meshnode.engine.delivery import catch_up_receiver
 from meshnode.limits import UNKNOWN_GROUPS_PER_SITE

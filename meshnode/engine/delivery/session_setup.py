@@ -13,8 +13,8 @@ from meshnode.engine.core.missed_events import (
 )
 from meshnode.engine.delivery import catch_up_receiver
 from meshnode.engine.delivery.catch_up import CatchUpPlans
+from meshnode.engine.delivery.offer_planner import PeerCaches
 from meshnode.engine.delivery.outbox import reopen, stream_of
-from meshnode.engine.delivery.peer_cache import PeerCaches
 from meshnode.engine.delivery.relay_watermarks import own_newest
 from meshnode.errors import CloseCode, CorruptStateError, ProtocolError
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, FRONTIER_SITES

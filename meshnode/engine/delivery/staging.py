@@ -34,8 +34,7 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.delivery import backfill
 from meshnode.engine.delivery.batch_cache import BatchCache, BatchContent, uncached_batch
 from meshnode.engine.delivery.catch_up import CatchUp
-from meshnode.engine.delivery.offer_planner import OfferPlanner
-from meshnode.engine.delivery.peer_cache import PeerCaches
+from meshnode.engine.delivery.offer_planner import OfferPlanner, PeerCaches
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.errors import CorruptStateError
 from meshnode.limits import BATCH_EVENTS, LIVE_BACKLOG, LIVE_EVENTS, LIVE_WAITING

@@ -20,8 +20,7 @@ from meshnode.model.authorization import (
     site_label,
 )
 from meshnode.model.hlc import Hlc, future_limit
-from meshnode.model.member import Member
-from meshnode.model.membership import Membership, evaluate_membership
+from meshnode.model.membership import Member, Membership, evaluate_membership
 from meshnode.model.record import (
     AUTHORITY,
     READER,

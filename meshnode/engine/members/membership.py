@@ -1,4 +1,4 @@
-"""Ingest membership records: validate and store them, then re-evaluate the membership (profile §9).
+"""Ingest membership and schema records: store the valid ones, then re-evaluate the membership (profile §9, §21).
 
 Records are untrusted input. An unusable one is dropped or rejected, and never raises.
 """
@@ -6,23 +6,31 @@ Records are untrusted input. An unusable one is dropped or rejected, and never r
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
 
 from meshnode import limits
-from meshnode.codec.cose import Envelope, check_signature
+from meshnode.codec.cose import Envelope, check_envelope, check_signature
 from meshnode.codec.digest import blake3_256
-from meshnode.engine.members.schema_ingest import add_schema_records_untrusted
+from meshnode.engine.core.schema_signing import store_within_quota
+from meshnode.engine.members.history_cuts import record_cut
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError, EnvelopeError, MalformedError
 from meshnode.model.hlc import beyond_skew
 from meshnode.model.introduction import evaluate_records_untrusted, introduction, retirement_proof
 from meshnode.model.membership import Membership, evaluate_membership
 from meshnode.model.record import Record, Retirement, Void, parse_record_untrusted, split_record_untrusted
-from meshnode.model.schema_records import is_schema_record
+from meshnode.model.schema_records import (
+    HistoryCut,
+    TableDefinition,
+    is_schema_record,
+    parse_schema_record_untrusted,
+    split_schema_record_untrusted,
+)
 from meshnode.store.log import records as rows
+from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 
 if TYPE_CHECKING:  # read-only commands must not load the engine
@@ -289,3 +297,41 @@ class _RecordBatch:
     def _record_notice(self, kind: str, sample: str, site: bytes | None = None) -> None:
         """Attribute a notice to `site`, which must be a verified signer, or else to the sending peer."""
         self._context.record_notice(self._tx, kind, site if site is not None else self._peer, sample)
+
+
+def add_schema_records_untrusted(
+    context: Context, tx: Tx, records: Iterable[bytes], *, peer: bytes | None
+) -> tuple[int, int]:
+    """Store the valid records that are new. Return how many were stored and how many were dropped.
+
+    The peer is never asked to retry a record. An unknown signer's records are dropped, and arrive again when this node
+    requests that signer's events.
+    """
+    added = dropped = 0
+    for data in records:
+        if schema_records.is_stored(tx, blake3_256(data)):
+            continue
+        try:
+            envelope = split_schema_record_untrusted(data)
+            check_envelope(envelope, external_aad=context.mesh_id, key_of=context.membership.key_of)
+            record = parse_schema_record_untrusted(envelope, data)
+        except EnvelopeError as error:
+            context.record_notice(tx, error.reason, peer, str(error))
+            dropped += 1
+            continue
+        if schema_records.is_superseded(tx, record):
+            continue
+        if not store_within_quota(context, tx, record):
+            dropped += 1
+            continue
+        added += 1
+        if isinstance(record.body, TableDefinition) and any(column.former_names for column in record.body.columns):
+            context.schema.changed = context.pending.schema_update = True  # the next job learns the renames
+        # Without a peer, a repair is only restoring old records.
+        if isinstance(record.body, HistoryCut) and peer is not None:
+            record_cut(context, tx, record.signer, record.body)
+    if added:
+        # Adopted files watch the counter, and the hook applies the members' definitions to this device's tables.
+        context.schema_records_added += added
+        context.on_definitions(context, tx)
+    return added, dropped

@@ -7,7 +7,10 @@ were merged into valid writes, and then reports once per site.
 
 Affected rows are found by the ranks in their states, which works even if the event was evicted. Cells below the horizon
 are kept unless they are revoked, and a row that may lack older values is reported as partial. `refetch` then recovers
-the superseded events that this node lacks.
+the superseded events that this node lacks after a compaction, an eviction or a covering backfill.
+
+Each node undoes its own omissions: it requests what it may lack, and resends what it left out of a backfill. A
+recovered event takes a new log position, so replication carries it on. A node with complete history requests nothing.
 """
 
 from __future__ import annotations
@@ -16,16 +19,16 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final
 
-from meshnode.engine.apply.rebuild import ROWS_LOOKED_AT, Rebuild, abandon
+from meshnode.engine.apply.rebuild import ROWS_LOOKED_AT, Rebuild, abandon, drop_horizon
 from meshnode.engine.conflicts import revoked_shares
 from meshnode.engine.conflicts.ack_tracking import withdraw_purged
 from meshnode.engine.core.ancestry_periods import periods
 from meshnode.engine.core.context import Context
-from meshnode.engine.members import refetch
+from meshnode.engine.core.missed_events import request_table_history, resend_table
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
 from meshnode.model.conflict import EVENT_ID_OF_RANK, SITE_OF_RANK
-from meshnode.model.formatting import pluralize
+from meshnode.model.formatting import clock_text, pluralize
 from meshnode.model.hlc import U64_MAX, ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.store.blobs import waiting_rows
 from meshnode.store.log import (
@@ -35,7 +38,6 @@ from meshnode.store.log import (
     held,
     history_requests,
     notices,
-    pending_purges,
     removed_ranges,
     replay_bounds,
     watermarks,
@@ -50,11 +52,13 @@ EVENTS_PER_STEP: Final = BATCH_EVENTS  # events removed per step
 TAKING_BACK: Final = "taking-back"  # the notice kind that is active during a purge
 _JOB: Final = "take back"
 
+HISTORY_INCOMPLETE: Final = "history-incomplete"  # a notice kind
+
 
 def begin(context: Context, tx: Tx, sites: Sequence[bytes]) -> None:
     """Start purging these sites' revoked events. A short purge finishes in this transaction."""
     abandon(context, tx)  # rebuilds in progress may have read these events, so they start over
-    pending_purges.start(tx, sites)
+    gaps.start_purges(tx, sites)
     context.pending.purge = True
     for _ in range(STEPS_AT_ONCE):
         if not step(context, tx):
@@ -95,7 +99,7 @@ class _Purge:
         if self._tables_left is None:  # still removing events
             if self._remove_some(tx):
                 return True
-            self._sites = frozenset(pending_purges.pending(tx))
+            self._sites = frozenset(gaps.pending_purges(tx))
             self._tables_left = [entry for entry in self._context.tables.registered(tx) if entry.no is not None]
         if self._tables_left:
             if self._searched_to is None and not self._rebuild_some(tx, self._tables_left[0]):
@@ -113,7 +117,7 @@ class _Purge:
         These are the events that their author has voided, and those outside the time spans in which it was allowed to
         write.
         """
-        for site in pending_purges.pending(tx):
+        for site in gaps.pending_purges(tx):
             number = self._context.sites.find(tx, site)
             if number is None:
                 continue  # nothing is stored about it
@@ -132,7 +136,7 @@ class _Purge:
                     newest = clock_ranges.clock_at(tx, found[-1][0])
                     replay_bounds.record_removed(tx, self._context.site, [(site, newest)])
                     _remove(tx, number, found)
-                    pending_purges.count(tx, site, len(found))
+                    gaps.count_purged(tx, site, len(found))
                     return True
         return False
 
@@ -201,7 +205,7 @@ class _Purge:
 
     def _finish(self, tx: Tx) -> None:
         """Unblock the sites' watermarks, report the counts, and withdraw conflicts with purged events."""
-        for site, removed in pending_purges.pending(tx).items():
+        for site, removed in gaps.pending_purges(tx).items():
             number = self._context.sites.find(tx, site)
             if number is not None:
                 self._unblock_watermarks(tx, site, number)
@@ -209,11 +213,11 @@ class _Purge:
                 sample = f"reverted revoked writes: {pluralize(removed, 'event')}"
                 self._context.record_notice(tx, "taken-back", site, sample)
             notices.end(tx, TAKING_BACK, site)
-        withdraw_purged(self._context, tx, list(pending_purges.pending(tx)))
-        pending_purges.finish(tx)
+        withdraw_purged(self._context, tx, list(gaps.pending_purges(tx)))
+        gaps.finish_purges(tx)
         # A row may have been waiting for the blob of a purged event.
         self._context.pending.waiting_rows |= waiting_rows.make_due(tx)
-        refetch.after_purge(self._context, tx)
+        refetch(self._context, tx)
 
     def _unblock_watermarks(self, tx: Tx, site: bytes, site_no: int) -> None:
         """Stop waiting for rejected events that are now revoked (profile §6)."""
@@ -239,3 +243,49 @@ def _remove(tx: Tx, site_no: int, found: Sequence[history_requests.FoundEvent]) 
         gaps.note_purged(tx, table_no, clock_ranges.clock_at(tx, position).physical)
     event_log.remove(tx, positions)
     removed_ranges.record(tx, positions, removed_ranges.PURGED)
+
+
+def refetch(context: Context, tx: Tx) -> None:
+    """Request and resend the history of the purged tables, in the transaction that ends the purge."""
+    purged = gaps.pop_purged(tx)  # the time of the earliest purged event, by table number
+    incomplete: list[tuple[TableEntry, str]] = []
+    for entry in context.tables.known(tx):
+        if entry.no is None or entry.no not in purged:
+            continue
+        if gaps.has_sent_covering(tx, entry.no):  # a backfill left out superseded events, which may now be current
+            resend_table(context, tx, entry.schema, entry.name)
+        # Why this device may lack the replaced values.
+        if cause := gaps.cause(tx, context.membership, context.site, [entry], purged[entry.no]):
+            incomplete.append((entry, cause))
+    _request_history(context, tx, incomplete)
+
+
+def rehydrate_partial_tables(context: Context) -> bool:
+    """Fetch the evicted history of the tables in which a purge needed it. Return False if a purge is still running.
+
+    This drops their eviction horizons, since no event below a horizon may feed a row (SSP/1 §13.4).
+    """
+    with context.transaction() as tx:
+        if context.pending.purge:
+            return False
+        due = gaps.pop_rehydrations_due(tx)
+        partial = []
+        for entry in context.tables.registered(tx):
+            if entry.no in due and entry.horizon != ZERO:
+                cause = f"events before {clock_text(entry.horizon)} were evicted; that horizon is now dropped"
+                partial.append((entry, cause))
+                drop_horizon(context, tx, entry)
+        _request_history(context, tx, partial)
+        return True
+
+
+def _request_history(context: Context, tx: Tx, tables: list[tuple[TableEntry, str]]) -> None:
+    """Request the history of these tables from peers, and record a notice with the cause given for each."""
+    asked = request_table_history(context, tx, *(entry for entry, _ in tables))
+    action = f"Requested the history from {pluralize(asked, 'peer')}" if asked else "There is no peer to ask"
+    for entry, cause in tables:
+        text = (
+            f"revoked writes were reverted, and this device may lack the values they replaced ({cause}). "
+            f"{action}; values that no member has kept stay missing"
+        )
+        context.record_notice(tx, HISTORY_INCOMPLETE, None, text, table=entry.text)

@@ -10,8 +10,7 @@ from meshnode.engine.core.missed_events import request_accepted_sites
 from meshnode.engine.members import purge
 from meshnode.engine.members.reissue import reissue_voided
 from meshnode.model.authorization import RETIRED_HERE
-from meshnode.model.member import acceptable_beyond
-from meshnode.model.membership import Membership
+from meshnode.model.membership import Membership, acceptable_beyond
 from meshnode.store.log import records as rows
 from meshnode.store.log import watermarks
 from meshnode.store.sqlite.database import Tx

@@ -1,8 +1,8 @@
-"""Change a registered table: add or rename a column, or stop replicating it (profile §5.4)."""
+"""Change a registered table: add, rename or retype columns, or stop replicating it (profile §5.4)."""
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 
 from msgspec.structs import replace
 
@@ -20,8 +20,9 @@ from meshnode.model.schema_records import ColumnDefinition, TableDefinition
 from meshnode.model.tokens import is_internal
 from meshnode.store.log import notices, schema_records
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import removed_tables, renames, shapes
+from meshnode.store.sqlite.id_maps import TableEntry, mark_removed
+from meshnode.store.tables import origins, renames, shapes
+from meshnode.store.tables.affinity import affinity_of
 from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.renames import Rename
 from meshnode.store.tables.table_writer import is_row_level
@@ -160,7 +161,7 @@ def remove_table(context: Context, tx: Tx, entry: TableEntry, *, linked: Collect
         )
     if entry.table_class is not TableClass.PRIVATE:  # a record would reveal a private table's name
         publish(context, tx, replace(_last_definition(context, tx, entry, entry.no), removed=True))
-    removed_tables.mark(tx, entry.no, entry.table_class)  # registering it again restores this class
+    mark_removed(tx, entry.no, entry.table_class)  # registering it again restores this class
     context.tables.unregister(tx, entry)
     context.schema.definitions.pop(entry.no, None)  # the cached SQL definition
     for kind in ("table-unusable", "schema-drift", "withheld"):
@@ -176,3 +177,60 @@ def _last_definition(context: Context, tx: Tx, entry: TableEntry, table_no: int)
     shape = shapes.read(tx, table_no)[0]  # the SQL table may already be dropped
     key = tuple(ColumnDefinition(name) for name, _ in (shape.key if shape else ()))
     return TableDefinition(entry.schema, entry.name, key, ())
+
+
+def claim(context: Context, tx: Tx, spec: TableSpec) -> None:
+    """Give an automatically created table the spec's columns and types. Its other columns and its rows stay.
+
+    This lets the first `table add` succeed after the table has arrived from a peer (profile §21). The table then no
+    longer counts as automatic. Does nothing for any other table. A different key is left for `register` to refuse.
+    """
+    entry = context.tables.named(tx, spec.schema, spec.name)
+    table_origins = origins.read(tx)
+    if entry.no not in table_origins or not table_origins[entry.no].automatic:
+        return
+    origins.write(tx, table_origins | {entry.no: replace(table_origins[entry.no], automatic=False)})
+    table = context.destination(tx, entry)
+    if table is None or entry.no in context.adopted or not _has_key(table, spec.key):
+        return
+    registry.check_spec(spec)
+    types = {**spec.key, **spec.columns}
+    present = (*table.key, *table.columns.values())
+    if any(types.get(each.name, each.declared).upper() != each.declared.upper() for each in present):
+        _retype(context, tx, table, spec)
+    for name, declared in spec.columns.items():
+        if name not in table.columns and name not in table.aliases:
+            add_column(context, tx, entry, name, declared)
+
+
+def _has_key(table: ReplicatedTable, key: Mapping[str, str]) -> bool:
+    """Return whether the table's primary key has the names and affinities of `key`, which maps names to SQL types."""
+    wanted = {name: affinity_of(declared, strict=False) for name, declared in key.items()}
+    return wanted == {column.name: column.affinity for column in table.key}
+
+
+def _retype(context: Context, tx: Tx, table: ReplicatedTable, spec: TableSpec) -> None:
+    """Recreate the table with the spec's types. The retyped columns are then filled from the log again."""
+    key = {column.name: spec.key[column.name] for column in table.key}
+    columns = {name: spec.columns.get(name, column.declared) for name, column in table.columns.items()}
+    # Dropping the table also drops its indexes and triggers, so they are created again.
+    query = "SELECT sql FROM main.sqlite_master WHERE tbl_name = ? COLLATE NOCASE AND type <> 'table' AND sql NOT NULL"
+    dependents = [sql for (sql,) in tx.execute(query, (table.text,)).fetchall()]
+    names = ", ".join(map(quote, (*key, *columns)))
+    statements = (
+        f"CREATE TABLE main.meshnode_copy AS SELECT {names} FROM {table.quoted}",  # noqa: S608
+        f"DROP TABLE {table.quoted}",
+        registry.create_sql(TableSpec(spec.schema, spec.name, key, columns)),
+        f"INSERT INTO {table.quoted} SELECT * FROM main.meshnode_copy",  # noqa: S608
+        "DROP TABLE main.meshnode_copy",
+    )
+    try:
+        for statement in (*statements, *dependents):
+            tx.execute(statement)
+    except context.env.sqlite.Error as error:
+        if not is_row_level(error):  # a fault of the database, such as a full disk, and not of the statement
+            raise
+        raise RegistrationError(f"SQLite cannot change the column types of table {table.text!r}: {error}") from error
+    # Drop the cached definitions, so that `refresh` sees the new types and refills those columns.
+    context.schema.definitions.clear()
+    registry.refresh(context, tx)

@@ -26,8 +26,8 @@ from meshnode.model.verdict import key_mismatch_message
 from meshnode.store.blobs import waiting_rows
 from meshnode.store.log import event_log, held, watermarks
 from meshnode.store.sqlite.database import Tx, UnreadableText
-from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import removed_tables, row_states
+from meshnode.store.sqlite.id_maps import TableEntry, mark_removed, removed_class
+from meshnode.store.tables import row_states
 from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.eligibility import inspect, table_exists
 
@@ -68,9 +68,9 @@ def register(context: Context, tx: Tx, spec: TableSpec, *, linked: Collection[by
     was_registered = entry.registered
     if not was_registered or entry.own_numbers != spec.own_numbers:
         context.tables.mark_registered(tx, entry, own_numbers=spec.own_numbers)
-    former_class = removed_tables.former_class(tx, entry.no)
+    former_class = removed_class(tx, entry.no)
     if former_class is not None:  # the table was removed earlier, which made it private
-        removed_tables.mark(tx, destination.no, None)
+        mark_removed(tx, destination.no, None)
     if table_class := spec.table_class or former_class:
         set_class(context, tx, entry, table_class, linked=linked)
     if not was_registered:

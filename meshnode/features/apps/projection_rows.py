@@ -14,7 +14,7 @@ from meshnode.store.log import changes
 from meshnode.store.log.changes import RowEffect
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import previous_values, queries, row_states
+from meshnode.store.tables import queries, row_states
 from meshnode.store.tables.definition import quote
 from meshnode.store.tables.whole_rows import COPIED_INCOMPLETE, COPIED_WHOLE
 
@@ -223,10 +223,10 @@ def _difference(incoming: IncomingChange, before: queries.Row | None, row: RowVi
         0,
         incoming.change.partial,
         unmaterialized=tuple(name for name in row.unmaterialized if before is None or name in old),
-        old=previous_values.old_values(old.items(), updates | (old.keys() - row.columns.keys())),
+        old=queries.old_values(old.items(), updates | (old.keys() - row.columns.keys())),
     )
 
 
 def _removal(op: str, before: queries.Row) -> RowEffect:
-    old = previous_values.old_values(before.columns.items(), frozenset(before.columns))
+    old = queries.old_values(before.columns.items(), frozenset(before.columns))
     return RowEffect(op, before.key_bytes, {}, [], b"", 0, 0, gone=op not in changes.HIDES, old=old)

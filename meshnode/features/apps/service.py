@@ -33,7 +33,7 @@ from meshnode.model.tokens import is_internal, plain_name
 from meshnode.runtime import row_queries
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.runtime import Runtime
-from meshnode.store.log import changes, epochs, schema_records
+from meshnode.store.log import changes, schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import catalog, queries
@@ -74,7 +74,7 @@ class AppService:
 
             def work(tx: Tx) -> WrittenView:
                 receipt = receipt_of(context, self._runtime.files, tables, write_rows(context, tx, planned))
-                return WrittenView(receipt=receipt, epoch=epochs.current(tx).hex())
+                return WrittenView(receipt=receipt, epoch=changes.current_epoch(tx).hex())
 
             return context.transact(work)
 
@@ -122,7 +122,9 @@ class _Position(NamedTuple):
 
 def _begin(tx: Tx, epoch: bytes, since: int) -> change_cursor.ChangeCursor:
     """Resume at the app's position, or start a snapshot if this database never had it, as after a restore."""
-    return change_cursor.ChangeCursor(since) if epochs.has_passed(tx, epoch, since) else change_cursor.snapshot_cursor()
+    return (
+        change_cursor.ChangeCursor(since) if changes.has_passed(tx, epoch, since) else change_cursor.snapshot_cursor()
+    )
 
 
 def _epoch(text: str) -> bytes:
@@ -148,7 +150,7 @@ def _next_page(tx: Tx, schema: _Schema, position: _Position) -> tuple[Projection
     page = ProjectionPage(
         mesh=meta.read_bytes(tx, meta.MESH_ID).hex(),
         site=meta.read_bytes(tx, meta.SITE).hex(),
-        epoch=epochs.current(tx).hex(),
+        epoch=changes.current_epoch(tx).hex(),
         seq=next_cursor.seq,
         rows=_PARTS[cursor.rows is None, next_cursor.rows is None] if is_snapshot else "",  # type: ignore[arg-type]
         current=next_cursor.rows is None and next_cursor.seq >= queries.last_change(tx),

@@ -10,7 +10,7 @@ from meshnode.store.blobs import content, references
 from meshnode.store.blobs.content import StoredBlob
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
-from meshnode.store.tables.previous_values import visible_rows
+from meshnode.store.tables.queries import visible_rows
 
 DAMAGED: Final = "blob-damaged"
 

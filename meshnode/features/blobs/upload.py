@@ -14,7 +14,7 @@ from meshnode.features.blobs.parts import check_disk
 from meshnode.limits import ATTACHMENT_BYTES, BLOB_CHUNK_BYTES
 from meshnode.model.blobs import Blob
 from meshnode.runtime.storage import Storage
-from meshnode.store.blobs import settings, uploads
+from meshnode.store.blobs import content, settings
 from meshnode.store.sqlite.database import Tx
 
 if TYPE_CHECKING:  # read-only commands do not load the engine
@@ -46,12 +46,14 @@ class Upload:
                 digests.append(await write_chunk(self._storage, job, len(chunk)))
                 yield size
             blob = Blob.of_digests(digests, size)
-            await self._storage.transact(lambda context, tx: uploads.finish(tx, number, blob, context.env.wall_ms()))
+            await self._storage.transact(
+                lambda context, tx: content.finish_upload(tx, number, blob, context.env.wall_ms())
+            )
             self.blob = blob
         finally:
             # This also runs after success. It only removes an upload that has not been given a hash.
             with suppress(MeshError):  # the next start cleans up instead
-                await self._storage.transact(lambda _context, tx: uploads.abandon(tx, number))
+                await self._storage.transact(lambda _context, tx: content.abandon_upload(tx, number))
                 # Each transaction deletes only a part, and returns whether it found any.
                 while await self._storage.transact(lambda _context, tx: garbage.remove_abandoned(tx)):
                     pass
@@ -71,13 +73,13 @@ def _begin(context: Context, tx: Tx, *, size: int) -> int:
     """Start an upload, and return its blob's number. `size` is 0 if it is unknown."""
     _check_size(size)
     _check_room(context, tx, size)
-    return uploads.begin(tx, context.env.wall_ms())
+    return content.begin_upload(tx, context.env.wall_ms())
 
 
 def _append(context: Context, tx: Tx, *, at: tuple[int, int], data: bytes) -> bytes:
     """Store a chunk, and return its digest. `at` has the numbers of the blob and of the chunk."""
     _check_room(context, tx, len(data))
-    return uploads.append(tx, *at, data, context.env.wall_ms())
+    return content.append_upload(tx, *at, data, context.env.wall_ms())
 
 
 async def _chunks(source: Stream) -> AsyncIterator[bytes]:

@@ -14,10 +14,10 @@ import msgspec
 from meshnode.engine.apply.commit import commit_events
 from meshnode.engine.apply.forked_writes import keep_hidden_values
 from meshnode.engine.core.ancestry_periods import note_old_member
-from meshnode.engine.core.completeness import read_completeness
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import (
     asks_for_own_events,
+    read_completeness,
     request_history,
     request_if_resumed,
     request_lost_events,
@@ -30,8 +30,7 @@ from meshnode.engine.delivery.relay_watermarks import (
     own_ahead_untrusted,
     save_peer_watermarks_untrusted,
 )
-from meshnode.engine.members.membership import accept_introduction_untrusted, add_records
-from meshnode.engine.members.schema_ingest import add_schema_records_untrusted
+from meshnode.engine.members.membership import accept_introduction_untrusted, add_records, add_schema_records_untrusted
 from meshnode.errors import BundleError, BusyError, MembershipError, ProtocolError
 from meshnode.features.bundles import peer_cursors
 from meshnode.features.bundles.bundle_format import Bundle, BundleRequests

@@ -14,7 +14,6 @@ import msgspec
 
 from meshnode.api.views.bundles import ExportView, IntakeView
 from meshnode.api.views.common import IDENTITY_CHOICE_HINT
-from meshnode.engine.core.publish_guard import may_publish
 from meshnode.errors import NotFoundError, ProtocolError, UsageError
 from meshnode.features.bundles import content, exporter, ingest
 from meshnode.features.bundles.bundle_file import BundleReader, BundleWriter
@@ -23,11 +22,12 @@ from meshnode.features.replication.mesh import Mesh
 from meshnode.home.database_file import open_input
 from meshnode.home.output_file import check_output_path
 from meshnode.home.spool import SpoolOutput, read_spool
-from meshnode.model.member import Member
+from meshnode.model.membership import Member
 from meshnode.model.site import site_text
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.meta import may_publish
 from meshnode.util.tasks import shielded
 from meshnode.wire.frames import Records, Watermarks
 

@@ -20,7 +20,7 @@ from meshnode.home.network_settings import NetworkSettings
 from meshnode.limits import IROH_RECORDS
 from meshnode.model.iroh_address import IrohAddress, IrohRecord, open_iroh_record_untrusted, seal_iroh_record
 from meshnode.runtime.storage import Storage, wall_ms
-from meshnode.store.delivery import iroh_records
+from meshnode.store.delivery import peers
 from meshnode.store.sqlite.database import Tx
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.wire.frames import IrohRecords
@@ -66,7 +66,7 @@ class IrohDirectory:
 
     async def load(self) -> None:
         """Read the stored records. A damaged one is skipped, because peers send it again."""
-        for data in await self._storage.read(iroh_records.read_all):
+        for data in await self._storage.read(peers.read_iroh_records):
             with suppress(EnvelopeError):
                 self._accept(self._open_untrusted(data))
         self._unsaved.clear()  # `_accept` queued them, but they are stored already
@@ -189,4 +189,4 @@ class IrohDirectory:
 
 def _save(changes: dict[bytes, bytes | None], _context: Context, tx: Tx) -> None:
     for site, data in changes.items():
-        iroh_records.save(tx, site, data)
+        peers.save_iroh_record(tx, site, data)

@@ -20,8 +20,8 @@ from meshnode.limits import MIB
 from meshnode.model.formatting import pluralize, size_text
 from meshnode.store.log import event_counts
 from meshnode.store.sqlite import migrations
+from meshnode.store.sqlite.connection import WAL_KEPT_BYTES
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.sqlite.wal_size import WAL_KEPT_BYTES
 from meshnode.store.tables import queries, row_states
 
 DISK_FULL_BYTES = 64 * MIB  # free bytes below which the next writes may fail

@@ -10,7 +10,6 @@ from pathlib import Path
 
 from meshnode.api.views.common import IDENTITY_CHOICE_HINT
 from meshnode.api.views.doctor import FindingView
-from meshnode.engine.core.publish_guard import DUPLICATE_IDENTITY
 from meshnode.errors import IdentityError, LockedError, MeshError
 from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.findings import failed, or_passed, passed, warned
@@ -19,6 +18,7 @@ from meshnode.home.key_file import is_protected, read_key
 from meshnode.home.move_marker import moved_text, read_move_marker
 from meshnode.model.site import site_text
 from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.meta import DUPLICATE_IDENTITY
 
 FROM_BACKUP = (
     "restore it from a backup (`meshnode restore FILE`), or run `meshnode join INVITE` in a new home and "

@@ -14,7 +14,7 @@ from meshnode.features.mismatches.comparison import UPGRADE
 from meshnode.limits import SKEW_MS
 from meshnode.model.formatting import date_text, pluralize
 from meshnode.model.verdict import UNRESOLVED_KEY, key_mismatch_message
-from meshnode.store.log.stalled_groups import HELD, REJECTED
+from meshnode.store.log.watermarks import HELD, REJECTED
 
 DRIFT = "schema-drift"  # notice kind: peers write columns that are missing locally
 

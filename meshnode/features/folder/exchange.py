@@ -34,7 +34,7 @@ from meshnode.features.bundles.service import BundleService
 from meshnode.features.folder.channel import RETIREMENT_NAME, Channel, EncryptedInput, bundle_name
 from meshnode.limits import BLOB_CHUNK_BYTES, INTRODUCE_BYTES, KIB
 from meshnode.model.blobs import Blob
-from meshnode.model.member import Member
+from meshnode.model.membership import Member
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.blobs import content, holders

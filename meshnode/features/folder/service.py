@@ -12,7 +12,6 @@ from typing import Final
 
 from nacl.exceptions import CryptoError
 
-from meshnode.engine.core.publish_guard import may_publish
 from meshnode.errors import MeshError, reason_of
 from meshnode.features.bundles.service import BundleService
 from meshnode.features.folder.channel import channels
@@ -23,6 +22,7 @@ from meshnode.home.config import sync_folder_of
 from meshnode.model.site import site_text
 from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.runtime import Runtime
+from meshnode.store.sqlite.meta import may_publish
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.tasks import cancel_and_wait
 from meshnode.util.tasks import run_in_thread_shielded as in_thread

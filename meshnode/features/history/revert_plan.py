@@ -47,7 +47,7 @@ from meshnode.model.row_names import row_name
 from meshnode.model.schema_records import MergeRule
 from meshnode.model.tokens import without_internal
 from meshnode.store.blobs import large_values
-from meshnode.store.log import pending_purges
+from meshnode.store.log import gaps
 from meshnode.store.sqlite import meta
 from meshnode.store.tables import pending_rows, queries
 from meshnode.store.tables.queries import presentable
@@ -102,7 +102,7 @@ class RevertPlan:
     """
 
     def __init__(self, history: TableHistory, cutoff: Cutoff, previewed: int | None = None) -> None:
-        if pending_purges.pending(history.tx):
+        if gaps.pending_purges(history.tx):
             raise BusyError("revoked writes are still being reverted: try again when that has finished")
         self.history = history
         self.cutoff = cutoff

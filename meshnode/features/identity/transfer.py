@@ -15,7 +15,6 @@ from pathlib import Path
 
 from meshnode.api.views.common import IDENTITY_CHOICE_HINT, MovedView
 from meshnode.codec.cose_key import private_to_cose
-from meshnode.engine.core.publish_guard import may_publish
 from meshnode.errors import CodecError, IdentityError, UsageError, reason_of, unreadable_file
 from meshnode.features.backup import archive
 from meshnode.features.backup.snapshots import take_snapshots
@@ -29,6 +28,7 @@ from meshnode.home.output_file import check_output_path
 from meshnode.home.passphrase import normalize_passphrase
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.site import SiteKey, short_text, site_text
+from meshnode.store.sqlite.meta import may_publish
 from meshnode.util.disk_sync import replace_file, sync_to_disk
 from meshnode.util.private_files import create_private_file, open_file, sync_folder
 

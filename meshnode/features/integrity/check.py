@@ -27,7 +27,7 @@ from meshnode.model.formatting import key_text, pluralize
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import plain_column
 from meshnode.store.blobs import content, large_values, waiting_rows
-from meshnode.store.log import held, pending_purges, removed_ranges
+from meshnode.store.log import gaps, held, removed_ranges
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import adopted_files, queries, shapes
@@ -79,7 +79,7 @@ def _check_content(tx: Tx, sqlite: ModuleType, key_of: KeyLookup, findings: Find
     check_held(tx, findings)
     check_conflicts(tx, findings)
     check_blobs(tx, findings)
-    if pending_purges.pending(tx):
+    if gaps.pending_purges(tx):
         findings.add_difference("", "membership", "revoked events are not fully purged yet: run the node")
         return
     watermarks = WatermarkChecker(tx, findings)

@@ -18,7 +18,7 @@ from meshnode.errors import CodecError, CorruptStateError, EnvelopeError
 from meshnode.model.record import split_record_untrusted
 from meshnode.model.schema_records import split_schema_record_untrusted
 from meshnode.store.delivery import bundles, frontier, policies
-from meshnode.store.log import changes, epochs, schema_records
+from meshnode.store.log import changes, schema_records
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.sqlite.id_maps import TableNumbers
@@ -87,7 +87,14 @@ def _table_faults(tx: Tx, sqlite: ModuleType) -> Iterator[str]:
 
 def _value_faults(tx: Tx) -> Iterator[str]:
     """Yield the faults of internal values. Most are read only to see whether their reader raises."""
-    for read in (meta.read_clock, policies.read, catalog.read_seen, epochs.current, frontier.read, bundles.bundled_to):
+    for read in (
+        meta.read_clock,
+        policies.read,
+        catalog.read_seen,
+        changes.current_epoch,
+        frontier.read,
+        bundles.bundled_to,
+    ):
         read(tx)
     meta.read_bytes(tx, meta.SITE)
     meta.read_bytes(tx, meta.INCARNATION)

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from meshnode.engine.core.missed_events import request_history
-from meshnode.engine.delivery.peer_cache import PeerCaches
+from meshnode.engine.delivery.offer_planner import PeerCaches
 from meshnode.features.integrity.check_state import RECEIVING, SENDING, UNREADABLE, mistyped
 from meshnode.features.integrity.findings import Findings
 from meshnode.model.site import short_text

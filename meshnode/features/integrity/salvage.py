@@ -16,7 +16,6 @@ from meshnode.engine.conflicts import conflict_store, repeats
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.environment import Environment
 from meshnode.engine.core.missed_events import RESUMED
-from meshnode.engine.core.publish_guard import DUPLICATE_IDENTITY
 from meshnode.engine.members.membership import add_records, load_membership
 from meshnode.errors import CorruptStateError, StoreError
 from meshnode.features.blobs.damage import refill_from_rows
@@ -40,6 +39,7 @@ from meshnode.store.log import event_log, history_gaps, own_events, relay_positi
 from meshnode.store.log.notices import NoticeBuffer
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Database, Tx
+from meshnode.store.sqlite.meta import DUPLICATE_IDENTITY
 from meshnode.store.sqlite.u64 import from_sql
 from meshnode.store.tables import adopted_files, catalog, origins, queries, renames, search_index, shapes, whole_files
 from meshnode.store.tables.manifest import Manifest

@@ -8,8 +8,7 @@ from meshnode.features.members.retirement_acks import acknowledgements
 from meshnode.features.replication.peer_status import MeshSnapshot, PeerState
 from meshnode.home.directory import Home
 from meshnode.model.authorization import NO_MEMBER_HERE, RETIRED_HERE, authorities, site_label
-from meshnode.model.member import Member
-from meshnode.model.membership import Membership
+from meshnode.model.membership import Member, Membership
 from meshnode.model.record import Record, Retirement
 from meshnode.model.site import short_text, site_text
 from meshnode.store.delivery import peers

@@ -28,8 +28,8 @@ from meshnode.model.tokens import is_internal
 from meshnode.runtime import row_queries
 from meshnode.store.delivery.schema_filter import replicates
 from meshnode.store.log import held, schema_records
-from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
-from meshnode.store.tables import file_rows, pending_rows, queries, removed_tables
+from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers, removed_class
+from meshnode.store.tables import file_rows, pending_rows, queries
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.whole_files import TABLE as VERSION_TABLE
 from meshnode.wire.frames import FEATURE_SCHEMA
@@ -212,7 +212,7 @@ def _details(mesh: MeshSnapshot, schema: str, name: str) -> TableDetails:
     details = TableDetails(
         table=entry.text,
         definition=row_queries.table_view(mesh.tx, entry, in_files=in_files) if entry.registered else None,
-        removed=removed_tables.former_class(mesh.tx, entry.no) is not None,
+        removed=removed_class(mesh.tx, entry.no) is not None,
         mismatches=[each for each in find_mismatches(mesh) if each.table == entry.text],
     )
     if not (details.definition or details.removed or details.mismatches):

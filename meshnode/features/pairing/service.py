@@ -24,7 +24,7 @@ from meshnode.model.site import short_text, site_id_of, site_text
 from meshnode.model.transports import PUBLIC_RELAYS, TRANSPORT_IROH, TRANSPORT_QUIC
 from meshnode.runtime.runtime import NOT_RUNNING, Runtime
 from meshnode.runtime.storage import wall_ms
-from meshnode.store.delivery import iroh_records
+from meshnode.store.delivery import peers
 from meshnode.store.sqlite.database import Tx
 from meshnode.util.tasks import ChangeNotifier
 from meshnode.wire.frames import INVITE_ID_BYTES
@@ -168,7 +168,7 @@ def stored_iroh_address(engine: Engine, config: Config) -> IrohAddress:
     from meshnode.engine.members.authority import own_key  # loads the engine
 
     context = engine.context
-    record = context.transact(lambda tx: iroh_records.read(tx, context.site))
+    record = context.transact(lambda tx: peers.read_iroh_record(tx, context.site))
     with suppress(EnvelopeError):
         if address := open_iroh_record_untrusted(record, context.mesh_id, context.membership.key_of).address:
             return address

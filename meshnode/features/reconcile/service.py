@@ -27,7 +27,7 @@ from meshnode.features.replication.mesh import Mesh
 from meshnode.features.replication.network import Network
 from meshnode.model.formatting import clock_text
 from meshnode.model.hlc import Hlc
-from meshnode.model.member import Member
+from meshnode.model.membership import Member
 from meshnode.model.site import short_text, site_text
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import Storage

@@ -14,7 +14,7 @@ from meshnode.features.replication import sync_status
 from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, read_mesh
 from meshnode.home.config import Config, require_enabled
 from meshnode.home.network_settings import NetworkSettings
-from meshnode.model.member import Member
+from meshnode.model.membership import Member
 from meshnode.runtime.peers import Offline
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms

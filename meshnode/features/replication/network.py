@@ -59,7 +59,7 @@ from meshnode.net.transport.interface import Route
 from meshnode.net.transport.link import Link
 from meshnode.net.transports import Transports
 from meshnode.runtime.storage import Storage, wall_ms
-from meshnode.store.delivery import iroh_records, peers
+from meshnode.store.delivery import peers
 from meshnode.store.log import notices
 from meshnode.store.sqlite.database import Tx
 from meshnode.sync.effects import PeerHello
@@ -148,7 +148,7 @@ class Network:
 
     async def _listen(self) -> None:
         """Bind the transports, publish the iroh address, and keep the notice about a taken port up to date."""
-        iroh_port = await self._storage.read(iroh_records.read_port)
+        iroh_port = await self._storage.read(peers.read_iroh_port)
         port_notice = await listen(self._transports, self.settings, iroh_port)
         if port_notice:
             await self.record_notice(PORT_TAKEN, None, port_notice)
@@ -163,7 +163,7 @@ class Network:
             self._spawn(follow_address(iroh, self._iroh_directory))
             # QUIC has the configured port, so iroh chose another. Keep it, because members will dial it again.
             if self._transports.quic is not None and iroh.port != iroh_port:
-                await self._storage.transact(lambda _context, tx: iroh_records.save_port(tx, iroh.port))
+                await self._storage.transact(lambda _context, tx: peers.save_iroh_port(tx, iroh.port))
 
     async def iroh_address(self) -> IrohAddress | None:
         """Return this node's iroh address, waiting briefly for its relay, or None if iroh is not enabled."""

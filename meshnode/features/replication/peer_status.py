@@ -24,14 +24,13 @@ from meshnode.features.blobs.outgoing import count_unconfirmed
 from meshnode.features.progress.report_lag import ReportReader
 from meshnode.features.progress.report_store import StoredReport
 from meshnode.model.hlc import ZERO, Hlc
-from meshnode.model.member import Member
-from meshnode.model.membership import Membership
+from meshnode.model.membership import Member, Membership
 from meshnode.model.policy import Policy, TableClass
 from meshnode.model.site import short_text, site_text
 from meshnode.store.delivery import catch_ups, folder_state, peer_watermarks, peers, policies
 from meshnode.store.delivery.backlog import Allows, Backlog, backlog, groups_ahead, groups_rejected, sites_ahead
 from meshnode.store.log import watermarks
-from meshnode.store.log.stalled_groups import HOLE, StalledGroup, find_stalled_groups
+from meshnode.store.log.watermarks import HOLE, StalledGroup, find_stalled_groups
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files, queries
 from meshnode.wire.stream_state import PATH, GroupName, PeerWatermark

@@ -14,8 +14,7 @@ from meshnode.api.views.replication import AskedView, FrontierView, RequestView,
 from meshnode.engine.delivery.stream_status import SyncState, sync_state
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.replication.peer_status import PeerState, offered_to
-from meshnode.model.member import Member
-from meshnode.model.membership import Membership
+from meshnode.model.membership import Member, Membership
 from meshnode.model.scope import WILDCARD
 from meshnode.model.site import short_text, site_text
 from meshnode.runtime.site_lookup import NamedSite, find_site, named_sites

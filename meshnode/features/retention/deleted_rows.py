@@ -32,11 +32,10 @@ from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
 from meshnode.store.sqlite.u64 import to_sql
-from meshnode.store.tables import fetched_rows, row_states, whole_rows
+from meshnode.store.tables import deleted_values, row_states, whole_rows
 from meshnode.store.tables.conflict_needs import ConflictNeeds
-from meshnode.store.tables.deleted_values import DeletedValues
+from meshnode.store.tables.deleted_values import DeletedValues, FetchedRow
 from meshnode.store.tables.eligibility import open_replicated_table
-from meshnode.store.tables.fetched_rows import FetchedRow
 from meshnode.wire.frames import DeletedRow, LastValues, Stage
 
 
@@ -66,7 +65,7 @@ class DeletedRows:
 
     def unasked(self) -> list[DeletedRow]:
         """Return the wanted rows for which no member has answered yet."""
-        return [row for row in self.wanted() if fetched_rows.read(self._tx, row.tombstone) is None]
+        return [row for row in self.wanted() if deleted_values.read_fetched(self._tx, row.tombstone) is None]
 
     def lacking(self, rows: Sequence[DeletedRow]) -> list[DeletedRow]:
         lacking = []
@@ -126,7 +125,7 @@ class DeletedRows:
         members = {each.site for each in context.membership.members() if each.cutoff is None}
         sources = members & {*self._sources(table, row), *(answer.sources if is_final else ())}
         last = self._last_events(table, row)
-        before = fetched_rows.read(self._tx, row.tombstone) or FetchedRow()
+        before = deleted_values.read_fetched(self._tx, row.tombstone) or FetchedRow()
         logged = (event for _, event in event_log.of_row(self._tx, table.no, row.key, annotations=True))
         # Leave out deletes (`columns` is None) and annotations without values. An annotation with values, as from
         # a restored file, may be all that is left of the row.
@@ -139,7 +138,7 @@ class DeletedRows:
         doubtful = not whole and (before.doubtful or log_grew)
         record = FetchedRow(tuple(each.rank for each in last), whole, tuple(sorted(sources)), doubtful)
         if record != before:
-            fetched_rows.write(self._tx, row.tombstone, record)
+            deleted_values.write_fetched(self._tx, row.tombstone, record)
 
     def _append_to_log(self, context: Context, peer: bytes, table: _Table, events: Sequence[VerifiedEvent]) -> bool:
         """Add events to the log, and return whether it has them all now."""
@@ -192,7 +191,7 @@ class DeletedRows:
 
     def _sources(self, table: _Table, row: DeletedRow) -> set[bytes]:
         """Return the members whose events of the row are here. One that may have erased its values is left out."""
-        record = fetched_rows.read(self._tx, row.tombstone) or FetchedRow()
+        record = deleted_values.read_fetched(self._tx, row.tombstone) or FetchedRow()
         sources = set(record.sources)
         if not table.values.may_have_erased(row.key):
             sources.add(meta.read_bytes(self._tx, meta.SITE))

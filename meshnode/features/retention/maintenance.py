@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from meshnode.api.views.common import RetentionReport, parse_table, table_text
 from meshnode.engine.apply import old_versions
 from meshnode.engine.core.context import Context
-from meshnode.engine.members import refetch
+from meshnode.engine.members import purge
 from meshnode.errors import BusyError, MeshError, StoreError
 from meshnode.features.blobs import garbage
 from meshnode.features.replication.peer_status import MeshSnapshot
@@ -32,7 +32,7 @@ from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.log.history_gaps import NEVER
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
-from meshnode.store.tables import fetched_rows
+from meshnode.store.tables import deleted_values
 from meshnode.util.log_events import LogEvent, log_event
 
 LOG = logging.getLogger("meshnode.node")
@@ -130,7 +130,7 @@ async def follow_purges(storage: Storage, send_events: Callable[[], None]) -> No
         snapshot = storage.engine.context.snapshot
         try:
             # False means that a purge is running after all, so this is tried again when it ends.
-            if await storage.write(lambda engine: refetch.rehydrate_partial_tables(engine.context)):
+            if await storage.write(lambda engine: purge.rehydrate_partial_tables(engine.context)):
                 send_events()  # a purge may have queued events to resend
                 handled_snapshot = snapshot
         except MeshError as error:
@@ -271,7 +271,7 @@ async def run_sweep(storage: Storage, sweep: Sweep, is_cancelled: Callable[[], b
     finally:
         await storage.write(lambda _engine: sweep.finish())
     if sweep.events:  # it may have removed values of deleted rows that are recorded as fetched
-        await storage.transact(lambda _context, tx: fetched_rows.remove_outdated(tx))
+        await storage.transact(lambda _context, tx: deleted_values.remove_outdated_fetched(tx))
 
 
 def log_deferred(work: str, error: MeshError | str) -> None:

@@ -15,7 +15,7 @@ import msgspec
 
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
-from meshnode.engine.delivery.peer_cache import PeerCaches
+from meshnode.engine.delivery.offer_planner import PeerCaches
 from meshnode.engine.members.history_cuts import announce_cut
 from meshnode.features.clock.recovery import doubtful_above
 from meshnode.features.retention.awaited_authors import AwaitedAuthors
@@ -29,19 +29,12 @@ from meshnode.model.origin_keys import is_forged
 from meshnode.model.schema_records import AuthorSum
 from meshnode.store.blobs import references, waiting_rows
 from meshnode.store.delivery import outbound_stream, resend_queue
-from meshnode.store.log import (
-    clock_bounds,
-    erased_writes,
-    event_log,
-    history_gaps,
-    removed_ranges,
-    replay_bounds,
-)
+from meshnode.store.log import clock_bounds, event_log, history_gaps, removed_ranges, replay_bounds
 from meshnode.store.log.history_gaps import Gap
 from meshnode.store.log.row_index import FIRST, RowIndex, RowIndexEntry
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import row_heads, row_states
+from meshnode.store.tables import deleted_values, row_heads, row_states
 from meshnode.store.tables.conflict_needs import ConflictNeeds
 from meshnode.store.tables.value_lookup import waiting_events
 
@@ -196,7 +189,7 @@ class Sweep:
                 references.release(tx, place.position, unneeded_blobs)
             if self._should_remove(event, RowFacts(needed, only_in_log)):
                 gap = self._gap(event, final_state, needed=needed)
-                fingerprint = erased_writes.fingerprint(event) if erased_writes.is_own_eviction(gap) else None
+                fingerprint = deleted_values.fingerprint(event) if deleted_values.is_own_eviction(gap) else None
                 removals[place.position] = _Removal(event.site, event.hlc, len(data), gap, fingerprint)
         removed = self._remove_events(tx, entry, removals)
         return len(places) == BATCH_EVENTS, len(removed), sum(each.size for each in removed)
@@ -301,7 +294,7 @@ class Sweep:
             self._expected = self._announce(self._context, tx, entry)
         # List the writes that `evict --all` erases, so that the table's other rows are still known to be complete.
         if erased := {at: each.fingerprint for at, each in removals.items() if each.fingerprint is not None}:
-            erased_writes.record(tx, entry, erased)
+            deleted_values.record_erased(tx, entry, erased)
         gaps = [each.gap for each in removals.values()]
         for reason in {gap.reason for gap in gaps}:
             alike = [gap for gap in gaps if gap.reason == reason]

@@ -23,7 +23,7 @@ from meshnode.features.replication.peer_status import MeshSnapshot, PeerState
 from meshnode.features.settings.effective_config import EffectiveConfig
 from meshnode.features.status.service import mdns_off_reason
 from meshnode.home.interfaces import select_interfaces
-from meshnode.model.member import Member
+from meshnode.model.membership import Member
 from meshnode.model.site import short_text, site_text
 from meshnode.net.host.addresses import Address
 from meshnode.net.host.interfaces import ALLOW, DENY, OFF_LINE

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 from meshnode import __version__
 from meshnode.api import states
 from meshnode.api.views.common import AdoptedFileView, ConflictCounts, PeerView, Status, WaitResult
-from meshnode.engine.core.publish_guard import may_publish
 from meshnode.features.adoption.available import available_databases
 from meshnode.features.adoption.status import file_views, reader_changes, unfinished_work
 from meshnode.features.blobs.wanted import blobs_view
@@ -34,6 +33,7 @@ from meshnode.runtime import row_queries
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.meta import may_publish
 from meshnode.store.tables import queries
 
 SOFTWARE: Final = f"meshnode/{__version__}"

@@ -35,8 +35,8 @@ from meshnode.runtime.runtime import Runtime
 from meshnode.store.delivery import peers
 from meshnode.store.delivery.backlog import backlog
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import catalog, removed_tables
+from meshnode.store.sqlite.id_maps import TableEntry, removed_class
+from meshnode.store.tables import catalog
 from meshnode.store.tables.renames import latest_names
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.wire.stream_state import PATH
@@ -167,7 +167,7 @@ class TableService:
 
         def set_class(engine: Engine) -> PolicyChange:
             with engine.context.transaction() as tx:
-                removed = removed_tables.former_class(tx, engine.context.tables.named(tx, schema, name).no)
+                removed = removed_class(tx, engine.context.tables.named(tx, schema, name).no)
             if removed:  # only a removed table has a former class
                 raise NotFoundError(f"table {table!r} was removed: add it again, with the class that it should have")
             return classify(engine.context, schema, name, wanted, linked=linked)

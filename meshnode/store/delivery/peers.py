@@ -1,17 +1,21 @@
-"""Store each peer's latest hello and the addresses at which it was reached (profile §8, §11)."""
+"""Store each peer's latest hello and addresses, and this device's iroh port (profile §8, §11, §23)."""
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from meshnode.codec import cbor
 from meshnode.errors import CodecError, CorruptStateError, ProtocolError
 from meshnode.limits import ADDRESSES_PER_SITE
 from meshnode.model.scope import Scope, parse_scope_untrusted
 from meshnode.model.site import short_text
+from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
 OFFSET_MAX_MS = 2**62
+
+IROH_PREFIX: Final = "iroh_record_"  # the site id in hex follows
+_IROH_PORT: Final = "iroh_port"
 
 
 class PeerRow(NamedTuple):
@@ -87,3 +91,33 @@ def addresses(tx: Tx) -> dict[bytes, list[str]]:
     for site, address in tx.execute("SELECT site, address FROM meshnode_addresses ORDER BY last_ok_ms DESC, address"):
         kept.setdefault(site, []).append(address)
     return kept
+
+
+def read_iroh_records(tx: Tx) -> list[bytes]:
+    """Return the stored records, unverified."""
+    found = tx.execute("SELECT value FROM meshnode_meta WHERE name GLOB ?", (f"{IROH_PREFIX}*",))
+    return [value for (value,) in found if isinstance(value, bytes)]
+
+
+def read_iroh_record(tx: Tx, site: bytes) -> bytes:
+    """Return a site's record, unverified, or an empty string."""
+    value = meta.read(tx, IROH_PREFIX + site.hex())
+    return value if isinstance(value, bytes) else b""
+
+
+def save_iroh_record(tx: Tx, site: bytes, record: bytes | None) -> None:
+    """Replace a site's record, or remove it if `record` is None."""
+    if record is None:
+        meta.remove(tx, IROH_PREFIX + site.hex())
+    else:
+        meta.write(tx, IROH_PREFIX + site.hex(), record)
+
+
+def read_iroh_port(tx: Tx) -> int:
+    """Return the UDP port that this device last used for iroh, or 0."""
+    value = meta.read(tx, _IROH_PORT)
+    return value if isinstance(value, int) and 0 < value < 2**16 else 0
+
+
+def save_iroh_port(tx: Tx, port: int) -> None:
+    meta.write(tx, _IROH_PORT, port)

@@ -5,6 +5,9 @@ Entries are numbered without gaps, so subscribers can resume from a number. Old 
 Most changes consist of exactly the values of one event. Such an entry holds that event's log position instead of its
 values, site and clock. They are copied into the entry before the event leaves the log. Once the event is an old version
 (`large_events.py`), the entry's previous values are stored as a delta against it.
+
+A new *epoch* starts each time the database is opened for writing, because a restored one reuses sequence numbers. A
+subscriber stores the epoch with its position, and the pair shows whether that is part of this database's history.
 """
 
 from __future__ import annotations
@@ -12,16 +15,17 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from operator import is_
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
 
 from meshnode.codec import deltas
+from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.limits import CHANGES_KEPT, KIB, PAYLOAD_COLUMNS
 from meshnode.model.blobs import from_extension, to_extension
 from meshnode.model.event import Event, reparse_event
-from meshnode.store.sqlite import bulk, stored_events
+from meshnode.store.sqlite import bulk, meta, stored_events
 from meshnode.store.sqlite.database import Tx
 
 UPSERT: Final = "upsert"
@@ -44,6 +48,11 @@ _TRIM_EVERY: Final = 1024  # changes between two trims
 _WITH_SOURCE: Final = "meshnode_changes AS c LEFT JOIN meshnode_log AS log ON log.position = c.position"
 
 ChangeRow: TypeAlias = tuple[int, int, int | None, bytes]
+
+EPOCH_BYTES: Final = 8
+EPOCHS_KEPT: Final = 256  # bounds the stored list; a subscriber with an older epoch starts over
+
+_EPOCHS: Final = "change_epochs"
 
 
 class RowEffect(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
@@ -175,3 +184,43 @@ def _completed(data: bytes, event_bytes: bytes | None) -> RowEffect | None:
     event = reparse_event(event_bytes, change.key_bytes)  # validated before it was logged, and unchanged since
     physical, logical = event.hlc
     return replace(change, values=event.columns or {}, site=event.site, physical=physical, logical=logical)
+
+
+class Epoch(NamedTuple):
+    id: bytes
+    seq: int  # the last change before this epoch
+
+
+_decode_epochs = msgspec.msgpack.Decoder(list[Epoch]).decode
+
+
+def begin_epoch(tx: Tx, epoch: bytes) -> None:
+    """Start a new epoch after the latest change."""
+    newest = meta.read_counter(tx, meta.NEXT_CHANGE) - 1
+    meta.write(tx, _EPOCHS, _encode([*_read_epochs(tx), Epoch(epoch, newest)][-EPOCHS_KEPT:]))
+
+
+def current_epoch(tx: Tx) -> bytes:
+    """Return the current epoch's id, or empty bytes if none has been recorded."""
+    known = _read_epochs(tx)
+    return known[-1].id if known else b""
+
+
+def has_passed(tx: Tx, epoch: bytes, seq: int) -> bool:
+    """Return whether the position `(epoch, seq)` is part of this database's history."""
+    known = _read_epochs(tx)
+    if not known:
+        return False
+    # Each epoch ends where the next begins, and the current one at the last change.
+    ends = [*(each.seq for each in known[1:]), meta.read_counter(tx, meta.NEXT_CHANGE) - 1]
+    return any(each.id == epoch and seq <= end for each, end in zip(known, ends, strict=True))
+
+
+def _read_epochs(tx: Tx) -> list[Epoch]:
+    stored = meta.read(tx, _EPOCHS)
+    try:
+        return [] if stored is None else _decode_epochs(stored)
+    except msgspec.DecodeError as error:
+        raise CorruptStateError(
+            f"the change feed's epochs cannot be read from the database: {error}; {REPAIR_ADVICE}"
+        ) from error

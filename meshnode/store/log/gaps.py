@@ -1,4 +1,4 @@
-"""Bookkeeping for incomplete history: why the log has gaps, and which tables a purge leaves in need of it."""
+"""Bookkeeping for incomplete history: why the log has gaps, and the purges, which resume after a restart."""
 
 from __future__ import annotations
 
@@ -109,3 +109,22 @@ def _pop(tx: Tx, prefix: str) -> dict[int, int]:
     for name, _ in found:
         meta.remove(tx, name)
     return {int(name.removeprefix(prefix)): value for name, value in found}
+
+
+def start_purges(tx: Tx, sites: Iterable[bytes]) -> None:
+    """Start purges for these sites. A purge that is already running keeps its count."""
+    tx.executemany("INSERT OR IGNORE INTO meshnode_takebacks VALUES (?, 0)", [(site,) for site in sites])
+
+
+def pending_purges(tx: Tx) -> dict[bytes, int]:
+    """Return the number of events purged so far, by site."""
+    return dict(tx.execute("SELECT site, events FROM meshnode_takebacks ORDER BY site").fetchall())
+
+
+def count_purged(tx: Tx, site: bytes, events: int) -> None:
+    tx.execute("UPDATE meshnode_takebacks SET events = events + ? WHERE site = ?", (events, site))
+
+
+def finish_purges(tx: Tx) -> None:
+    """Mark all purges as finished."""
+    tx.execute("DELETE FROM meshnode_takebacks")

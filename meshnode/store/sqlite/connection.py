@@ -1,7 +1,9 @@
-"""Open, copy and encrypt database files.
+"""Open, configure, copy and encrypt database files, and explain the errors.
 
 Encrypted files use SQLCipher, which protects each database, WAL and journal page with AES-256 and a MAC. Their
 temporary data (sorts, savepoints) stays in memory.
+
+Errors are classified by result code (sqlite.org/rescode.html), or by message if the DB-API module has no codes.
 """
 
 from __future__ import annotations
@@ -17,7 +19,6 @@ from typing import Any, Final
 
 from meshnode.errors import REPAIR_ADVICE, DamagedError, NoRoomError, NotAllowedError, StoreError
 from meshnode.limits import MIB
-from meshnode.store.sqlite.error_mapping import map_sqlite_error
 from meshnode.util.sqlite_uri import sqlite_uri
 
 KEY_BYTES: Final = 32
@@ -35,6 +36,37 @@ _Inode = tuple[int, int]
 
 _encrypted_here: Final[Counter[_Inode]] = Counter()
 """Open connections per encrypted file. Global, because POSIX file locks belong to the whole process."""
+
+FULL_BYTES: Final = 128 * 1024  # with less free space than this (two WAL index chunks), an I/O error means a full disk
+
+_KINDS: Final[tuple[tuple[type[StoreError], str, tuple[int, ...], tuple[str, ...]], ...]] = (
+    (
+        NoRoomError,
+        "the disk is full: free some space and try again; earlier writes are safe (`meshnode doctor disk` shows "
+        "the free space)",
+        (13,),
+        ("is full",),
+    ),
+    (
+        NotAllowedError,
+        "this user has no permission to write the file or its folder: run `meshnode doctor home disk` for details",
+        (3, 8, 14),
+        ("readonly", "unable to open", "access permission denied"),
+    ),
+    (
+        DamagedError,
+        "it is damaged: `meshnode check --repair` rebuilds it (`meshnode doctor` gives details)",
+        (11, 26),
+        ("malformed", "not a database"),
+    ),
+)
+_FULL: Final = 13
+_PERHAPS_FULL: Final = ((10, "disk I/O error"), (14, "unable to open"))  # a full disk can also cause these
+_DATABASE_MOVED: Final = 8 | 4 << 8  # SQLITE_READONLY_DBMOVED, which is not a permission problem
+
+CHECKPOINT_PAGES: Final = 240  # for each MiB of the size limit; the rest is for the commit that crosses the threshold
+WAL_KEPT_BYTES: Final = 16 * MIB  # the highest size limit
+_DATABASE_PAGES_PER_MIB: Final = 1024  # the WAL may take a quarter of the database's size
 
 
 def is_encrypted(sqlite: ModuleType, path: Path) -> bool:
@@ -248,3 +280,44 @@ def _literal(key: bytes) -> str:
     if len(key) != KEY_BYTES:
         raise StoreError(f"a database key must be {KEY_BYTES} bytes, got {len(key)}")
     return f"\"x'{key.hex()}'\""
+
+
+def map_sqlite_error(path: Path, what: str, error: Exception) -> StoreError:
+    """Convert an SQLite error into a StoreError that suggests a fix. `what` describes the failed operation."""
+    text = str(error)
+    extended = getattr(error, "sqlite_errorcode", 0)
+    if extended == _DATABASE_MOVED:
+        return StoreError(f"{what}: {text}; the file was moved or replaced while it was open")
+    code = extended & 0xFF
+    # SQLite reports a full disk under other codes too, so the free space decides.
+    if any(code == each or (not code and words in text) for each, words in _PERHAPS_FULL) and _is_full(path):
+        code = _FULL
+    for kind, advice, codes, words in _KINDS:
+        if code in codes or (not code and any(word in text for word in words)):
+            return kind(f"{what}: {text}; {advice}")
+    return StoreError(f"{what}: {text}")
+
+
+def _is_full(path: Path) -> bool:
+    from shutil import disk_usage  # imported lazily to keep startup fast
+
+    try:
+        return disk_usage(path.parent).free < FULL_BYTES
+    except OSError:
+        return False
+
+
+def wal_limit_mib(connection: Any) -> int:
+    """Return the WAL size limit that suits the database.
+
+    Each checkpoint costs two more fsyncs and rewrites the pages that every batch touches, so a large database gets a
+    long WAL. In a small one, that WAL would take more space than the data.
+    """
+    pages: int = connection.execute("PRAGMA page_count").fetchone()[0]
+    return min(pages // _DATABASE_PAGES_PER_MIB, WAL_KEPT_BYTES // MIB) or 1
+
+
+def set_wal_limit(connection: Any, mib: int) -> None:
+    """Checkpoint just below this size, so that the file is reused, and truncate a WAL that has grown past it."""
+    connection.execute(f"PRAGMA wal_autocheckpoint = {mib * CHECKPOINT_PAGES}").fetchall()
+    connection.execute(f"PRAGMA journal_size_limit = {mib * MIB}").fetchall()

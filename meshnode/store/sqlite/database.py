@@ -11,16 +11,17 @@ from types import ModuleType
 from typing import Any, Protocol, cast
 
 from meshnode.errors import BusyError, StoreError
-from meshnode.store.sqlite import wal_size
 from meshnode.store.sqlite.connection import (
     allow_schema_edits,
     connect,
     copy_pages,
+    map_sqlite_error,
     rekey,
+    set_wal_limit,
     unreadable_error,
     vacuum_on_disk,
+    wal_limit_mib,
 )
-from meshnode.store.sqlite.error_mapping import map_sqlite_error
 from meshnode.util.file_guard import FileGuard, LockFiles, no_locks
 
 Fault = Callable[[str], None]
@@ -269,8 +270,8 @@ class Database:
 
     def _limit_wal(self) -> None:
         """Keep the size at which the WAL is checkpointed in proportion to the database."""
-        if (mib := wal_size.limit_mib(self._connection)) != self._wal_mib:
-            wal_size.set_limit(self._connection, mib)
+        if (mib := wal_limit_mib(self._connection)) != self._wal_mib:
+            set_wal_limit(self._connection, mib)
             self._wal_mib = mib
 
     def _check_files(self) -> None:

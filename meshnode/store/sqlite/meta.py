@@ -14,6 +14,7 @@ FOUNDER: Final = "founder"  # public key
 SITE: Final = "site"
 DEVICE_NAME: Final = "device_name"  # the name that this device last announced, if it was ever renamed
 INCARNATION: Final = "incarnation"
+DUPLICATE_IDENTITY: Final = "twin"  # when this site was seen running twice (profile §8.8)
 CLOCK: Final = "clock"
 REWOUND_AT: Final = "rewound_at"  # events before this log position may be ahead of the clock (profile §16)
 STRIDE: Final = "clock_stride"
@@ -93,3 +94,8 @@ def write_stride(tx: Tx, stride: Stride) -> None:
 def write_clock(tx: Tx, clock: Hlc) -> None:
     """Save the HLC in the transaction that used it (SSP/1 §13.5, clock durability)."""
     write_hlc(tx, CLOCK, clock)
+
+
+def may_publish(tx: Tx, beside: bytes | None) -> bool:
+    """Return whether the database matches `beside`, the incarnation stored with the key, and has no known duplicate."""
+    return bool(read(tx, INCARNATION) == beside) and read(tx, DUPLICATE_IDENTITY) is None

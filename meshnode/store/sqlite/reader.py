@@ -10,9 +10,8 @@ from typing import Any
 
 from meshnode.errors import NoRoomError, NotAllowedError, NotFoundError, StoreError
 from meshnode.model.collations import Collation, define_collations
-from meshnode.store.sqlite.connection import connect, copy_pages, unreadable_error
+from meshnode.store.sqlite.connection import connect, copy_pages, map_sqlite_error, unreadable_error
 from meshnode.store.sqlite.database import BUSY_MS, Tx, no_fault, read_text
-from meshnode.store.sqlite.error_mapping import map_sqlite_error
 from meshnode.util.sqlite_uri import sqlite_uri
 
 STATEMENT_CACHE = 64

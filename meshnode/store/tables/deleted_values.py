@@ -8,27 +8,40 @@ A member that drops those values before it has passed them on leaves older ones 
 the deleter keeps them until every member has confirmed the delete. While another member's gap is open, a delete
 therefore counts only if it arrived before the gap, or once the deleter itself has sent everything up to it.
 
-A device that cannot tell whether it has the values asks the members, and `fetched_rows.py` has their answer.
+A device that cannot tell whether it has the values asks the members, and stores their answer as a `FetchedRow`.
+
+The writes that `evict --all` erases are remembered by *fingerprint*, so that it casts no doubt on other rows. An insert
+that leaves out its nulls could otherwise not be told from an edit of a row whose insert was erased.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import re
+from collections.abc import Mapping, Sequence
 from functools import cache
 from typing import Final
 
+import msgspec
+
+from meshnode.codec.digest import blake3_256
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc, Rank, clock_bytes, hlc_of_rank
-from meshnode.store.log import erased_writes, event_log, history_gaps, watermarks
+from meshnode.store.log import event_log, history_gaps, watermarks
 from meshnode.store.log.gaps import has_declined_history
 from meshnode.store.log.history_gaps import Gap, LogSums
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry
-from meshnode.store.tables import fetched_rows
 
 _COMPLETE_TO: Final = "deletes_complete_to_{}_{}"  # meta key, per table number and deleter: a clock
+
+# Names in `meshnode_meta`, per table number.
+_ERASED_IS_COMPLETE: Final = "erased_writes_{}"  # absent if the gap predates the list, as after an upgrade or a rebuild
+_ERASED_BATCH: Final = "erased_writes_{}_{}"  # per log position: a batch's fingerprints, concatenated
+_HASH_BYTES: Final = 6
+
+_FETCHED: Final = "fetched_row_"  # in `meshnode_meta`; the rank of the delete follows
 
 
 class DeletedValues:
@@ -44,7 +57,7 @@ class DeletedValues:
 
     def may_have_erased(self, key: bytes) -> bool:
         """Return whether this device may have evicted values that a row had when it was deleted."""
-        gaps = [gap for gap in self._gaps_of(key) if erased_writes.is_own_eviction(gap)]
+        gaps = [gap for gap in self._gaps_of(key) if is_own_eviction(gap)]
         events = event_log.of_row(self._tx, self._table_no, key) if gaps else []
         # A row that was deleted and inserted again has no values from before that delete.
         former_row = events[: len(events) - len(_since_insert(events))]
@@ -57,7 +70,7 @@ class DeletedValues:
         `lacks_columns` says that some column has no logged value, and so is either null or lost.
         """
         tx = self._tx
-        fetched = fetched_rows.read(tx, tombstone)
+        fetched = read_fetched(tx, tombstone)
         if fetched is not None and fetched.whole:  # a member has supplied its last values
             return True
         events = _since_insert(event_log.of_row(tx, self._table_no, key))
@@ -84,9 +97,7 @@ class DeletedValues:
     def _gaps_of(self, key: bytes) -> list[Gap]:
         """Return the table's gaps. One from this device's `evict --all` counts only if the row may lack a write."""
         return [
-            gap
-            for gap in self._gaps
-            if not erased_writes.is_own_eviction(gap) or erased_writes.may_lack(self._tx, self._table_no, key)
+            gap for gap in self._gaps if not is_own_eviction(gap) or _may_lack_erased(self._tx, self._table_no, key)
         ]
 
     def _may_be_outdated(self, gaps: Sequence[Gap], events: Sequence[tuple[int, Event]], delete: Rank) -> bool:
@@ -177,3 +188,72 @@ def _arrived_in_order(tx: Tx, table_no: int, delete: Rank) -> bool:
     group = None if site_no is None else watermarks.load(tx, site_no, table_no)
     # This device's own events are logged in order. For another's, its progress in this table must reach the delete.
     return site == meta.read_bytes(tx, meta.SITE) or (group is not None and group.reached >= hlc_of_rank(delete))
+
+
+def is_own_eviction(gap: Gap) -> bool:
+    """Return whether a gap was left by `evict --all` on this device."""
+    return gap.reason == history_gaps.EVICTED_ALL and not gap.site
+
+
+def fingerprint(event: Event) -> bytes:
+    """Return a hash of an event's key, followed by one of its rank. It is empty for an event without values."""
+    return _hash(event.key_bytes) + _hash(event.rank) if event.columns else b""
+
+
+def record_erased(tx: Tx, entry: TableEntry, fingerprints: Mapping[int, bytes]) -> None:
+    """Add the fingerprints of erased events, given by log position. Call this before recording their gap."""
+    if not any(map(is_own_eviction, history_gaps.of_table(tx, entry))):  # no earlier write is missing
+        tx.execute("DELETE FROM meshnode_meta WHERE name GLOB ?", (_ERASED_BATCH.format(entry.no, "*"),))
+        meta.write(tx, _ERASED_IS_COMPLETE.format(entry.no), 1)
+    # A list that lacks earlier erasures proves nothing, so it is not extended.
+    if meta.read(tx, _ERASED_IS_COMPLETE.format(entry.no)):
+        meta.write(tx, _ERASED_BATCH.format(entry.no, min(fingerprints)), b"".join(fingerprints.values()))
+
+
+def _may_lack_erased(tx: Tx, table_no: int, key: bytes) -> bool:
+    """Return whether a row may have an erased write that has not been fetched again."""
+    # Without a complete list, any row may be affected.
+    if not meta.read(tx, _ERASED_IS_COMPLETE.format(table_no)):
+        return True
+    row = _hash(key)
+    sql = "SELECT CAST(value AS BLOB) FROM meshnode_meta WHERE name GLOB ? AND instr(value, ?)"
+    batches = b"".join(each for (each,) in tx.execute(sql, (_ERASED_BATCH.format(table_no, "*"), row)))
+    # A fingerprint starts with its row's hash, so each match is one of this row's erased writes.
+    erased = {batches[each.start() : each.end() + _HASH_BYTES] for each in re.finditer(re.escape(row), batches)}
+    return not erased <= {fingerprint(event) for _, event in event_log.of_row(tx, table_no, key, annotations=True)}
+
+
+def _hash(data: bytes) -> bytes:
+    return blake3_256(data)[:_HASH_BYTES]
+
+
+class FetchedRow(msgspec.Struct, frozen=True, array_like=True):
+    ranks: tuple[Rank, ...] = ()  # the events that the record is about; it counts while the log has all (profile §28)
+    whole: bool = False  # a member has supplied all of the row's last values
+    sources: tuple[bytes, ...] = ()  # the members that have nothing to add
+    doubtful: bool = False  # some events came from a member that may lack later ones
+
+
+def read_fetched(tx: Tx, tombstone: Rank) -> FetchedRow | None:
+    return _decode_if_current(tx, meta.read(tx, _FETCHED + tombstone.hex()))
+
+
+def write_fetched(tx: Tx, tombstone: Rank, record: FetchedRow) -> None:
+    meta.write(tx, _FETCHED + tombstone.hex(), msgspec.msgpack.encode(record))
+
+
+def remove_outdated_fetched(tx: Tx) -> None:
+    """Delete the records that are unreadable, name no event, or name one that has left the log."""
+    sql = "SELECT name, value FROM meshnode_meta WHERE name GLOB ?"
+    for name, stored in tx.execute(sql, (f"{_FETCHED}*",)).fetchall():
+        if (record := _decode_if_current(tx, stored)) is None or not record.ranks:
+            meta.remove(tx, name)
+
+
+def _decode_if_current(tx: Tx, stored: object) -> FetchedRow | None:
+    """Decode a record. Return None if it is unreadable, or one of its events has left the log."""
+    try:
+        record = msgspec.msgpack.decode(stored, type=FetchedRow) if isinstance(stored, bytes) else None
+    except msgspec.DecodeError:
+        return None  # the row is fetched again
+    return record if record and all(list(event_log.positions_of(tx, [rank])) for rank in record.ranks) else None

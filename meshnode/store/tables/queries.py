@@ -7,7 +7,7 @@ withheld rows are not live.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from copy import copy
 from operator import length_hint
 from typing import Any, Final, NamedTuple
@@ -25,7 +25,7 @@ from meshnode.model.tokens import is_internal
 from meshnode.store.blobs import large_values
 from meshnode.store.log import changes
 from meshnode.store.log import event_counts as log_event_counts
-from meshnode.store.log.changes import RowEffect
+from meshnode.store.log.changes import OLD_BYTES, RowEffect
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry, TableNumbers
 from meshnode.store.tables import file_rows, row_states
@@ -40,6 +40,10 @@ from meshnode.store.tables.whole_rows import WholeRows
 _PAGE: Final = 1000
 _PAGE_BYTES: Final = 64 * KIB
 ROWS_COUNTED: Final = 10_000  # limit across all tables, because counting rows needs a scan
+
+NOTHING: Final[frozenset[str]] = frozenset()
+_SIZED: Final = frozenset({str, bytes, UnreadableText})
+_PLAIN_TYPES: Final = frozenset({str, int, type(None)})
 
 
 class Row(NamedTuple):
@@ -333,3 +337,39 @@ def changes_since(tx: Tx, seq: int, limit: int, size: int) -> list[FeedEntry]:
 def notice_count(tx: Tx) -> int:
     """Count the stored notices, whose number is bounded (profile §12)."""
     return int(tx.execute("SELECT count(*) FROM meshnode_notices").fetchone()[0])
+
+
+# --- A row's values before a write, which only the change feed keeps
+
+
+def written_columns(state: RowState, destination: ReplicatedTable) -> Container[str]:
+    """Return the row's columns that were written, or cleared by a delete."""
+    if not state.exists:
+        return NOTHING
+    # In a row that came back after a delete, every column has been either cleared or written since.
+    return destination.columns if state.tombstone is not None else state.columns
+
+
+def old_values(shown: Iterable[tuple[str, Any]], written: Container[str]) -> dict[str, Any]:
+    """Return the values of the columns in `written`, omitting those longer than OLD_BYTES.
+
+    `shown` has the names and values that SQL returned. Infinities and invalid UTF-8 are made encodable.
+    """
+    values = {}
+    for name, value in shown:
+        kind = type(value)
+        if name in written and not (kind in _SIZED and len(value) > OLD_BYTES):
+            values[name] = value if kind in _PLAIN_TYPES else presentable(value)
+    return values
+
+
+def visible_rows(tx: Tx, destination: ReplicatedTable, keys: Iterable[Sequence[Any]]) -> Iterator[Sequence[Any]]:
+    """Yield each key's values in column order, or an empty tuple if the row is not in the table.
+
+    Keys are looked up one by one. A join would scan the whole table if ANALYZE last ran while it was small.
+    """
+    names = ", ".join(map(quote, destination.columns)) or "1"
+    where = " AND ".join(f"{quote(column.name)} = ?" for column in destination.key)
+    select = f"SELECT {names} FROM {destination.quoted} WHERE {where}"  # noqa: S608
+    for key in keys:
+        yield tx.execute(select, key).fetchone() or ()

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from support.laws import law
 
-from meshnode.engine.delivery.peer_cache import PeerCache, Positions
+from meshnode.engine.delivery.offer_planner import PeerCache, Positions
 from meshnode.limits import KNOWN_IDS, KNOWN_RANGES
 
 OWN, PEER, THIRD = b"o" * 16, b"p" * 16, b"t" * 16

@@ -17,8 +17,8 @@ from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc
 from meshnode.model.scope import Scope
 from meshnode.store.delivery import backlog
-from meshnode.store.log import history_requests, stalled_groups, watermarks
-from meshnode.store.log.stalled_groups import HELD, HOLE, REJECTED
+from meshnode.store.log import history_requests, watermarks
+from meshnode.store.log.watermarks import HELD, HOLE, REJECTED
 from meshnode.sync.effects import Notice
 from meshnode.wire.frames import (
     WHAT_SITE,
@@ -58,7 +58,7 @@ def mark(node: Node, author: Node, table: str = "notes") -> Hlc | None:
 def reasons(node: Node) -> list[tuple[str, str]]:
     """Return the tables in which the node reports lag, with the reasons."""
     with node.context.transaction() as tx:
-        return [(each.group[2], each.reason) for each in stalled_groups.find_stalled_groups(tx, node.site)]
+        return [(each.group[2], each.reason) for each in watermarks.find_stalled_groups(tx, node.site)]
 
 
 def written(author: Node, ms: int, table: str = "notes") -> Event:
@@ -107,7 +107,7 @@ def test_holes_are_looked_for_among_the_latest_events_of_a_site(
     add_table(here, "other")
     receive(here, author, batch(7, written(author, 7, "other"), written(author, 8)), adopt=AdoptEpoch(EPOCH, 7))
     assert reasons(here) == [("notes", HOLE), ("other", HOLE)]
-    monkeypatch.setattr(stalled_groups, "LATEST_LOOKED_AT", 1)
+    monkeypatch.setattr(watermarks, "LATEST_LOOKED_AT", 1)
     assert reasons(here) == [("notes", HOLE)]
 
 

@@ -9,7 +9,7 @@ from support.separate import invite, separate
 from meshnode.model.iroh_address import IrohAddress, seal_iroh_record
 from meshnode.model.site import SiteKey
 from meshnode.runtime.storage import wall_ms
-from meshnode.store.delivery import iroh_records
+from meshnode.store.delivery import peers
 from meshnode.wire.frames import IrohRecords
 
 pytestmark = pytest.mark.slow
@@ -34,7 +34,7 @@ async def learns(node, about, address):
 
 async def stored(node):
     await node._network._iroh_directory.flush()
-    return await node.storage.read(iroh_records.read_all)
+    return await node.storage.read(peers.read_iroh_records)
 
 
 async def test_addresses_are_stored_forwarded_withdrawn_and_dropped(tmp_path):

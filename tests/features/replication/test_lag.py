@@ -18,7 +18,7 @@ from meshnode.features.replication.peer_status import (
 )
 from meshnode.model.hlc import Hlc
 from meshnode.model.site import site_text
-from meshnode.store.log.stalled_groups import HELD, HOLE, StalledGroup
+from meshnode.store.log.watermarks import HELD, HOLE, StalledGroup
 from meshnode.wire.stream_state import GroupName, PeerWatermark
 
 DESK, LAP = site_key(1).site, site_key(2).site

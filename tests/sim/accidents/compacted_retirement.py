@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from unittest.mock import patch
 
-from meshnode.engine.members import refetch
+from meshnode.engine.members import purge
 from sim.accidents import Accident, PlantedFault
 from sim.watch import Checker
 
@@ -56,12 +56,12 @@ ACCIDENT = Accident(
     checkers=(PurgesAreNoticed,),
     faults={
         "history is not requested": PlantedFault(
-            patch=lambda: patch.object(refetch, "request_table_history", return_value=0),
+            patch=lambda: patch.object(purge, "request_table_history", return_value=0),
             checker="Convergence",
             seed=19,
         ),
         "no notice is recorded": PlantedFault(
-            patch=lambda: patch.object(refetch, "HISTORY_INCOMPLETE", "taken-back"), checker="PurgesAreNoticed", seed=3
+            patch=lambda: patch.object(purge, "HISTORY_INCOMPLETE", "taken-back"), checker="PurgesAreNoticed", seed=3
         ),
     },
 )

@@ -3,7 +3,7 @@
 import sqlite3
 from contextlib import closing
 
-from meshnode.store.log import epochs
+from meshnode.store.log import changes
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Tx, no_fault
 
@@ -13,6 +13,6 @@ def test_no_position_is_known_before_the_first_epoch():
         tx = Tx(connection, no_fault)
         migrations.migrate(tx)
         meta.write(tx, meta.NEXT_CHANGE, 1)
-        assert not epochs.has_passed(tx, b"first", 0)
-        epochs.begin(tx, b"first")
-        assert epochs.has_passed(tx, b"first", 0)
+        assert not changes.has_passed(tx, b"first", 0)
+        changes.begin_epoch(tx, b"first")
+        assert changes.has_passed(tx, b"first", 0)

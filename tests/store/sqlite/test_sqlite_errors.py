@@ -11,8 +11,8 @@ from types import SimpleNamespace
 import pytest
 
 from meshnode.errors import DamagedError, NoRoomError, NotAllowedError, NotFoundError, StoreError
+from meshnode.store.sqlite.connection import FULL_BYTES, map_sqlite_error
 from meshnode.store.sqlite.database import Database, Tx
-from meshnode.store.sqlite.error_mapping import FULL_BYTES, map_sqlite_error
 from meshnode.store.tables.table_writer import is_row_level
 
 

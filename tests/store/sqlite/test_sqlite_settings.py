@@ -10,8 +10,8 @@ from meshnode import Node, open_database
 from meshnode.errors import StoreError
 from meshnode.features.adoption.file import app_file
 from meshnode.limits import MIB
+from meshnode.store.sqlite.connection import CHECKPOINT_PAGES
 from meshnode.store.sqlite.database import Database
-from meshnode.store.sqlite.wal_size import CHECKPOINT_PAGES
 
 
 def pragmas(db, *names):

@@ -41,7 +41,7 @@ from meshnode.store.log import changes
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableNumbers
-from meshnode.store.tables import pending_rows, previous_values, queries, whole_rows
+from meshnode.store.tables import pending_rows, queries, whole_rows
 from meshnode.store.tables.adopted_files import CaptureGap
 from meshnode.store.tables.pending_rows import OF_FILE, RowId
 
@@ -290,7 +290,7 @@ def _is_hidden(base: BaseRow | None) -> bool:
 def _feed_entry(row: queries.Row, *, is_hidden: bool) -> changes.RowEffect:
     """Return a change without an author or a time. One that lacks a large value is `partial`."""
     if is_hidden:
-        old = previous_values.old_values(row.columns.items(), frozenset(row.columns))
+        old = queries.old_values(row.columns.items(), frozenset(row.columns))
         return changes.RowEffect(changes.WITHHOLD, row.key_bytes, {}, [], b"", 0, 0, old=old)
     small = {name: each for name, each in row.columns.items() if not isinstance(each, str | bytes) or len(each) <= MIB}
     return changes.RowEffect(changes.SHOW, row.key_bytes, small, [], b"", 0, 0, partial=len(small) < len(row.columns))
