@@ -19,6 +19,7 @@ from support.ports import free_port
 
 ROOT = Path(__file__).parents[2]
 DATA = Path(__file__).parent / "data"
+DEPENDENCIES = Path(sys.prefix) / "released"  # those of the earlier builds that differ from the current ones
 FORMATS = {  # a commit that writes each database format
     1: "17fe770",
     2: "11a0d4d",
@@ -64,6 +65,7 @@ def checkout(commit, folder):
     folder.mkdir(exist_ok=True)
     archive = subprocess.check_output(["git", "archive", commit, "meshnode"], cwd=ROOT)
     subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
+    (folder / "aioquic").symlink_to(DEPENDENCIES / "aioquic")
     imported = python(folder, "-c", "import meshnode; print(meshnode.__file__)")
     assert Path(imported.strip()).resolve().is_relative_to(folder.resolve()), (
         "the installed package shadows the old one"

@@ -5,7 +5,7 @@ from functools import cache
 
 import pytest
 
-from compat.builds import DATA, RELEASES, ROOT, checkout, has_commit
+from compat.builds import DATA, DEPENDENCIES, RELEASES, ROOT, checkout, has_commit
 
 
 @pytest.fixture
@@ -31,6 +31,8 @@ def build_of(tmp_path_factory, worker_id):
     def build_of(commit):
         if not has_commit(commit):
             pytest.skip(f"needs commit {commit} in the git history")
+        if not DEPENDENCIES.exists():
+            pytest.skip("needs the dependencies of earlier releases: run .ci/install-released")
         build = shared / commit
         if not build.exists():
             own = checkout(commit, tmp_path_factory.mktemp("build"))
