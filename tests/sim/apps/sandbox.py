@@ -87,6 +87,9 @@ class Sandbox:
             ),
             "aioquic.quic.stream.QuicStream.__hash__": lambda stream: stream.stream_id or 0,  # a set orders their sends
             "asyncio.run_coroutine_threadsafe": loops.run_coroutine_threadsafe,
+            # These come first: a module that is imported later would keep this run's clock for all further runs.
+            "meshnode.features.backup.restore.environment": self._environment,
+            "meshnode.features.integrity.database_rebuild.environment": self._environment,
             "meshnode.runtime.storage.environment": self._environment,
             "meshnode.runtime.storage.ThreadPoolExecutor": executor,
             "meshnode.runtime.verifier_pool.ThreadPoolExecutor": executor,
