@@ -21,6 +21,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.util.tasks import shielded
 
 if TYPE_CHECKING:  # read-only commands do not load the engine
+    from meshnode.engine.core.context import Context
     from meshnode.runtime.engine import Engine
 
 T = TypeVar("T")
@@ -129,6 +130,12 @@ class Runtime:
             await self.finish_merges()
         await flush()
         return result
+
+    def transact(
+        self, job: Callable[[Context, Tx], T], *, rows_of: Collection[tuple[str, str]] | None = None
+    ) -> Awaitable[T]:
+        """Run a job like `write`, inside one transaction."""
+        return self.write(lambda engine: engine.context.transact(partial(job, engine.context)), rows_of=rows_of)
 
     async def write_membership(self, job: Callable[[Engine], T]) -> T:
         """Run a job that signs membership records, and apply them to open connections."""

@@ -25,7 +25,6 @@ from meshnode.features.whole_files import decisions
 from meshnode.features.whole_files.history import with_reverts
 from meshnode.limits import MIB
 from meshnode.model.formatting import pluralize
-from meshnode.runtime.engine import Engine
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.blobs import waiting_rows
 from meshnode.store.sqlite.database import Tx
@@ -79,7 +78,7 @@ class RevertService:
         hidden = await runtime.storage.read(_count_hidden_rows)
         tally, batch, more = await runtime.storage.read_isolated(partial(next_batch, FIRST_ROW, None))
         while batch:
-            for row in await runtime.write(partial(_write_batch, batch)):
+            for row in await runtime.transact(partial(_write_batch, batch)):
                 tally.add(row)
             if not more:
                 break
@@ -90,33 +89,28 @@ class RevertService:
         return with_reverts(tally.report([warning] if hidden > 0 else []), await decisions.revert(runtime, whole_files))
 
 
-def _write_batch(batch: Sequence[Sequence[RevertStep]], engine: Engine) -> list[RevertedRow]:
+def _write_batch(batch: Sequence[Sequence[RevertStep]], context: Context, tx: Tx) -> list[RevertedRow]:
     """Write the rows that have not changed since they were planned, as one changeset.
 
     Each item of `batch` has the steps for one key, which are all written or all skipped. An event that waits for a
     large value also counts as a change.
     """
-    context = engine.context
-
-    def write(tx: Tx) -> list[RevertedRow]:
-        rows, changes, waiting = [], [], cache(partial(waiting_rows.keys, tx))
-        for steps in batch:
-            if steps[0].view.action == "skip":
-                rows.append(steps[0].view)
-            elif all(
-                step.key_bytes not in waiting(step.table_no)
-                and row_states.get(tx, step.table_no, step.key_bytes) == step.state
-                for step in steps
-            ):
-                rows += [step.view for step in steps]
-                changes += [change for step in steps for change in _changes(context, tx, step)]
-            else:
-                rows.append(steps[0].skipped(CHANGED_SINCE).view)
-        if changes:
-            write_changes(context, tx, changes, changeset=True)
-        return rows
-
-    return context.transact(write)
+    rows, changes, waiting = [], [], cache(partial(waiting_rows.keys, tx))
+    for steps in batch:
+        if steps[0].view.action == "skip":
+            rows.append(steps[0].view)
+        elif all(
+            step.key_bytes not in waiting(step.table_no)
+            and row_states.get(tx, step.table_no, step.key_bytes) == step.state
+            for step in steps
+        ):
+            rows += [step.view for step in steps]
+            changes += [change for step in steps for change in _changes(context, tx, step)]
+        else:
+            rows.append(steps[0].skipped(CHANGED_SINCE).view)
+    if changes:
+        write_changes(context, tx, changes, changeset=True)
+    return rows
 
 
 def _changes(context: Context, tx: Tx, step: RevertStep) -> Iterator[LocalChange]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
 from pathlib import Path
@@ -25,7 +25,6 @@ from meshnode.features.table_files.report import TableImportBuilder
 from meshnode.features.tables.transaction_scope import TransactionScope
 from meshnode.home.database_file import open_input
 from meshnode.home.spool import read_spool
-from meshnode.runtime.engine import Engine
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite.database import Tx
 
@@ -65,7 +64,7 @@ class ImportService:
             raise _RollBackError
 
         with suppress(_RollBackError):
-            await self._transact(attempt)
+            await self._runtime.transact(attempt)
 
     async def _write_atomically(self, file: CheckedFile, report: TableImportBuilder) -> AsyncGenerator[None]:
         """Write all rows in one transaction, reading the file on the writer thread. Yield when progress is due."""
@@ -81,7 +80,7 @@ class ImportService:
                 _write(context, tx, report.table, [row for _, row in batch])
                 report.rows += len(batch)
 
-        writing = asyncio.ensure_future(self._transact(write_all))
+        writing = asyncio.ensure_future(self._runtime.transact(write_all))
         try:
             while not (await asyncio.wait([writing], timeout=PROGRESS_INTERVAL_S))[0]:
                 yield
@@ -97,12 +96,6 @@ class ImportService:
         finally:
             abandoned.set()  # cancelling cannot stop the writer thread, so `write_all` checks this
             await asyncio.gather(writing, return_exceptions=True)
-
-    async def _transact(self, work: Callable[[Context, Tx], None]) -> None:
-        def job(engine: Engine) -> None:
-            engine.context.transact(lambda tx: work(engine.context, tx))
-
-        await self._runtime.write(job)
 
 
 def _write(context: Context, tx: Tx, table: str, rows: Sequence[RowChange]) -> None:

@@ -124,7 +124,7 @@ class TableService:
                 # Publish the table's definition, with its new rules, in the same transaction.
                 context.on_definitions(context, tx)
 
-        await self._runtime.write(lambda engine: engine.context.transact(lambda tx: change(engine.context, tx)))
+        await self._runtime.transact(change)
         return await self._changed_table(table_text(schema, name))
 
     async def set_indexes(self, name: tuple[str, str], indexes: Indexes) -> None:
@@ -147,9 +147,7 @@ class TableService:
             entry = context.tables.named(tx, schema, name)
             return undelivered_warnings(context, tx, entry), alter.remove_table(context, tx, entry, linked=linked)
 
-        warnings, change = await self._runtime.write(
-            lambda engine: engine.context.transact(lambda tx: remove(engine.context, tx))
-        )
+        warnings, change = await self._runtime.transact(remove)
         if change.any:
             await self._runtime.peers.policy_changed(change)
         return RemovedTableView(table=table_text(schema, name), warnings=warnings)
@@ -197,13 +195,10 @@ class TableService:
         self._transactions.check_outside()  # raises inside a `transaction()` block
         tables = [table_text(each.schema, each.table) for each in writes]
 
-        def write(engine: Engine) -> Receipt:
-            context = engine.context
-            return context.transact(
-                lambda tx: receipt_of(context, self._runtime.files, tables, write_rows(context, tx, writes))
-            )
+        def write(context: Context, tx: Tx) -> Receipt:
+            return receipt_of(context, self._runtime.files, tables, write_rows(context, tx, writes))
 
-        return await self._runtime.write(write, rows_of={(each.schema, each.table) for each in writes})
+        return await self._runtime.transact(write, rows_of={(each.schema, each.table) for each in writes})
 
     async def _put_rows(self, table: str, rows: Sequence[RowChange], prepare: Prepare) -> Receipt:
         """Write the given columns of each row. Raises UsageError inside a `transaction()` block."""
@@ -217,16 +212,11 @@ class TableService:
     async def _write_changes(self, table: str, changes: Sequence[LocalChange], prepare: Prepare) -> Receipt:
         """Sign changes to one table. `rows_of` allows a group commit, and skips unrelated adopted files."""
 
-        def write(engine: Engine) -> Receipt:
-            context = engine.context
+        def write(context: Context, tx: Tx) -> Receipt:
+            events = write_changes(context, tx, list(prepare(context, tx, changes)))
+            return receipt_of(context, self._runtime.files, [table], events)
 
-            def work(tx: Tx) -> Receipt:
-                events = write_changes(context, tx, list(prepare(context, tx, changes)))
-                return receipt_of(context, self._runtime.files, [table], events)
-
-            return context.transact(work)
-
-        return await self._runtime.write(write, rows_of={(each.schema, each.table) for each in changes})
+        return await self._runtime.transact(write, rows_of={(each.schema, each.table) for each in changes})
 
 
 def undelivered_warnings(context: Context, tx: Tx, entry: TableEntry) -> list[str]:

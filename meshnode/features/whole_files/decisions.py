@@ -54,7 +54,7 @@ async def decide(runtime: Runtime, conflict_id: str, choice: str | None, prefer:
         return Decision(receipt, settled), conflict.file, others
 
     await runtime.sync_whole_files(math.inf)  # this device's side must include its latest changes
-    (resolved, settled), file, others = await writing.write(runtime, add)
+    (resolved, settled), file, others = await runtime.transact(add, rows_of=())
     earlier_copy = await _latest_copy(runtime, file)
     await runtime.sync_whole_files(math.inf)
     copy = await _latest_copy(runtime, file)
@@ -88,7 +88,7 @@ async def revert(runtime: Runtime, reverts: Sequence[FileRevert]) -> list[FileRe
 
     if not reverts:
         return []
-    done = await writing.write(runtime, lambda context, tx: [add(context, tx, each) for each in reverts])
+    done = await runtime.transact(lambda context, tx: [add(context, tx, each) for each in reverts], rows_of=())
     await runtime.sync_whole_files(math.inf)
     return done
 

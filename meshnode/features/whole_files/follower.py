@@ -153,7 +153,7 @@ class Follower:
             raise StoreError(mixed or table.problem)
         graph, base, is_writer = table.graph, self._state.base, may_write(context)
         if is_writer and context.site not in table.devices.values():
-            await writing.write(runtime, partial(writing.add_device, schema=schema))
+            await runtime.transact(partial(writing.add_device, schema=schema), rows_of=())
         is_revoked = base is not None and _is_revoked(base, context.membership) and bool(graph.heads)
         await self._save(FileState(gives_way=True) if is_revoked else state.recognized(self._state, graph))
         return graph, is_writer
@@ -206,7 +206,7 @@ class Follower:
             return published
 
         try:
-            self._state = await writing.write(self._runtime, add)
+            self._state = await self._runtime.transact(add, rows_of=())
         finally:  # a branch is extended only from a version that is known to be its last
             is_new = self._state.base is not base and (base is None or base.digest != content.digest)
             self._last_own = self._state.base if is_new else None

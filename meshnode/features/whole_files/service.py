@@ -109,7 +109,7 @@ class WholeFileService:
         follower = await self._follower(file)
         await follower.sync()
         async with follower.lock:
-            await writing.write(self._runtime, forget)
+            await self._runtime.transact(forget, rows_of=())
         await self._refresh()
         return ReleasedView(database=str(follower.path), tables=[])
 

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from contextlib import aclosing
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -30,18 +29,10 @@ from meshnode.features.whole_files.versions import (
     successor,
 )
 from meshnode.model.blobs import Attachment, Blob
-from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.definition import quote
 from meshnode.store.tables.whole_files import TABLE, version_tables
-
-T = TypeVar("T")
-
-
-def write(runtime: Runtime, job: Callable[[Context, Tx], T]) -> Awaitable[T]:
-    """Run a job in one transaction, and offer its events to the peers."""
-    return runtime.write(lambda engine: engine.context.transact(lambda tx: job(engine.context, tx)), rows_of=())
 
 
 def new_id(context: Context) -> str:
