@@ -9,9 +9,7 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, closing, contextmanager
 from pathlib import Path
 
-from msgspec.structs import asdict
-
-from meshnode.api.views.backup import BackupView, Progress, RestoreView, no_progress
+from meshnode.api.views.backup import Progress, RestoreView, no_progress
 from meshnode.errors import (
     BackupError,
     CodecError,
@@ -23,7 +21,7 @@ from meshnode.errors import (
 )
 from meshnode.features.backup.archive import BACKUP, EXPORT, RECOVERY_KEY, ArchiveReader
 from meshnode.features.backup.home_swap import files_in_the_way, require_empty, swap_in
-from meshnode.features.backup.placement import Placement, place
+from meshnode.features.backup.placement import place
 from meshnode.features.backup.restored_database import resume_from_backup
 from meshnode.features.backup.snapshots import check_adopted_copies, check_snapshot
 from meshnode.features.backup.unpack import NOT_IN_ARCHIVE, unpack, unpacked_path
@@ -71,7 +69,8 @@ def restore(
         staged = Home(scratch, passphrase=key_passphrase, encrypt=home.encrypt)
         key, setting = unpack(staged, archive, path, progress)  # `setting` is the backup's `database` setting
         store = database_of(staged, key)  # before its setting changes
-        events = _check(staged, store, progress)
+        _, events = check_snapshot(store, progress)
+        check_adopted_copies((each, unpacked_path(staged, each)) for each in read_application_files(store))
         chosen = str(database_path(database) or "")
         # If the real run would need `force`, a dry run shows its effect.
         replacing = force or (dry_run and bool(files_in_the_way(home, ())))
@@ -80,7 +79,18 @@ def restore(
         replaced = files_in_the_way(home, placement.moves.values())
         kept = [] if dry_run else swap_in(staged, home, placement.moves, force=force)
         return RestoreView(
-            **asdict(_describe(path, stream.tell(), archive, key, staged.config.name, events, placement)),
+            file=str(path),
+            bytes=stream.tell(),
+            created_ms=archive.manifest.created_ms,
+            site=site_text(key.site),
+            short=short_text(key.site),
+            name=staged.config.name,
+            events=events,
+            encrypted=archive.kind != BACKUP,
+            keys_protected=archive.manifest.protected,
+            recovery_key=RECOVERY_KEY in archive.files,
+            adopted=placement.included,
+            left_out=dict.fromkeys(placement.left_out, NOT_IN_ARCHIVE),
             home=str(home.path),
             database=str(placement.database),
             dry_run=dry_run,
@@ -101,25 +111,6 @@ def _explain_errors(path: Path, home: Home) -> Iterator[None]:
         raise UsageError(f"cannot restore {path} to {home.path}: {reason_of(error)}") from error
 
 
-def _describe(
-    path: Path, size: int, archive: ArchiveReader, key: SiteKey, name: str, events: int, placement: Placement
-) -> BackupView:
-    return BackupView(
-        file=str(path),
-        bytes=size,
-        created_ms=archive.manifest.created_ms,
-        site=site_text(key.site),
-        short=short_text(key.site),
-        name=name,
-        events=events,
-        encrypted=archive.kind != BACKUP,
-        keys_protected=archive.manifest.protected,
-        recovery_key=RECOVERY_KEY in archive.files,
-        adopted=placement.included,
-        left_out=dict.fromkeys(placement.left_out, NOT_IN_ARCHIVE),
-    )
-
-
 def _unlock(path: Path, secret: Passphrase, unseal: Unseal) -> bytes:
     """Return the archive's decrypted first chunk. Raises IdentityError if that fails."""
     try:
@@ -138,13 +129,6 @@ def _staging(home: Path, *, dry_run: bool) -> AbstractContextManager[Path]:
     """
     folder = next(each for each in (home, *home.parents) if each.exists())
     return scratch_folder(Path(tempfile.gettempdir()) if dry_run and not os.access(folder, os.W_OK) else folder)
-
-
-def _check(staged: Home, file: DatabaseFile, progress: Progress) -> int:
-    """Check the unpacked databases, and return the store's event count."""
-    _, events = check_snapshot(file, progress)
-    check_adopted_copies((each, unpacked_path(staged, each)) for each in read_application_files(file))
-    return events
 
 
 def _resume(staged: Home, file: DatabaseFile, key: SiteKey, created_ms: int) -> None:

@@ -30,6 +30,7 @@ from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.connection import copy_pages
 from meshnode.store.sqlite.database import BUSY_MS
 from meshnode.store.tables.application_files import ApplicationFile
+from meshnode.store.tables.eligibility import table_exists
 from meshnode.store.tables.whole_files import WholeFile
 
 
@@ -103,8 +104,7 @@ def check_snapshot(snapshot: DatabaseFile, progress: Progress = no_progress) -> 
 def count_missing_blobs(snapshot: DatabaseFile) -> int:
     """Count the large values and attachments whose content a snapshot lacks. Older formats have none."""
     with closing(snapshot.reader(immutable=True)) as reader, reader.snapshot() as tx:
-        has_blobs = tx.execute("SELECT 1 FROM sqlite_master WHERE name = 'meshnode_blobs'").fetchone()
-        return references.count_missing(tx) if has_blobs else 0
+        return references.count_missing(tx) if table_exists(tx, "meshnode_blobs") else 0
 
 
 def check_adopted_copies(copies: Iterable[tuple[ApplicationFile, Path]]) -> None:

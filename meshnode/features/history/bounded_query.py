@@ -19,6 +19,7 @@ from meshnode.errors import UsageError
 from meshnode.features.history import query_process
 from meshnode.features.history.query_process import Job
 from meshnode.features.history.row_search import RowSource, Search, matching_pages
+from meshnode.features.history.table_history import checked_time
 from meshnode.features.tables.live_query import LiveQuery, run_once
 from meshnode.features.tables.sql_query import Params, QueryLimits
 from meshnode.home.database_file import DatabaseFile
@@ -61,8 +62,9 @@ async def run_bounded(files: Sequence[DatabaseFile], sql: str, params: Params, l
     return result
 
 
-def bounded_pages(runtime: Runtime, search: Search, at_ms: int | None) -> Generator[RowPage]:
-    """Return the pages of a search, from a child process if its condition could build large values."""
+def find_pages(runtime: Runtime, search: Search, at_ms: int | None) -> Generator[RowPage]:
+    """Return the pages of the current or past rows. Read and close them on one thread, off the event loop."""
+    at_ms = None if at_ms is None else checked_time("at_ms", at_ms)
     file, sql = runtime.storage.file, search.condition.sql
     # A frozen program has no interpreter to start, so it has no `command`.
     if not _may_grow(sql.lower()) or (command := query_process.command()) is None:

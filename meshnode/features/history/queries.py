@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Generator, Sequence
+from collections.abc import AsyncIterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
@@ -15,12 +15,12 @@ from meshnode.api.views.common import Key, Value
 from meshnode.api.views.history import ActivityPage, QueryResult, RevertReport, RowHistory, RowPage
 from meshnode.errors import UsageError
 from meshnode.features.history.activity import activity
-from meshnode.features.history.bounded_query import bounded_pages, run_bounded
+from meshnode.features.history.bounded_query import find_pages, run_bounded
 from meshnode.features.history.revert_report import Orphans, Tally
 from meshnode.features.history.revert_scope import RevertRequest, RevertScope
 from meshnode.features.history.row_history import row_history
 from meshnode.features.history.row_search import Search
-from meshnode.features.history.table_history import TableHistory, checked_time
+from meshnode.features.history.table_history import TableHistory
 from meshnode.features.tables.row_types import RowType
 from meshnode.features.tables.sql_query import QueryLimits
 from meshnode.features.tables.where import Where, condition_of
@@ -132,11 +132,6 @@ def search_of(table: str, where: str, params: Sequence[Value], order_by: Sequenc
         raise UsageError("`params` needs a condition in `where`")
     condition = condition_of(Where(where, *_parameters(params)), RowType.of(table, dict))
     return Search(table, condition, order_by, None, 0, _LONGEST_S)
-
-
-def find_pages(runtime: Runtime, search: Search, at_ms: int | None) -> Generator[RowPage]:
-    """Return the pages of the current or past rows. Read and close them on one thread, off the event loop."""
-    return bounded_pages(runtime, search, None if at_ms is None else checked_time("at_ms", at_ms))
 
 
 async def limited_query(

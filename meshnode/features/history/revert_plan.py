@@ -332,12 +332,10 @@ class UndoPlan(RevertPlan):
             # If the row did not exist before the transaction either, there is nothing to undo.
             if not past.state.exists:
                 return None
+            if full_revert.action != "restore":
+                return refused
             # An edit that missed the delete is all that is left of the row, and it stays.
-            return (
-                _Write("restore", {**(full_revert.cells or {}), **current})
-                if full_revert.action == "restore"
-                else refused
-            )
+            return _Write("restore", {**(full_revert.cells or {}), **current})
         if full_revert.action == "restore":  # a later change deleted it
             return refused
         changed_later = self._changed_cells(after, state, current)

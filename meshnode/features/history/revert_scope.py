@@ -58,16 +58,14 @@ class RevertScope:
         if request.transaction is None:
             site = None if request.by is None else find_site(request.by, named_sites(tx, membership.members()))
             self.to_ms = checked_time("to_ms", request.to_ms)
-            histories = [
-                TableHistory(tx, name, membership) for name in _tables_to_revert(tx, runtime.home.path, request)
-            ]
+            names = _tables_to_revert(tx, runtime.home.path, request)
+            histories = [TableHistory(tx, name, membership) for name in names]
             self._plans = [RevertPlan(each, Cutoff(self.to_ms, site), request.previewed) for each in histories]
         else:
             transaction, usable = transactions.find(tx, request.transaction), usable_tables(tx)
             self.to_ms = max(transaction.start.physical - 1, 0)
-            histories = [
-                TableHistory(tx, name, membership) for no, name in usable.items() if no in transaction.table_nos
-            ]
+            names = [name for no, name in usable.items() if no in transaction.table_nos]
+            histories = [TableHistory(tx, name, membership) for name in names]
             self._plans = [UndoPlan(each, transaction, request.previewed) for each in histories]
             # Some of its events may be missing from the log, or belong to a table that cannot be used here.
             if transaction.is_partial or len(histories) < len(transaction.table_nos):

@@ -100,9 +100,8 @@ def _past_pages(source: RowSource, search: Search, at_ms: int) -> Generator[RowP
             order = search.order(history.table)
             with reporting_invalid(search.condition):
                 _create_copy(copy, history.table)
-                _matching_numbers(
-                    copy, history.table, search, order
-                )  # reject an invalid condition before the copy is filled
+                # Reject an invalid condition before the copy is filled.
+                _matching_numbers(copy, history.table, search, order)
             uncertain_rows = _fill_copy(copy, history, Cutoff(at_ms))
             warnings = history.warnings(at_ms)
         if uncertain_rows:

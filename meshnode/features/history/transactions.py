@@ -23,6 +23,7 @@ from meshnode.model.formatting import quoted
 from meshnode.model.hlc import LAST, Hlc, Rank, hlc_of_rank
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import known_sites
 from meshnode.store.sqlite.stored_events import id_prefix
 from meshnode.store.sqlite.u64 import from_sql, to_sql
 
@@ -112,8 +113,7 @@ def newest_first(tx: Tx, before: LoggedTransaction | None) -> Iterator[LoggedTra
             found = _split_at_pauses(_run_of(tx, next(run)) if may_be_cut_off else run)
             yield from (each for each in reversed(found) if before is None or _sort_key(each) < _sort_key(before))
 
-    sites = tx.execute("SELECT site FROM meshnode_sites").fetchall()
-    return merge(*(of_site(site) for (site,) in sites), key=_sort_key, reverse=True)
+    return merge(*map(of_site, known_sites(tx)), key=_sort_key, reverse=True)
 
 
 def _sort_key(transaction: LoggedTransaction) -> tuple[Hlc, bytes]:

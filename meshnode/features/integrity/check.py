@@ -42,7 +42,11 @@ def check_store(tx: Tx, sqlite: ModuleType, key_of: KeyLookup) -> Findings:
     findings = Findings()
     with _reporting_damage(sqlite, findings), closing(RowEvents(tx, sqlite)) as applied:
         check_file(tx, sqlite, findings)
-        _check_content(tx, sqlite, key_of, findings, applied)
+        check_log(tx, findings, key_of, applied)
+        check_held(tx, findings)
+        check_conflicts(tx, findings)
+        check_blobs(tx, findings)
+        _check_tables(tx, sqlite, findings, applied)
     return findings
 
 
@@ -70,15 +74,8 @@ def _reporting_damage(sqlite: ModuleType, findings: Findings) -> Iterator[None]:
             raise
 
 
-def _check_content(tx: Tx, sqlite: ModuleType, key_of: KeyLookup, findings: Findings, applied: RowEvents) -> None:
-    """Check the log, conflicts and blobs, and then the rows of each table that has no unfinished rewrite.
-
-    `applied` starts empty. The check of the log fills it with each row's events, for the checks of the tables.
-    """
-    check_log(tx, findings, key_of, applied)
-    check_held(tx, findings)
-    check_conflicts(tx, findings)
-    check_blobs(tx, findings)
+def _check_tables(tx: Tx, sqlite: ModuleType, findings: Findings, applied: RowEvents) -> None:
+    """Check the rows of each table that has no unfinished rewrite, and then the watermarks."""
     if gaps.pending_purges(tx):
         findings.add_difference("", "membership", "revoked events are not fully purged yet: run the node")
         return
@@ -117,7 +114,7 @@ class _TableChecker:
         self._watermarks = watermarks
         self._applied = applied
         self._shadow = ShadowTable(sqlite, table)
-        self._evicted = _was_evicted(tx)
+        self._evicted = removed_ranges.any_of(tx, [removed_ranges.EVICTED])  # no horizon shows it after `rehydrate`
         self._rows_in_sql = 0  # SQL rows that have a row state; any others were inserted with plain SQL
         self._rows_with_events = 0  # stored rows whose events were found
 
@@ -229,10 +226,8 @@ class _TableChecker:
         unchecked = unknown | {name for name in defaults if name not in replayed.state.columns}
         for name, expected, actual in self._shadow.differences(values, sql_row):
             if name not in unchecked:
-                self._report_row(
-                    key_bytes,
-                    f"column {plain_column(name)!r} holds {_short_repr(actual)}, the log says {_short_repr(expected)}",
-                )
+                what = f"column {plain_column(name)!r} holds {actual!r:.80}, the log says {expected!r:.80}"
+                self._report_row(key_bytes, what)
 
     def _is_forgotten(self, key_bytes: bytes) -> bool:
         return self._entry.forgotten and held.is_forgotten(self._tx, self._table.no, key_bytes)
@@ -244,12 +239,6 @@ class _TableChecker:
 
     def _report(self, where: str, what: str) -> None:
         self._findings.add_difference(self._entry.text, where, what)
-
-
-def _was_evicted(tx: Tx) -> bool:
-    """Return whether events were ever evicted. After `rehydrate`, no horizon shows which are missing."""
-    sql = "SELECT 1 FROM meshnode_removed WHERE why = ? LIMIT 1"
-    return tx.execute(sql, (removed_ranges.EVICTED,)).fetchone() is not None
 
 
 def _describe_clock_mismatch(stored: RowState, computed: RowState) -> str:
@@ -264,10 +253,6 @@ def _describe_clock_mismatch(stored: RowState, computed: RowState) -> str:
 
 def _row_label(key_bytes: bytes) -> str:
     return f"row {key_text(cbor.decode_untrusted(key_bytes))}"
-
-
-def _short_repr(value: Any) -> str:
-    return repr(value)[:80]
 
 
 def check_blobs(tx: Tx, findings: Findings) -> None:

@@ -109,7 +109,10 @@ def _check_log_end(tx: Tx, findings: Findings, newest: Hlc, last: int) -> None:
 def check_log_row(row: UncheckedLogRow, mesh_id: bytes, key_of: KeyLookup) -> tuple[Event | None, str]:
     """Return a row's event (None if invalid) and a description of its fault (empty if there is none)."""
     try:
-        event = _parse_and_verify(row.data, mesh_id, key_of)
+        envelope = split_event_untrusted(row.data)
+        event = parse_event_untrusted(envelope, row.data)
+        if (key := key_of(event.site)) is not None:  # its signer may no longer be known
+            check_signature(envelope, mesh_id, key)
     except EnvelopeError as error:
         return None, f"{error.reason}: {error}"
     return _check_labels(row, event)
@@ -182,15 +185,6 @@ class _Counts:
             recorded = sum(events for events, _ in stored.values())
             what = f"{findings.events} events found, {recorded} recorded; wrong counters: {len(wrong)}"
             findings.add_difference("", "counters of the log", what)
-
-
-def _parse_and_verify(data: bytes, mesh_id: bytes, key_of: KeyLookup) -> Event:
-    """Parse an event, and verify its signature if the signer's key is still known."""
-    envelope = split_event_untrusted(data)
-    event = parse_event_untrusted(envelope, data)
-    if (key := key_of(event.site)) is not None:
-        check_signature(envelope, mesh_id, key)
-    return event
 
 
 def _parse_unverified(data: bytes) -> Event | None:

@@ -26,6 +26,7 @@ from meshnode.features.integrity.salvage_reader import SCHEMA, Salvage
 from meshnode.home.app_home import DATABASE, OWN_DATABASE
 from meshnode.home.database_file import DatabaseFile, create_private, encrypted_file
 from meshnode.home.directory import INCARNATION_BYTES, Home
+from meshnode.home.output_file import database_files
 from meshnode.home.ownership import Content, content_of
 from meshnode.model.site import SiteKey
 from meshnode.runtime.storage import environment
@@ -37,7 +38,6 @@ from meshnode.util.disk_sync import replace_file, sync_to_disk
 from meshnode.util.file_locks import is_locked
 from meshnode.util.private_files import sync_folder
 
-_SUFFIXES: Final = ("", "-wal", "-shm", "-journal")
 _LOCK_OFFSET, _LOCK_BYTES = 0x40000000, 512  # the range that SQLite locks
 _BLOCK_BYTES: Final = 4096
 
@@ -171,8 +171,8 @@ def _sibling(path: Path, suffix: str) -> Path:
 
 def _remove(path: Path) -> None:
     """Delete a database, and then its WAL and other companion files."""
-    for suffix in _SUFFIXES:
-        _sibling(path, suffix).unlink(missing_ok=True)
+    for file in database_files(path):
+        file.unlink(missing_ok=True)
         sync_folder(path.parent)
 
 

@@ -6,18 +6,13 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from meshnode.api.views.common import DifferenceView
 from meshnode.model.blobs import Blob
 
 T = TypeVar("T")
 
 DIFFERENCES_NAMED: Final = 100  # further ones are only counted
 REPAIRED_AT_ONCE: Final = 10_000  # limit per kind of damage in one round of repair
-
-
-class Difference(msgspec.Struct, frozen=True):
-    table: str  # empty if it concerns no particular table
-    where: str
-    what: str
 
 
 class Repairable(msgspec.Struct):
@@ -38,15 +33,7 @@ class Repairable(msgspec.Struct):
 
     def __bool__(self) -> bool:
         """Return whether there is anything to repair."""
-        in_log = (self.gaps, self.damaged, self.mislabelled)
-        in_counters = (
-            self.watermarks,
-            self.last_position,
-            self.clock_behind,
-            self.log_counts_wrong,
-            self.held_counts_wrong,
-        )
-        return any((*in_log, *in_counters, self.rows, self.streams, self.blobs, self.files))
+        return any(msgspec.structs.astuple(self))
 
     def text(self) -> str:
         """Summarize the damage for a notice."""
@@ -72,7 +59,7 @@ class Findings(msgspec.Struct):
     rows: int = 0
     assumed: int = 0  # clocks, values and watermarks whose events are no longer retained
     count: int = 0  # all differences, including unlisted ones
-    differences: list[Difference] = []
+    differences: list[DifferenceView] = []
     repairable: Repairable = msgspec.field(default_factory=Repairable)
     needs_rebuild: bool = False
     damaged_files: bool = False  # an adopted file needs a rebuild
@@ -86,7 +73,7 @@ class Findings(msgspec.Struct):
         """Count a difference, and list it if there is room. `table` is "" if it concerns no single table."""
         self.count += 1
         if len(self.differences) < DIFFERENCES_NAMED:
-            self.differences.append(Difference(table, where[:200], what[:300]))
+            self.differences.append(DifferenceView(table=table, where=where[:200], what=what[:300]))
 
 
 def append_bounded(items: list[T], item: T) -> None:

@@ -60,7 +60,6 @@ _NO_MEMBERSHIP: Final = (
     "neither the database nor the home has a readable copy of this device's membership, so nothing was changed: run "
     "`meshnode invite` on another device and `meshnode check --repair --rejoin` here, or use `meshnode restore FILE`"
 )
-_TABLES = ("meshnode_blobs", "meshnode_blob_chunks")
 
 
 @dataclass(slots=True)
@@ -359,10 +358,8 @@ class Rebuilder:
 
 def copy_blobs(context: Context, tx: Tx, source: Salvage) -> None:
     """Copy the blobs. Call this before the log is replayed, which looks for them."""
-    for table in _TABLES:
-        for row in source.rows(tx, table):
-            if not insert(tx, context.env.sqlite, table, row):
-                source.damaged.add(table)
+    for table in ("meshnode_blobs", "meshnode_blob_chunks"):
+        source.copy_rows(tx, context.env.sqlite, table)
         if tx.execute(f"DELETE FROM {table} WHERE {mistyped(tx, table)}").rowcount:  # noqa: S608
             source.damaged.add(table)
     tx.execute("DELETE FROM meshnode_blobs WHERE size NOT BETWEEN 0 AND ?", (ATTACHMENT_BYTES,))

@@ -76,9 +76,7 @@ def restore_old_queue(context: Context, tx: Tx, source: Salvage) -> None:
     # The queue has one column per part of the longest key: k0, k1 and so on. A new one has only k0.
     for at in range(1, max((len(table.key) for table in _old_tables(context, tx)), default=1)):
         tx.execute(f"ALTER TABLE meshnode_captured ADD COLUMN k{at}")
-    for row in source.rows(tx, "meshnode_captured"):
-        if not insert(tx, context.env.sqlite, "meshnode_captured", row):
-            source.damaged.add("meshnode_captured")
+    source.copy_rows(tx, context.env.sqlite, "meshnode_captured")
     tx.execute(f"DELETE FROM meshnode_captured WHERE {mistyped(tx, 'meshnode_captured')}")  # noqa: S608
     if not source.damaged.isdisjoint(("meshnode_log", "meshnode_rows")):
         # The store may lack rows. A non-null `looked` marks the first scan as unfinished, so the file waits for a peer.

@@ -70,6 +70,16 @@ class Salvage:
                 if len(cell.values) == len(names) or (owns_orphans and len(cell.values) < len(names)):
                     yield _row_by_name(cell, names, rowid)
 
+    def copy_rows(self, tx: Tx, sqlite: ModuleType, table: str) -> int:
+        """Copy a table's readable rows and return their number. A rejected row marks the table as damaged."""
+        copied = 0
+        for row in self.rows(tx, table):
+            if insert(tx, sqlite, table, row):
+                copied += 1
+            else:
+                self.damaged.add(table)
+        return copied
+
     def records(self, table: str) -> Iterator[list[Any]]:
         """Yield the stored values of each readable row of a table, which may be missing."""
         tree = self._trees.get(table, _Tree(has_rowids=True))
@@ -202,7 +212,7 @@ class TableCopier:
                     "`meshnode restore FILE`, or recover the file with the application's own SQLite"
                 )
             elif table.name not in search_tables:
-                copied[table.name] = self._copy_rows(tx, table.name)
+                copied[table.name] = self._source.copy_rows(tx, self._sqlite, table.name)
         tx.execute("PRAGMA ignore_check_constraints = OFF")
         # Restore the AUTOINCREMENT counters, so that the ids of deleted rows are not used again.
         if table_exists(tx, "sqlite_sequence"):
@@ -236,16 +246,6 @@ class TableCopier:
             if error and sql and sql.upper().startswith("CREATE "):
                 error = attempt(tx, self._sqlite, sql)
         return error
-
-    def _copy_rows(self, tx: Tx, table: str) -> int:
-        """Copy a table's readable rows and return their number. A rejected row marks the table as damaged."""
-        copied = 0
-        for row in self._source.rows(tx, table):
-            if insert(tx, self._sqlite, table, row):
-                copied += 1
-            else:
-                self._source.damaged.add(table)
-        return copied
 
 
 def _declare_virtual(tx: Tx, table: SchemaObject) -> None:

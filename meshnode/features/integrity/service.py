@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
-from meshnode.api.views.common import CheckReport, DifferenceView
+from meshnode.api.views.common import CheckReport
 from meshnode.errors import REPAIR_ADVICE, DamagedError
 from meshnode.features.integrity.check import check_node
-from meshnode.features.integrity.findings import Difference, Findings
+from meshnode.features.integrity.findings import Findings
 from meshnode.limits import BATCH_EVENTS
 from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.runtime import Runtime
-from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files, whole_files
 
@@ -32,16 +31,42 @@ class IntegrityService:
         return view_of(await self._find())
 
     async def repair_in_place(self, reconnect: Callable[[], Awaitable[None]]) -> CheckReport:
-        """Repair the open database, and request lost events from peers."""
+        """Check, repair in place, and check again. Raises DamagedError if the file must be rebuilt instead.
 
-        async def check() -> Findings:
-            # Sync the adopted files first. For a stopped node, the check reports any backlog, so wait for all of it.
-            await self._runtime.files.flush(FLUSH_S if self._runtime.running else math.inf)
-            return await self._find()
+        `reconnect` reopens the peer connections, which is needed after streams were reset or events were lost.
+        """
+        from meshnode.features.integrity.repair import RepairJob  # loads the engine
+        from meshnode.features.integrity.salvage_log import restore_own_events
 
-        report = await check_and_repair(self._runtime.storage, check, reconnect)
-        await self._runtime.peers.ask()
-        return report
+        storage = self._runtime.storage
+        initial = findings = await self._flush_and_find()
+        if findings.needs_rebuild:
+            raise DamagedError(
+                f"the database {storage.file.path} must be rebuilt ({findings.differences[0].what}): stop the program "
+                f"that runs this node, then {REPAIR_ADVICE}"
+            )
+        for _ in range(ROUNDS):
+            if not findings.repairable:
+                break
+            damage = findings.repairable
+            job = await storage.write(lambda engine, damage=damage: RepairJob(engine.context, damage))  # type: ignore[misc]
+            while await storage.write(lambda _, job=job: job.step()):  # type: ignore[misc]
+                pass
+            for start in range(0, len(damage.rows), BATCH_EVENTS):
+                keys = damage.rows[start : start + BATCH_EVENTS]
+                await storage.write(lambda engine, keys=keys: restore_own_events(engine.context, keys))  # type: ignore[misc]
+            for no in sorted(damage.files):
+                await storage.transact(lambda _, tx, no=no: adopted_files.request_reconciliation(tx, no))  # type: ignore[misc]
+            if damage.streams or damage.gaps or damage.damaged:
+                await reconnect()
+            findings = await self._flush_and_find()
+        await self._runtime.peers.ask()  # for the lost events
+        return view_of(findings, initial)
+
+    async def _flush_and_find(self) -> Findings:
+        # For a stopped node, the check reports any backlog of the adopted files, so wait for all of it.
+        await self._runtime.files.flush(FLUSH_S if self._runtime.running else math.inf)
+        return await self._find()
 
     async def _find(self) -> Findings:
         """Check the database and then, unless it needs a rebuild, the adopted files against it."""
@@ -66,40 +91,6 @@ async def _no_connections() -> None:
     """Do nothing, because a stopped node has no connections to reopen."""
 
 
-async def check_and_repair(
-    storage: Storage, check: Callable[[], Awaitable[Findings]], reconnect: Callable[[], Awaitable[None]]
-) -> CheckReport:
-    """Check, repair in place, and check again. Raises DamagedError if the file must be rebuilt instead.
-
-    `reconnect` reopens the peer connections, which is needed after streams were reset or events were lost.
-    """
-    from meshnode.features.integrity.repair import RepairJob  # loads the engine
-    from meshnode.features.integrity.salvage_log import restore_own_events
-
-    initial = findings = await check()
-    if findings.needs_rebuild:
-        raise DamagedError(
-            f"the database {storage.file.path} must be rebuilt ({findings.differences[0].what}): stop the program that "
-            f"runs this node, then {REPAIR_ADVICE}"
-        )
-    for _ in range(ROUNDS):  # removing a damaged event can reveal rows that depended on it
-        if not findings.repairable:
-            break
-        damage = findings.repairable
-        job = await storage.write(lambda engine, damage=damage: RepairJob(engine.context, damage))  # type: ignore[misc]
-        while await storage.write(lambda _, job=job: job.step()):  # type: ignore[misc]
-            pass
-        for start in range(0, len(damage.rows), BATCH_EVENTS):
-            keys = damage.rows[start : start + BATCH_EVENTS]
-            await storage.write(lambda engine, keys=keys: restore_own_events(engine.context, keys))  # type: ignore[misc]
-        for no in sorted(damage.files):
-            await storage.transact(lambda _, tx, no=no: adopted_files.request_reconciliation(tx, no))  # type: ignore[misc]
-        if damage.streams or damage.gaps or damage.damaged:
-            await reconnect()
-        findings = await check()
-    return view_of(findings, initial)
-
-
 def view_of(found: Findings, before: Findings | None = None) -> CheckReport:
     """Build a report. Differences that were in `before` and are now gone are listed as repaired."""
     remaining = {(each.table, each.where) for each in found.differences}
@@ -110,13 +101,9 @@ def view_of(found: Findings, before: Findings | None = None) -> CheckReport:
         rows=found.rows,
         given=found.assumed,
         count=found.count,
-        differences=_views(found.differences),
+        differences=found.differences,
         # Only the first few differences are listed, so the counts may show more repairs than `repaired` does.
         mended=max(before.count - found.count, len(repaired)) if before else 0,
-        mendings=_views(repaired),
+        mendings=repaired,
         mendable=bool(found.repairable) or found.needs_rebuild or found.damaged_files,
     )
-
-
-def _views(differences: Iterable[Difference]) -> list[DifferenceView]:
-    return [DifferenceView(table=each.table, where=each.where, what=each.what) for each in differences]

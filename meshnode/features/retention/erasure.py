@@ -11,7 +11,7 @@ maintenance task retries. Other devices, and copies that the application has mad
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -96,7 +96,7 @@ def erase(context: Context, wait_ms: int | None = None) -> None:
             _record_due_notice(context, str(error))
         raise
     with context.transaction() as tx:
-        erasure_done(tx)
+        meta.remove(tx, _ERASURE)
         notices.end(tx, ERASURE_DUE)
 
 
@@ -214,7 +214,9 @@ def _remove_events(context: Context, tx: Tx, table_no: int, key_bytes: bytes) ->
     """Remove the row's applied, held and unresolved events, and the frames in flight that carry them."""
     receipts: dict[int, bytes] = {}
     clocks: list[tuple[bytes, Hlc]] = []
-    for position, site_no, state, data in events_about(tx, table_no, key_bytes):
+    sql = "SELECT position, site_no, state, event FROM meshnode_log WHERE table_no = ? AND instr(event, ?) > 0"
+    for position, site_no, state, stored in tx.execute(sql, (table_no, key_bytes)):
+        data = stored_events.load(tx, stored)
         event = event_log.parse(data)
         if event.key_bytes == key_bytes:  # the search also finds events that merely contain these bytes
             receipts[position] = event.event_id
@@ -269,20 +271,6 @@ def erasure_due(tx: Tx) -> str | None:
 
 def record_erasure(tx: Tx, due: str) -> None:
     meta.write(tx, _ERASURE, due)
-
-
-def erasure_done(tx: Tx) -> None:
-    meta.remove(tx, _ERASURE)
-
-
-def events_about(tx: Tx, table_no: int, key_bytes: bytes) -> Iterator[tuple[int, int, int, bytes]]:
-    """Yield `(position, site number, state, bytes)` of events containing the key bytes, with false positives."""
-    found = tx.execute(
-        "SELECT position, site_no, state, event FROM meshnode_log WHERE table_no = ? AND instr(event, ?) > 0",
-        (table_no, key_bytes),
-    )
-    for position, site_no, state, stored in found:
-        yield position, site_no, state, stored_events.load(tx, stored)
 
 
 def streams_in_flight(tx: Tx, positions: Container[int], key_bytes: bytes) -> list[Stream]:

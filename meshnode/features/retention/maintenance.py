@@ -21,13 +21,11 @@ from meshnode.features.blobs import garbage
 from meshnode.features.replication.peer_status import MeshSnapshot
 from meshnode.features.retention import eviction, risks, space_queries
 from meshnode.features.retention.erasure import EMPTY_WAL, erasure_due, resume_erasure
-from meshnode.features.retention.space_queries import vacuum
 from meshnode.features.retention.sweep import Sweep
 from meshnode.limits import ERASURE_RETRY_S, ERASURE_WAIT_MS, MIB, SCHEMA_POLL_S
 from meshnode.model.authorization import site_label
 from meshnode.model.hlc import Hlc
 from meshnode.runtime import row_queries
-from meshnode.runtime.engine import Engine
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.log.history_gaps import NEVER
 from meshnode.store.sqlite.database import Tx
@@ -261,12 +259,8 @@ async def _run_eviction(storage: Storage, schema: str, name: str, sweep: Sweep) 
 
 async def run_sweep(storage: Storage, sweep: Sweep, is_cancelled: Callable[[], bool] = lambda: False) -> None:
     """Run a sweep, one transaction at a time, until it ends or is cancelled."""
-
-    def step(_engine: Engine) -> bool:
-        return sweep.step()
-
     try:
-        while not is_cancelled() and await storage.write(step):
+        while not is_cancelled() and await storage.write(lambda _engine: sweep.step()):
             pass
     finally:
         await storage.write(lambda _engine: sweep.finish())
@@ -305,7 +299,7 @@ def shrink(
         context.db.empty_wal(READER_WAIT_MS)  # first, because a rewrite under a long reader would only grow the WAL
         if max(free, removed_bytes) >= total * min_gain:
             _require_room(context.db.path, total - free)
-            vacuum(context.db, context.transact)
+            space_queries.vacuum(context.db, context.transact)
             context.db.empty_wal(READER_WAIT_MS)
     except BusyError:
         reason = "another connection has a transaction open; run the command again when it has finished"

@@ -61,11 +61,6 @@ class ColumnMatcher:
             seen.add(column.name)
         return found
 
-    def check_unnamed(self, position: int) -> None:
-        """Raise UsageError for values in a column without a name, unless unknown columns are ignored."""
-        if not self._ignore_unknown:
-            raise UsageError(f"column {position} has values but no name: name it, or pass --ignore-unknown")
-
     def _rename(self, name: str) -> str:
         """Return the column name that `--rename` gives to a name in the file, or else that name."""
         return self._renamed.get(folded(name), name) if self._renamed else name

@@ -16,7 +16,7 @@ from meshnode.api.views.history import RowPage
 from meshnode.api.views.table_files import ExportChunk, TableExport
 from meshnode.errors import UsageError
 from meshnode.features.table_files.formats import EXPORT_FORMATS, format_of
-from meshnode.features.table_files.writers import DELIMITERS, check_format, render_delimited, render_json
+from meshnode.features.table_files.writers import DELIMITERS, render_delimited, render_json
 from meshnode.home.output_file import OutputFile, check_output_path
 from meshnode.limits import KIB
 from meshnode.runtime import row_queries
@@ -67,7 +67,8 @@ class ExportService:
         at_ms: int | None = None,
     ) -> AsyncIterator[ExportChunk]:
         def select() -> _Rows:
-            from meshnode.features.history.queries import find_pages, search_of  # slow to import
+            from meshnode.features.history.bounded_query import find_pages  # slow to import
+            from meshnode.features.history.queries import search_of
 
             search = search_of(table, where, params, order_by)._replace(hidden=False)
             return _selected_rows(find_pages(self._runtime, search, at_ms), is_past=at_ms is not None)
@@ -81,7 +82,8 @@ class ExportService:
         self, table: str, format: str, selected: _Rows | None, *, bom: bool
     ) -> AsyncGenerator[ExportChunk]:
         """Yield the text of the `selected` rows, or of all rows for None, reading them on one dedicated thread."""
-        check_format(format)
+        if format not in EXPORT_FORMATS:
+            raise UsageError(f"cannot export as {format!r}: choose one of {', '.join(EXPORT_FORMATS)}")
         await self._runtime.files.flush()  # include recent SQL writes to an adopted database
         chunks = _read_chunks(self._runtime, table, format, selected, bom=bom)
         thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-export")

@@ -181,13 +181,10 @@ class Grid:
             self._extra = len(cells) - width if len(cells) > width and all(map(is_blank, cells[width:])) else 0
         if len(cells) != width and not self._fits(cells):
             return BadRow(record.line, f"{len(cells)} fields, but the header has {width}")
-        # A value in a column without a name refuses the whole file, except with --ignore-unknown.
         for at in (*self._unnamed, *range(width, len(cells))):
-            if at < len(cells) and not is_blank(cells[at]):
-                try:
-                    self._matcher.check_unnamed(at + 1)
-                except UsageError as error:
-                    raise UnreadableError(record.line, str(error)) from error
+            if at < len(cells) and not is_blank(cells[at]) and not self._options.ignore_unknown:
+                problem = f"column {at + 1} has values but no name: name it, or pass --ignore-unknown"
+                raise UnreadableError(record.line, problem)
         if len(cells) < width:
             cells = cells + [""] * (width - len(cells))
         if quoted := self._exported_quoting(record):

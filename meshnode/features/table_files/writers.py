@@ -7,17 +7,10 @@ from typing import Any, Final
 
 from meshnode.api.json_values import to_json
 from meshnode.api.views.common import ColumnView, RowView, TableView
-from meshnode.errors import UsageError
-from meshnode.features.table_files.formats import EXPORT_FORMATS
 from meshnode.features.table_files.text_marks import FORMULA, MARK, may_need_marks, needs_mark
 from meshnode.store.tables.queries import presentable, presentable_column
 
 DELIMITERS: Final = {"csv": ",", "tsv": "\t"}
-
-
-def check_format(format: str) -> None:
-    if format not in EXPORT_FORMATS:
-        raise UsageError(f"cannot export as {format!r}: choose one of {', '.join(EXPORT_FORMATS)}")
 
 
 def render_json(rows: Iterable[RowView], format: str) -> Iterator[str]:

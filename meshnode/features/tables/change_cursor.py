@@ -88,7 +88,7 @@ def _next_snapshot_page(
     """
     page_views: list[ChangeView] = []
     room, place = PAGE_BYTES, start
-    for row_place, view in _snapshot_rows(tx, seq, start, wanted, ROWS_AT_ONCE):
+    for row_place, view in _snapshot_rows(tx, seq, start, wanted):
         if len(page_views) >= limit or room <= 0:
             return page_views, ChangeCursor(seq, place)
         page_views.append(view)
@@ -99,22 +99,15 @@ def _next_snapshot_page(
     return page_views, ChangeCursor(start.seq)
 
 
-def _snapshot_rows(
-    tx: Tx, seq: int, place: RowPlace, wanted: Wanted, at_once: int
-) -> Iterator[tuple[RowPlace, ChangeView]]:
+def _snapshot_rows(tx: Tx, seq: int, place: RowPlace, wanted: Wanted) -> Iterator[tuple[RowPlace, ChangeView]]:
     """Yield each row after `place`, even if deleted or withheld, as its position and a change numbered `seq`."""
-    # An unusable table comes with a reason instead of its definition.
-    registered = [
-        (definition.no, entry)
-        for entry, definition in queries.registered_tables(tx)
-        if isinstance(definition, ReplicatedTable)
-    ]
-    for number, entry in sorted(registered, key=lambda each: each[0]):
+    usable = {each.no: entry for entry, each in queries.registered_tables(tx) if isinstance(each, ReplicatedTable)}
+    for number, entry in sorted(usable.items()):
         if number < place.table_no or not wanted(entry.text):
             continue
         after = place.key_bytes if number == place.table_no else b""
         has_hidden = file_rows.has_hidden(tx, number)
-        for stored in queries.Table(tx, entry.schema, entry.name).every(after, at_once):
+        for stored in queries.Table(tx, entry.schema, entry.name).every(after, ROWS_AT_ONCE):
             is_hidden = has_hidden and file_rows.is_hidden(tx, number, stored.key_bytes)
             change = _row_as_change(entry.text, stored, seq, is_hidden=is_hidden)
             yield place._replace(table_no=number, key_bytes=stored.key_bytes), change

@@ -20,6 +20,7 @@ from meshnode.api.views.common import (
     parse_table,
 )
 from meshnode.errors import UsageError
+from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.site import site_text
 from meshnode.runtime import row_queries
@@ -27,8 +28,7 @@ from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries, withholding
 
-_SITE: Final = slice(16, 32)  # byte ranges within a rank
-_EVENT: Final = slice(32, 64)
+_EVENT: Final = slice(32, 64)  # of a rank
 _TAKEN_OUT: Final = "the row is missing from the SQL table: another program removed it"
 
 
@@ -106,4 +106,4 @@ def _cell(name: str, rank: Rank | None, tombstone: Rank | None, values: Mapping[
 def _clock(rank: Rank | None) -> ClockView | None:
     if rank is None:
         return None
-    return ClockView(site=site_text(rank[_SITE]), hlc=hlc_of_rank(rank)[:], event=rank[_EVENT].hex())
+    return ClockView(site=site_text(rank[SITE_OF_RANK]), hlc=hlc_of_rank(rank)[:], event=rank[_EVENT].hex())

@@ -236,11 +236,9 @@ class _Plan:
             columns = {**_written_cells(before.row), **columns}
             self._rows[row_id] = _Planned(queries.Row(key, columns, row_id[1], [], []))
             change = replace(change, columns=columns)
-            return (
-                [change]
-                if before.deleted_state is None
-                else insert_over(self._context, destination, before.deleted_state, change)
-            )
+            if before.deleted_state is None:
+                return [change]
+            return insert_over(self._context, destination, before.deleted_state, change)
         if write.intent is Intent.UPSERT:
             columns = {name: value for name, value in columns.items() if _differs(before.row, name, value, write)}
             if not columns:

@@ -49,6 +49,7 @@ class FileConflict:
         self.table = table
         self.sides = table.graph.sides
         self.file = next((each for each in whole_files.read_all(tx) if each.schema == table.schema), None)
+        self.name = PurePath(self.file.path).name if self.file else table.schema
         self._tx = tx
         self._membership = membership
         self._names = device_names(tx, membership)
@@ -66,11 +67,6 @@ class FileConflict:
         """The side that this device's file has, if any."""
         base = self.file and state.load(self._tx, self.file).base
         return next((side for side in self.sides if base and side[0].digest == base.digest), None)
-
-    @property
-    def name(self) -> str:
-        """The file's name on this device, or else its name in the mesh."""
-        return PurePath(self.file.path).name if self.file else self.table.schema
 
     @property
     def title(self) -> str:

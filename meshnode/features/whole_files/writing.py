@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import aclosing
-from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -136,6 +135,6 @@ async def free_deleted(storage: Storage, schema: str) -> None:
 
     Nobody edits a version, so a deleted one need not be kept for the members that have not seen the delete.
     """
-    compaction = partial(eviction.compaction, schema=schema, name=TABLE)
-    await maintenance.run_sweep(storage, await storage.write(lambda engine: compaction(engine.context)))
+    sweep = await storage.write(lambda engine: eviction.compaction(engine.context, schema, TABLE))
+    await maintenance.run_sweep(storage, sweep)
     await maintenance.collect_blobs(storage, 0)  # attachments that were only just added have not expired by then
