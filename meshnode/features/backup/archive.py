@@ -49,7 +49,6 @@ class ArchiveManifest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
 
 
 def adopted_part(file_no: int) -> str:
-    """Return the name of the part that holds an adopted file."""
     return f"{DATABASE}-{file_no}"
 
 
@@ -77,7 +76,6 @@ def encode_archive(
 
 
 def chunks_of(stream: BinaryIO) -> Iterator[bytes]:
-    """Yield the rest of a stream."""
     while chunk := stream.read(CHUNK_BYTES):
         yield chunk
 

@@ -47,7 +47,6 @@ def backup(
     if not isinstance(home, Home):
         home = Home(default_home() if home is None else path_of(home, "home"))
     home.refuse_empty()
-    # After `identity export`, the device runs from another home.
     if mark := read_move_marker(home):
         raise IdentityError(moved_text(mark))
     path = path_of(file, "file").absolute()
@@ -137,7 +136,6 @@ def _read_back(path: Path, secret: bytes | None, progress: Progress) -> None:
     with path.open("rb") as stream:
         if sys.platform == "linux":  # read the medium, not the page cache
             os.posix_fadvise(stream.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-        # The callback supplies the passphrase, and is called only for an encrypted archive.
         reader = archive.ArchiveReader(stream, lambda unseal: unseal(secret or b"") or b"")
         total = reader.database_bytes
         deque(reader.databases(lambda done: progress("verifying", done, total)), maxlen=0)

@@ -2,8 +2,6 @@
 
 The folder itself stays: it may be a mount point or hold the user's files, and it holds the lock. The old site key
 leaves first and the new one arrives last, so a swap interrupted by a crash leaves a home that refuses to start.
-
-The *staged* home is the complete restored one, in a temporary folder.
 """
 
 from __future__ import annotations
@@ -70,8 +68,7 @@ def swap_in(staged: Home, home: Home, databases: Mapping[Path, Path], *, force: 
         new = [(path, home.path / path.name) for path in reversed(state_files(staged)) if path.exists()]
         with ExitStack() as undo:
             kept = _move_aside(old, home.path.resolve() / home.incarnation_path.name, undo)
-            # The incarnation file, `new[0]`, goes first. It marks the home as in use, so that `up` cannot create a new
-            # mesh in it.
+            # The incarnation file, `new[0]`, goes first, so that the home stays marked as in use.
             for source, target in (new[0], *arriving, *new[1:]):
                 _rename(source, target, undo)
             undo.pop_all()

@@ -97,9 +97,7 @@ def _distrust(tx: Tx, file: ApplicationFile, path: Path) -> None:
     """Have the node compare a file that does not come from the backup with the mesh, before it sends any of it."""
     if isinstance(file, WholeFile):
         whole_files.forget_state(tx, file)
-    # A file is "captured" if the restored store has already read all its writes. Otherwise its later writes may be
-    # signed already, and peers have those events.
-    elif not status.is_captured(path, file):
+    elif not status.is_captured(path, file):  # its later writes may be signed already, and peers have those events
         adopted_files.request_reconciliation(tx, file.no, awaits_peer=True)
 
 

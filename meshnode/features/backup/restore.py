@@ -132,10 +132,7 @@ def _staging(home: Path, *, dry_run: bool) -> AbstractContextManager[Path]:
 
 
 def _resume(staged: Home, file: DatabaseFile, key: SiteKey, created_ms: int) -> None:
-    """Prepare the store to continue as the device.
-
-    The store and the home get the same new random *incarnation* id. A node publishes only while the two match.
-    """
+    """Prepare the store to continue as the device, under a new incarnation that the home shares."""
     incarnation = secrets.token_bytes(INCARNATION_BYTES)
     with closing(file.writer()) as database:
         resume_from_backup(database, environment(file), key, incarnation, created_ms)

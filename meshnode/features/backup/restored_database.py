@@ -25,8 +25,7 @@ def resume_from_backup(database: Database, env: Environment, key: SiteKey, incar
         tx.execute("DELETE FROM meshnode_invites")  # they may have been used or withdrawn since
         if migrations.migrate(tx):
             repeats.join_all(tx)
-        # Up to format 7, the store was inside the application's own database.
-        if adopted_files.has_old_adoption(tx):
+        if adopted_files.has_old_adoption(tx):  # up to format 7, the store lived inside the adopted file
             # SQL writes that the backup caught unsigned get its date. With today's they would beat every later edit.
             meta.write(tx, adopted_files.CAPTURED_BEFORE, min(created_ms or now_ms, now_ms))
     # Start the new incarnation, and queue the requests to the peers.

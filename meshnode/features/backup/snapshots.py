@@ -44,11 +44,9 @@ class Snapshots(msgspec.Struct):
 
     @property
     def sizes(self) -> dict[str, int]:
-        """The size of each part."""
         return {name: path.stat().st_size for name, path in self.parts.items()}
 
     def chunks(self) -> Iterator[bytes]:
-        """Yield the content of the parts, in order."""
         for path in self.parts.values():
             with path.open("rb") as stream:
                 yield from archive.chunks_of(stream)

@@ -43,7 +43,6 @@ def read_sources(context: Context, tx: Tx) -> Sources:
     sources = defaultdict(list)
     for site, body in sorted(schema_records.definitions(tx), key=lambda each: each.body.issued):
         member = context.membership.by_site.get(site)
-        # Only a retired member has a `cutoff`.
         may_write = member is not None and member.cutoff is None and member.role != READER
         if may_write and not body.removed and has_usable_key(body):
             sources[body.schema, body.table].append(body)
@@ -138,7 +137,6 @@ class DefinitionFollower:
         """Rename or add a column that the table lacks. Return whether the table changed."""
         old = next((name for name in column.former_names if name in table.columns), None)
         if old is not None:
-            # In such a table each device, or origin, has its own rows, which no other device may write.
             if table.has_origin:
                 return False  # a rename would hide every origin's values from the application
             current = table.columns[old]
@@ -201,7 +199,6 @@ def has_usable_key(definition: TableDefinition) -> bool:
 
 
 def affinity(column: ColumnDefinition) -> Affinity:
-    """Return the affinity that a column's type gives it in an ordinary table."""
     return affinity_of(column.type, strict=False)
 
 

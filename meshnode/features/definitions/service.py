@@ -44,7 +44,7 @@ class DefinitionService:
     def __init__(self, runtime: Runtime, config: Callable[[], Config]) -> None:
         self._runtime = runtime
         self._config = config
-        self._handled_inputs: tuple[object, ...] | None = None  # the inputs of the last complete exchange
+        self._handled_inputs: tuple[object, ...] | None = None
 
     def attach(self) -> None:
         """Also run the exchange in each transaction that registers a table or stores a peer's definition.
@@ -60,7 +60,6 @@ class DefinitionService:
         try:
             while self._handled_inputs != self._inputs(await storage.read(catalog.version_now)):
                 self._handled_inputs = await storage.transact(self._step)
-                # Send any new definitions to the connected peers.
                 self._runtime.peers.log_grew()
         except MeshError as error:
             self._handled_inputs = None
@@ -76,7 +75,6 @@ class DefinitionService:
                 await self._runtime.storage.changed.until(partial(self._is_outdated, seen))
 
     def _is_outdated(self, seen: tuple[object, ...]) -> bool:
-        """Return whether an exchange is due: the last one failed or never ran, or the inputs differ from `seen`."""
         return self._handled_inputs is None or self._known_inputs() != seen
 
     def _known_inputs(self) -> tuple[object, ...]:
@@ -105,11 +103,7 @@ class DefinitionService:
 
 
 def exchange(context: Context, tx: Tx, *, create: bool, shared_file: bool) -> None:
-    """Apply the members' definitions if `create` is set, then publish this device's.
-
-    `shared_file` says that the store is in an application's database, where the application creates its own tables.
-    """
-    # `origins` records which tables were created automatically, and every column that each has had.
+    """Apply the members' definitions if `create` is set, then publish this device's."""
     before, sources = origins.read(tx), read_sources(context, tx)
     known = dict(before)
     column_renames.learn_published(context, tx)

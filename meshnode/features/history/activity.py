@@ -46,15 +46,12 @@ def activity(tx: Tx, membership: Membership, table: str | None, before: str | No
     elif last is not None:
         versions = [each for each in versions if each.time_ms < last.end.physical]
     found = (each for each in found if not table_nos.isdisjoint(each.table_nos))
-    # `view` returns None for a transaction with nothing to show. One extra item tells whether more follow.
     views = filter(None, map(_Describer(tx, membership).view, found))
     page = list(islice(merge(versions, views, key=attrgetter("time_ms"), reverse=True), limit + 1))
     return ActivityPage(transactions=page[:limit], more=len(page) > limit, warnings=file_warnings(tx, table_nos))
 
 
 class _Describer:
-    """Describes transactions for the activity list, newest first."""
-
     def __init__(self, tx: Tx, membership: Membership) -> None:
         self._tx = tx
         self._tables = usable_tables(tx)

@@ -48,7 +48,6 @@ async def run_bounded(files: Sequence[DatabaseFile], sql: str, params: Params, l
     if command is None:  # a frozen program cannot start another Python
         return await _run_here(files, sql, params, limits)
     if all(hasattr(file.sqlite.Connection, "setlimit") for file in files):  # SQLCipher's module has none
-        # printf and format return NULL past the limit instead of failing, so they are denied and run in the child.
         small = limits._replace(value_bytes=_SMALL_VALUE_BYTES, denied_functions=_TRUNCATING)
         try:
             return await _run_here(files, sql, params, small)
@@ -66,7 +65,6 @@ def find_pages(runtime: Runtime, search: Search, at_ms: int | None) -> Generator
     """Return the pages of the current or past rows. Read and close them on one thread, off the event loop."""
     at_ms = None if at_ms is None else checked_time("at_ms", at_ms)
     file, sql = runtime.storage.file, search.condition.sql
-    # A frozen program has no interpreter to start, so it has no `command`.
     if not _may_grow(sql.lower()) or (command := query_process.command()) is None:
         return matching_pages(RowSource(file, runtime.storage.open_reader, runtime.membership), search, at_ms)
     # A stopped node's database may be in a read-only folder, where SQLite must open it as immutable.

@@ -88,8 +88,6 @@ class Completeness:
 
     def warnings(self, at_ms: int = -1) -> list[str]:
         """Describe the gaps that can affect the rows as of `at_ms`. By default, describe every gap in the log."""
-        # `_not_synced` is the time before the table was synced. The rows of that time are unknown, but no event is
-        # missing.
         gaps = self._log_gaps if at_ms < 0 else [*self._log_gaps, self._not_synced]
         return self._describe(gap for gap in gaps if at_ms < gap.exact_from_ms)
 
@@ -110,7 +108,7 @@ class Completeness:
 
     @cached_property
     def _not_synced(self) -> Gap:
-        """The time before the table was synced, whose rows look like later inserts."""
+        """The time before the table was synced. Its rows look like later inserts, although no event is missing."""
         starts = [each.issued.physical for each in self._definitions] + _first_event_ms(self._tx, self._table.no)
         begin_ms = min(starts, default=0)
         return Gap(_NOT_SYNCED, begin_ms - 1, begin_ms)
@@ -143,10 +141,7 @@ class Completeness:
 
 
 def _first_event_ms(tx: Tx, table_no: int | None) -> list[int]:
-    """Return the earliest time among the table's first logged events, as a list that is empty if there are none.
-
-    The log counts events per *chunk* of positions, so only the first chunk that has any is searched.
-    """
+    """Return the earliest time among the table's first logged events, as a list that is empty if there are none."""
     sql = "SELECT min(chunk) FROM meshnode_log_counts WHERE table_no = ? AND events > 0"
     (chunk,) = tx.execute(sql, (table_no,)).fetchone()
     if chunk is None:

@@ -44,8 +44,7 @@ class HistoryQueries:
     ) -> RowHistory:
         runtime = self._runtime
         limit = _page_size(limit)
-        # Include recent SQL writes to adopted files.
-        await runtime.files.flush()
+        await runtime.files.flush()  # include recent SQL writes to adopted files
         return await runtime.storage.read(
             lambda tx: row_history(TableHistory(tx, table, runtime.membership(tx)), key, before, limit)
         )
@@ -54,8 +53,7 @@ class HistoryQueries:
         self, table: str | None = None, *, before: str | None = None, limit: int = ACTIVITY_PER_PAGE
     ) -> ActivityPage:
         runtime, limit = self._runtime, _page_size(limit)
-        # Include recent SQL writes to adopted files.
-        await runtime.files.flush()
+        await runtime.files.flush()  # include recent SQL writes to adopted files
         return await runtime.storage.read_isolated(
             lambda tx: activity(tx, runtime.membership(tx), table, before, limit)
         )
@@ -112,7 +110,6 @@ class HistoryQueries:
     ) -> RevertReport:
         def preview(tx: Tx) -> RevertReport:
             scope = RevertScope(tx, self._runtime, RevertRequest(table, key, to_ms, by, file, transaction))
-            # `orphans` finds the rows of adopted files that the revert would leave without their parent.
             tally, orphans = Tally(scope), Orphans(tx)
             for steps in scope.steps():
                 for step in steps:

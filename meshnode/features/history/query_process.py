@@ -102,7 +102,6 @@ def _pickled(job: Job) -> bytes:
 
 
 def _result(answer: Any) -> Any:
-    """Return the child's answer, or raise it if the child sent an error."""
     if isinstance(answer, MeshError):
         raise answer
     return answer

@@ -96,10 +96,7 @@ class _Write(NamedTuple):
 
 
 class RevertPlan:
-    """Plans a revert within one snapshot. Rows with events after the log position `previewed` are skipped.
-
-    If `cutoff.site` is set, only that device's events are undone. `cells` are the values to write, or None to delete.
-    """
+    """Plans a revert within one snapshot. Rows with events after the log position `previewed` are skipped."""
 
     def __init__(self, history: TableHistory, cutoff: Cutoff, previewed: int | None = None) -> None:
         if gaps.pending_purges(history.tx):
@@ -131,13 +128,11 @@ class RevertPlan:
     def _is_hidden(self, key_bytes: bytes) -> bool:
         """Return whether the store has a row that its adopted file leaves out, as when two rows have one id."""
         tx, table_no = self.history.tx, self.history.table.no
-        # The base row is the store's record of the row in the file.
         base = base_rows.get(tx, (table_no, key_bytes))
         return table_no in pending_rows.adopted_tables(tx) and (base is None or bool(base.hidden))
 
     def _grouped_steps(self, states: Iterable[tuple[bytes, RowState]]) -> Iterator[list[RevertStep]]:
         """Group the steps by the key that the user sees. If one is skipped, its whole group is."""
-        # An adopted table can reuse an id, so several stored rows may differ only in a hidden key column.
         for _, group in groupby(self._steps(states), lambda step: step.view.key):
             steps = list(group)
             skip = next((step for step in steps if step.view.action == "skip"), None)
@@ -145,9 +140,7 @@ class RevertPlan:
             yield steps if skip is None else [skip._replace(key_bytes=steps[-1].key_bytes)]
 
     def _steps(self, states: Iterable[tuple[bytes, RowState]]) -> Iterator[RevertStep]:
-        """Yield a step for each of these rows that the revert changes or must skip."""
         for key_bytes, state in states:
-            # When undoing a transaction, a row has no cutoff if the transaction's events for it were revoked.
             if (cutoff := self._cutoff_of(key_bytes)) is None:
                 continue
             # A merged cell can include an excluded edit although another device's write is its latest.
@@ -260,7 +253,6 @@ class RevertPlan:
         # The adopted file cannot be read until its application closes it, so it may have later writes.
         if self._is_in_use:
             return _IN_USE
-        # If a row's key names a device as its origin, only that device may write it.
         if not may_sign(self._site, queries.key_of(key_bytes)):
             return _OTHER_ORIGIN
         if cells is None:
@@ -367,7 +359,6 @@ def _inverted_cells(merged: CellReverts, current: Values) -> Values:
 
 
 def _oldest_rank(state: RowState) -> bytes | None:
-    """Return the rank of a row's oldest winning write, or None if the row does not exist."""
     return min(state.columns.values(), default=state.upsert)
 
 

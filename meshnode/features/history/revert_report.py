@@ -37,7 +37,6 @@ class Orphans:
             self._new_parents[row] = [parent for _, parent in self._family.parents(row, step.cells)]
 
     def warnings(self) -> list[str]:
-        """Return a warning for each table with such rows."""
         names = usable_tables(self._tx)
         children = set(self._family.children(self._deleted)) - self._deleted
         # The revert may also move a child to another parent.
@@ -74,7 +73,6 @@ class Tally:
             self._room -= values_size(row.key) + changes_size(row.changes)
 
     def add_warnings(self, warnings: Iterable[str]) -> None:
-        """Keep the reasons why the history of the planned rows may be incomplete."""
         self._history_warnings.update(dict.fromkeys(warnings))
 
     def report(self, warnings: Sequence[str] = ()) -> RevertReport:

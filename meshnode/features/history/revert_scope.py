@@ -41,7 +41,6 @@ class RevertScope:
     """A revert within one snapshot. Raises NotFoundError or UsageError."""
 
     def __init__(self, tx: Tx, runtime: Runtime, request: RevertRequest) -> None:
-        """Make one plan per table: to go back to a time, or else to undo the named transaction."""
         _check_arguments(request)
         # The end of the log. A preview returns it, and the revert gets it back as `previewed`.
         self.position = meta.read_counter(tx, meta.NEXT_POSITION) - 1
@@ -97,7 +96,6 @@ def _check_arguments(request: RevertRequest) -> None:
 
 
 def _plan_whole_files(tx: Tx, home: Path, request: RevertRequest) -> list[whole_history.FileRevert]:
-    """Plan the part of a revert that concerns whole files."""
     if request.transaction is not None:
         return whole_history.plan_bringing_back(tx, request.transaction, request.previewed)
     path = None if request.file is None else path_of(request.file, "file").absolute()

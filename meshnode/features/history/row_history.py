@@ -41,7 +41,6 @@ def row_history(history: TableHistory, key: Key, before: str | None, limit: int)
     """
     key = history.key_columns(key)
     names = {each.site: each.name for each in named_sites(history.tx, history.membership.members())}
-    # An adopted table can reuse an id, so one key may stand for several rows.
     rows = [key_bytes for key_bytes, _ in history.states_of(key)]
     up_to = LAST if before is None else _clock_of(history, rows, before)
     # One more entry than the page holds tells whether more follow.
@@ -49,7 +48,6 @@ def row_history(history: TableHistory, key: Key, before: str | None, limit: int)
     entries = merge(*streams, key=lambda each: each[0].rank, reverse=True)
     if before is not None and not any(entry.event == before for _, entry in entries):  # skips to that entry
         raise UsageError(_UNKNOWN_BEFORE.format(quoted(before)))
-    # A doubt is a warning that earlier events may be missing, or "" if there is none.
     page, room, doubts = [], PAGE_BYTES, set()
     for event, entry in islice(entries, limit):
         doubts.add(history.completeness.doubt_about(event, event.hlc.physical))
@@ -80,7 +78,6 @@ def _with_large_values(tx: Tx, entry: HistoryEntry, doubts: set[str]) -> History
     changes = []
     for each in entry.changes:
         old, new = large_values.load(tx, each.old), large_values.load(tx, each.new)
-        # `load` returns the `LargeValue` reference itself if the content is missing.
         if not isinstance(old, LargeValue) and not isinstance(new, LargeValue):
             changes.append(replace(each, old=presentable(old), new=presentable(new)))
         else:
@@ -104,10 +101,7 @@ def changes_size(changes: Sequence[CellChange]) -> int:
 def _entries(
     history: TableHistory, key: bytes, up_to: Hlc, at_once: int, names: Mapping[bytes, str], incarnation: int
 ) -> Iterator[tuple[Event, HistoryEntry]]:
-    """Describe one row's events, newest first. They are read `at_once` at a time, and each batch is replayed forwards.
-
-    An adopted table can reuse an id. `incarnation` numbers the rows that have had it, from 1.
-    """
+    """Describe one row's events, newest first. They are read `at_once` at a time, and replayed forwards."""
     following, merged = None, MergedCells(history)
     for batch in _batches(history.events(key, up_to), at_once):
         written = {name for event in batch for name in _replaced_columns(history, event)}
@@ -131,7 +125,6 @@ def _entries(
 
 
 def _batches(events: Iterator[Event], most: int) -> Iterator[list[Event]]:
-    """Split events into lists of at most `most` events and about `PAGE_BYTES`."""
     batch, size = [], 0
     for event in events:
         batch.append(event)

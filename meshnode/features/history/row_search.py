@@ -63,7 +63,6 @@ class RowSource(NamedTuple):
 
 
 def matching_pages(source: RowSource, search: Search, at_ms: int | None) -> Generator[RowPage]:
-    """Return the pages of the current rows, or of those at a past time."""
     return _current_pages(source, search) if at_ms is None else _past_pages(source, search, at_ms)
 
 
@@ -78,13 +77,11 @@ def _current_pages(source: RowSource, search: Search) -> Generator[RowPage]:
                 cache = ReadCache.of(tx)
                 table = cache.table(tx, parse_table(search.table)).definition
                 search.order(table)  # raises for an unknown column
-                # Unless the search asks for them, leave out the rows that an adopted file hides because of a conflict.
                 hidden = 0 if search.hidden else file_rows.count_hidden(tx, table.no)
                 warnings[:] = [_HIDDEN.format(pluralize(hidden, "row"))] if hidden else []
                 with time_limit(tx, search.timeout_s):
                     page = list(map(row_view, pages.read_stored(tx, cache)))
-            # Unlike a past row, a current one is always certain.
-            yield from ((row, True) for row in page)
+            yield from ((row, True) for row in page)  # a current row is always certain
 
     with closing(source.open_reader()) as reader:
         yield from _paged(rows(), warnings)
@@ -117,7 +114,6 @@ def _past_pages(source: RowSource, search: Search, at_ms: int) -> Generator[RowP
 
 
 def _create_copy(copy: Tx, table: ReplicatedTable) -> None:
-    """Create the table for past rows. `_decode_copied_row` describes its `meshnode_flags`."""
     columns = ", ".join(f"{quote(each.name)} {each.affinity}" for each in (*table.key, *table.columns.values()))
     own = "meshnode_no INTEGER PRIMARY KEY, meshnode_flags TEXT"
     copy.execute("BEGIN")
@@ -148,7 +144,6 @@ def _fill_copy(copy: Tx, history: TableHistory, cutoff: Cutoff) -> int:
                 name: value for name, value in unwritten.renamed(values).items() if name not in state.columns
             }
             values, written = {**values, **from_former_names}, {*state.columns, *from_former_names}
-            # One letter each for certain and incomplete, then one per column: written, cleared or unmaterialized.
             flags = "ny"[certain] + "ny"[history.whole_rows.is_incomplete(key_bytes, state)]
             flags += "".join("w" if name in written else "c" if state.tombstone else "u" for name in table.columns)
             copy.execute(insert, (flags, *(key[each.name] for each in table.key), *map(values.get, table.columns)))
@@ -169,8 +164,8 @@ def _matching_numbers(copy: Tx, table: ReplicatedTable, search: Search, order: S
 def _decode_copied_row(table: ReplicatedTable, values: Sequence[Any]) -> tuple[RowView, bool]:
     """Decode a result row, and return it with whether its history is certain.
 
-    Its second value has one letter per flag: "y" if certain, "y" if incomplete, and then for each column "c" if it is
-    cleared by a delete or "u" if it was never written.
+    `meshnode_flags` has "y" if it is certain, "y" if it is incomplete, and then for each column "w" if it is written,
+    "c" if it is cleared by a delete, or "u" if it was never written.
     """
     _, (certain, incomplete, *kinds), *cells = values
     key = {each.name: value for each, value in zip(table.key, cells, strict=False)}

@@ -141,7 +141,6 @@ class TableHistory:
             raise NotFoundError(f"table {self.table.text!r} has no history for {key_text(key)}: {why}")
         if not self.table.has_token:
             return [(each, self.state(each)) for each in (keys if stored is None else [stored.key_bytes])]
-        # A hidden last key column, the token, tells apart the rows that have had one id, and sorts them by age.
         *visible_columns, token = (column.name for column in self.table.key)
         visible_key = {name: key[name] for name in visible_columns}
         found = token_keys.rows_with_key(self.tx, self.table.no, visible_key)
@@ -192,7 +191,6 @@ class TableHistory:
         return row
 
     def replay(self, row: RowMerge, events: Iterable[Event]) -> RowMerge:
-        """Merge events into a row, in any order, and return the row."""
         for event in events:
             if (cells := self.cells(event)) is None:
                 row.delete(event.rank)
@@ -201,10 +199,7 @@ class TableHistory:
         return row
 
     def cells(self, event: Event) -> Mapping[str, Any] | None:
-        """Return the values that an event writes, under the columns' current names, or None for a delete.
-
-        Large values are not loaded.
-        """
+        """Return an event's values by current column name, or None for a delete. Large values are not loaded."""
         return None if event.columns is None else self.table.accepted(event.columns)
 
     def current(self, key: Values, state: RowState) -> Values:

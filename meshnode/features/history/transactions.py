@@ -43,7 +43,6 @@ class _LogEntry(NamedTuple):
 
     @property
     def run(self) -> object:
-        """A value that the events of one transaction have in common."""
         return run_key(self.site, self.hlc, self.table_no)
 
 
@@ -121,7 +120,6 @@ def _sort_key(transaction: LoggedTransaction) -> tuple[Hlc, bytes]:
 
 
 def _split_at_pauses(run: Iterable[_LogEntry]) -> list[LoggedTransaction]:
-    """Split a run of events into transactions, wherever the application paused."""
     entries = sorted(run)
     mark = mark_of(entries[-1].site, entries[-1].hlc)
     # The log lacks part of the changeset if the final event is not marked as last, or too few come before it.

@@ -16,10 +16,7 @@ if TYPE_CHECKING:
 
 
 class UnwrittenCells:
-    """An event cannot make a cell unwritten again, so a revert writes the value that SQL showed for it.
-
-    `_file_columns` are the table's columns as the members' adopted files define them.
-    """
+    """An event cannot make a cell unwritten again, so a revert writes the value that SQL showed for it."""
 
     def __init__(self, history: TableHistory) -> None:
         self._history = history
@@ -43,7 +40,6 @@ class UnwrittenCells:
     def successors(self, column: str) -> list[str] | None:
         """Return the names that a column was renamed to: [] if the file still has it, and None if it was dropped."""
         binding = self._binding
-        # Only an adopted table has a binding. `once_dropped` lists every column that its file has ever lost.
         if binding is None or column in binding.columns or column not in binding.once_dropped:
             return []
         names = list(self.renamed({column: None}))
@@ -59,17 +55,14 @@ class UnwrittenCells:
         return bool(lost - {*self._renames.values(), *(self._binding.once_dropped if self._binding else ())})
 
     def clears_migrated(self, past: PastRow, cells: Values) -> bool:
-        """Return whether a default would replace a value that a migration computed, and will not compute again.
-
-        `cells` are the values that the revert would write. Those that the `past` row lacked are defaults.
-        """
+        """Return whether a default would replace a value that a migration computed, and will not compute again."""
         defaulted = cells.keys() - past.values.keys() - self.renamed(past.values).keys()
         if not (defaulted and self._file_columns):
             return False
         for event in self._history.events(past.key_bytes):
             written = self._history.cells(event) or {}
             differs = any(not same_value(written[name], cells[name]) for name in defaulted & written.keys())
-            # A period is a device's time on one schema version. The writes that it starts with are the migration's.
+            # The writes that a period starts with are its migration's.
             period = self._mesh_table.period(event.rank)
             if differs and period is not None and period.starts_with(event.hlc):
                 return True

@@ -43,7 +43,6 @@ def rebuild_file(home: Home, key: SiteKey, file: AdoptedFile) -> SalvageReport:
 
 
 def _build_file(store: Tx, file: AdoptedFile, path: Path, pages: Pages, draft: Path) -> SalvageReport:
-    """Build the new file at `draft` from the pages of the damaged one at `path`, and report what was lost."""
     source = Salvage(pages, ())
     is_unreadable = SCHEMA in source.damaged or pages.key  # an adopted file is never encrypted
     if is_unreadable or ("table", app_file.POSITION) not in source.schema:
@@ -68,7 +67,6 @@ def _build_file(store: Tx, file: AdoptedFile, path: Path, pages: Pages, draft: P
             db.execute("UPDATE meshnode_position SET random = randomblob(8)")
         # `create_all` skips the node's capture triggers, which the node installs again.
         report.losses += copier.create_all(tx, "trigger")
-    # NOTES is the table in which those triggers record the application's writes.
     if app_file.NOTES in source.damaged or lost_synced_rows:
         report.losses.append(f"SQL writes to {path} that were not signed yet, if they were on the damaged pages")
     report.losses += [

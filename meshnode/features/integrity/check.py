@@ -95,8 +95,6 @@ def _check_tables(tx: Tx, sqlite: ModuleType, findings: Findings, applied: RowEv
 
 
 class _TableChecker:
-    """Checks one replicated table against its events."""
-
     def __init__(
         self,
         tx: Tx,
@@ -170,7 +168,6 @@ class _TableChecker:
         return replayed, absent
 
     def _check_row(self, key_bytes: bytes, packed: bytes, withheld_reason: str | None) -> None:
-        """Replay a row's events, and compare the result with its stored clocks and its SQL values."""
         key: Any = cbor.decode_untrusted(key_bytes)
         if key.keys() != self._table.key_names:
             return  # written under an earlier primary key
@@ -207,10 +204,7 @@ class _TableChecker:
         return RowState(tombstone if keeps_tombstone else None, upsert if keeps_upsert else None, columns)
 
     def _check_values(self, key_bytes: bytes, replayed: RowMerge, sql_row: tuple[Any, ...] | None) -> None:
-        """Check that the SQL row holds the winning events' values, after type affinity.
-
-        `sql_row` is None if the table lacks the row.
-        """
+        """Check that the SQL row holds the winning events' values, after type affinity."""
         if not replayed.state.exists or sql_row is None:
             if replayed.state.exists:
                 self._report_row(key_bytes, "the row exists in the log but is missing from the SQL table")
@@ -265,10 +259,7 @@ def check_blobs(tx: Tx, findings: Findings) -> None:
 
 
 class ShadowTable:
-    """An in-memory table with the same column types as a replicated table.
-
-    Writing an event's values to it shows how SQLite's type affinity would convert them.
-    """
+    """An in-memory table with a replicated table's column types, which shows how affinity converts a value."""
 
     def __init__(self, sqlite: ModuleType, destination: ReplicatedTable) -> None:
         self._names = tuple(destination.columns)
@@ -287,15 +278,11 @@ class ShadowTable:
         self._select = f"SELECT {named} FROM {destination.quoted} WHERE {where}"  # noqa: S608
 
     def find(self, tx: Tx, key: Mapping[str, Any]) -> tuple[Any, ...] | None:
-        """Return the row from the real table, or None."""
         found: tuple[Any, ...] | None = tx.execute(self._select, [key[name] for name in self._key]).fetchone()
         return found
 
     def differences(self, values: Mapping[str, Any], found: tuple[Any, ...]) -> list[tuple[str, Any, Any]]:
-        """Compare the log's `values` with the SQL row `found`. Return `(column, expected, found)` where they differ.
-
-        A column missing from `values` should be null.
-        """
+        """Return `(column, expected, found)` where the log's `values` and the SQL row differ. A missing one is null."""
         written = tuple(map(values.get, self._names))
         if all(map(_is_same, written, found)):  # affinity does not change a stored value again
             return []

@@ -68,10 +68,7 @@ def stored_fault(tx: Tx) -> str:
 
 
 def file_damage(path: Path, stand_ins: Mapping[str, Collation] | None = None) -> str:
-    """Return the first structural fault of an adopted file, or "". A missing, locked or too new file has none.
-
-    `stand_ins` replace the application's custom collations, which this process does not have.
-    """
+    """Return the first structural fault of an adopted file, or "". A missing, locked or too new file has none."""
     findings = Findings()
     try:
         with app_file.open_file(path) as db, app_file.transaction(db):
@@ -92,7 +89,6 @@ def file_damage(path: Path, stand_ins: Mapping[str, Collation] | None = None) ->
 
 
 def synced_tables(tx: Tx, db: sqlite3.Connection, file: AdoptedFile) -> Iterator[tuple[int, AppTable]]:
-    """Yield the number and definition of each table of the file that has a base."""
     numbers = {binding.name: no for no, binding in read_bindings(tx, file.no).items()}
     tables, _ = schema.describe(db, file.options.tables, file.options.profile)
     return ((numbers[table.name], table) for table in tables if table.name in numbers)

@@ -32,7 +32,6 @@ def check_conflicts(tx: Tx, findings: Findings) -> None:
 
 
 def is_intact(tx: Tx, wanted: bytes) -> bool:
-    """Return whether the conflict with this id passes the check."""
     conflict = conflict_store.get(tx, wanted)
     if conflict is None:
         return False
@@ -40,7 +39,6 @@ def is_intact(tx: Tx, wanted: bytes) -> bool:
 
 
 def _faults(tx: Tx, sites: SiteNumbers, entry: TableEntry, conflict: Conflict) -> Iterator[str]:
-    """Yield a description of each fault of one conflict."""
     if conflict.between_events and conflict.identifying_ranks(entry) is None:
         yield "its id does not match its two events"
     for side, whose in ((conflict.ours, "our"), (conflict.theirs, "their")):

@@ -32,7 +32,6 @@ _TYPES: Final = {
 
 
 def check_file(tx: Tx, sqlite: ModuleType, findings: Findings) -> None:
-    """Check the structure of the database file."""
     false_positives: set[str] = set()  # at most a few per column: the lines name no row
     for line in _run_integrity_check(tx, sqlite, findings):
         if line == "ok" or line in false_positives:

@@ -51,10 +51,7 @@ class UncheckedLogRow(NamedTuple):
 
 
 def check_log(tx: Tx, findings: Findings, key_of: KeyLookup, applied: RowEvents) -> None:
-    """Check that each row matches its event, and that the clock and next position are ahead of the log.
-
-    Each readable applied event is added to `applied`.
-    """
+    """Check that each row matches its event, and that the clock and next position are ahead of the log."""
     mesh_id, sites = meta.read_bytes(tx, meta.MESH_ID), SiteNumbers()
     table_names = {
         no: (schema, name) for no, schema, name in tx.execute("SELECT no, schema, name FROM meshnode_tables")
@@ -128,7 +125,6 @@ def _verified_rows(
 
 
 def _batches(tx: Tx) -> Iterator[list[tuple[Any, ...]]]:
-    """Yield the rows of the log in batches, with their events unpacked."""
     batch, size = [], 0
     try:
         for *labels, stored in tx.execute(
@@ -176,7 +172,6 @@ class _Counts:
         self._unresolved[part] += state == event_log.UNRESOLVED
 
     def check(self, tx: Tx, findings: Findings) -> None:
-        """Report if the stored counters differ from the recounted ones, and mark them for repair."""
         stored = event_counts.read_all(tx)
         recounted = {part: (events, self._unresolved[part]) for part, events in self._events.items()}
         wrong = [part for part in recounted.keys() | stored.keys() if recounted.get(part) != stored.get(part)]
@@ -209,7 +204,7 @@ def check_held(tx: Tx, findings: Findings) -> None:
 
 
 class RowEvents:
-    """Finds the events of a row within one snapshot. Keys are stored as salted digests, which reveal nothing.
+    """Finds the applied events of a row within one snapshot. Keys are stored as salted digests, which reveal nothing.
 
     The store's own index by row cannot serve, because it is one of the things being checked.
     """
@@ -245,7 +240,6 @@ class RowEvents:
                 yield reparse_event(data, key_bytes)
 
     def row_count(self, table_no: int) -> int:
-        """Count the rows that have events."""
         sql = "SELECT count(DISTINCT digest) FROM events WHERE table_no = ?"
         return int(self._index.execute(sql, (table_no,)).fetchone()[0])
 

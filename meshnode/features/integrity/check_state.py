@@ -114,7 +114,6 @@ def _value_faults(tx: Tx) -> Iterator[str]:
     sql = "SELECT 1 FROM meshnode_rows WHERE table_no NOT IN (SELECT no FROM meshnode_tables) LIMIT 1"
     if tx.execute(sql).fetchall():
         yield "rows belong to a table that is not listed"
-    # Each counter must exceed the highest number already in use, which `sql` selects.
     for name, sql in _SEQUENCES:
         if meta.read_counter(tx, name) <= (tx.execute(sql).fetchone()[0] or 0):
             yield f"the counter {name} is too low"
@@ -132,8 +131,7 @@ def _record_faults(tx: Tx) -> Iterator[str]:
             yield f"membership record {position} does not match its id"
         elif verified and (key := membership.key_of(envelope.kid)) is not None:
             check_signature(envelope, mesh_id, key)
-    # These two are read only because they raise for an undecodable record.
-    schema_records.definitions(tx)
+    schema_records.definitions(tx)  # this and the next raise for an undecodable record
     schema_records.version_changes(tx)
     for data in schema_records.raw_records(tx):
         envelope = split_schema_record_untrusted(data)

@@ -60,11 +60,7 @@ class WatermarkChecker:
             self._check_group(group, name, held.get((group.site_no, group.table_no), []))
 
     def _check_group(self, group: Group, name: GroupName, held: list[tuple[Hlc, int]]) -> None:
-        """Report each piece of evidence that a group's watermark has passed an event that was not applied.
-
-        `group.applied` is the watermark. `held` has the clock and log position of each event up to it that still waits
-        for its table.
-        """
+        """Report the evidence that a watermark has passed an event that was not applied, such as those in `held`."""
         site, schema, table = name
         claims = f"it claims {clock_text(group.applied)}"
         faults = []
@@ -114,7 +110,6 @@ class WatermarkChecker:
         return found
 
     def _watermark_position(self, group: Group) -> int | None:
-        """Return the log position of the applied event at the watermark, or None."""
         physical, logical = map(to_sql, group.applied)
         # Log state 0 is `event_log.APPLIED`.
         row = self._tx.execute(
@@ -125,7 +120,6 @@ class WatermarkChecker:
         return None if row[0] is None else int(row[0])
 
     def _group_name(self, group: Group) -> GroupName | None:
-        """Return a group's author, schema and table name, or None if its site or table number is unknown."""
         site = self._sites.get(group.site_no)
         if site is None:
             return None

@@ -195,7 +195,6 @@ def _busy(path: Path) -> BusyError:
 
 
 def _save_damaged_files(old: BinaryIO | None, path: Path, folder: Path) -> None:
-    """Copy the damaged database, open as `old`, and its WAL or journal into `folder`."""
     if old is not None:
         _copy(old, folder / path.name)  # closing a second descriptor would drop the lock
     for journal in filter(Path.exists, (_sibling(path, "-wal"), _sibling(path, "-journal"))):

@@ -32,7 +32,6 @@ class Repairable(msgspec.Struct):
     blobs: list[Blob] = []  # those with damaged chunks
 
     def __bool__(self) -> bool:
-        """Return whether there is anything to repair."""
         return any(msgspec.structs.astuple(self))
 
     def text(self) -> str:
@@ -52,8 +51,6 @@ class Repairable(msgspec.Struct):
 
 
 class Findings(msgspec.Struct):
-    """The amount checked and the differences found."""
-
     events: int = 0
     tables: int = 0
     rows: int = 0
@@ -77,6 +74,5 @@ class Findings(msgspec.Struct):
 
 
 def append_bounded(items: list[T], item: T) -> None:
-    """Append an item unless the list is full."""
     if len(items) < REPAIRED_AT_ONCE:
         items.append(item)

@@ -176,7 +176,6 @@ class Pages:
         return {*range(1, min(self.count, _SAMPLE_PAGES) + 1), *spread}
 
     def _read_header(self) -> bytes:
-        """Return the SQLite file header, or b"" if it is damaged."""
         header = self._read(1)[:_HEADER_BYTES]
         # Bytes 21 to 23 are the payload fractions, which are the same in every SQLite file.
         valid = len(header) == _HEADER_BYTES and header.startswith(_MAGIC) and header[21:24] == b"\x40\x20\x20"

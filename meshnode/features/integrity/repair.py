@@ -145,7 +145,6 @@ class _RowRepair(Rebuild):
 
 
 def _restore_log_columns(context: Context, tx: Tx, position: int) -> None:
-    """Reset a log row's columns from its event."""
     data = event_log.read_at(tx, position)
     if data is None:
         return

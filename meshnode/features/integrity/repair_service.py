@@ -59,10 +59,7 @@ async def repair_running(
     suspended: Callable[[], AbstractAsyncContextManager[None]],
     invite: str,
 ) -> CheckReport:
-    """Repair the home of a running node, which is `suspended` while its file is replaced.
-
-    `in_place` runs the repair that needs no new file.
-    """
+    """Repair the home of a running node, which is `suspended` while its file is replaced."""
     key = storage.engine.context.key
     assert key is not None
 
@@ -127,8 +124,7 @@ def _needs_rebuild(home: Home, key: SiteKey) -> bool:
     file, findings = database_of(home, key), Findings()
     try:
         with closing(file.reader()) as reader, reader.snapshot() as tx:
-            # The format is 0 if it is missing. A foreign file belongs to another device or an attached application.
-            db_format = migrations.format_of(tx)
+            db_format = migrations.format_of(tx)  # 0 if it is missing
             if db_format > migrations.FORMAT or (db_format and _is_foreign(tx, key)):
                 return False  # opening it gives the right error
             check_file(tx, file.sqlite, findings)

@@ -28,6 +28,7 @@ from meshnode.features.integrity.salvage_log import LogSalvage, LogTally
 from meshnode.features.integrity.salvage_reader import SCHEMA, Salvage, TableCopier, insert
 from meshnode.limits import ATTACHMENT_BYTES
 from meshnode.model.blobs import Blob
+from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.formatting import pluralize
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.policy import TableClass
@@ -190,7 +191,6 @@ class Rebuilder:
 
     def _restore_records(self, context: Context, tx: Tx) -> None:
         """Verify and store the membership and schema records. Raises StoreError if they do not name this device."""
-        # `verified` includes rows from orphaned pages. `add_records` checks their signatures.
         stored = (row.get("record") for row in self._source.rows(tx, "meshnode_records", verified=True))
         schema = (row.get("record") for row in self._source.rows(tx, "meshnode_schema_records", verified=True))
         records = [data for data in chain(self._manifest.records, stored, schema) if type(data) is bytes]
@@ -234,7 +234,6 @@ class Rebuilder:
             history_gaps.record_loss(tx, max(context.clock.physical, self._env.wall_ms()))
 
     def _describe_log(self, tally: LogTally) -> None:
-        """Add the numbers of salvaged and lost events to the report."""
         self._report.summary = f"salvaged {pluralize(tally.read, 'event')}"
         if tally.reconstructed:
             self._report.summary += f" and reconstructed {tally.reconstructed:,} more from their rows"
@@ -284,13 +283,9 @@ class Rebuilder:
                 shapes.write_progress(tx, row["no"], progress._replace(top=top))
 
     def _restore_conflicts(self, context: Context, tx: Tx) -> None:
-        """Copy the readable conflicts, with the user's decisions, over those that replaying the log has produced.
-
-        A conflict is *derived* if it follows from the ancestry in the log's events. The others are taken only from the
-        damaged file.
-        """
+        """Copy the readable conflicts, with the user's decisions, over those that replaying the log has produced."""
         last_change = conflict_store.last_change(tx)
-        tx.execute("DELETE FROM meshnode_conflicts WHERE NOT derived")
+        tx.execute("DELETE FROM meshnode_conflicts WHERE NOT derived")  # those come only from the damaged file
         is_mistyped = f"SELECT 1 FROM meshnode_conflicts WHERE id = ? AND ({mistyped(tx, 'meshnode_conflicts')})"  # noqa: S608
         for row in chain(
             self._source.rows(tx, "meshnode_conflicts"), salvage_adopted.older_conflicts(tx, self._source)
@@ -304,8 +299,7 @@ class Rebuilder:
                     if row.get("status") != "resolved":  # the conflict that was listed in its place may be lost
                         row["joined"] = None
                     row["position"] = next(event_log.positions_of(tx, [row["ours"]]), 1)
-                    # `ours` and `theirs` are ranks, which have the author's site id at bytes 16 to 32.
-                    row["their_no"] = 0 if row.get("detail") else context.sites.find(tx, row["theirs"][16:32])
+                    row["their_no"] = 0 if row.get("detail") else context.sites.find(tx, row["theirs"][SITE_OF_RANK])
                     is_stored = insert(tx, self._env.sqlite, "meshnode_conflicts", row) and is_intact(tx, row["id"])
                     if not is_stored or tx.execute(is_mistyped, (row["id"],)).fetchall():
                         raise ValueError("damaged conflict")
@@ -321,7 +315,6 @@ class Rebuilder:
             )
 
     def _restore_adoption(self, context: Context, tx: Tx) -> None:
-        """Restore the list of adopted files and any unsigned writes, and report what is lost."""
         source = self._source
         salvage_adopted.restore_files(context, tx, source, self._manifest)
         # An older database format has no table `meshnode_files`, so its absence is no loss.

@@ -109,7 +109,6 @@ def keeping_unsigned_rows(context: Context) -> Iterator[None]:
 
 
 def _old_tables(context: Context, tx: Tx) -> list[ReplicatedTable]:
-    """Return the usable tables that were adopted under the old layout."""
     numbers = [no for (no,) in tx.execute("SELECT table_no FROM meshnode_adopted").fetchall()]
     return [table for no in numbers if (table := context.destination(tx, context.tables.numbered(tx, no)))]
 

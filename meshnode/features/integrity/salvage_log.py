@@ -40,8 +40,6 @@ _BATCH_BYTES = 4 * MIB
 
 @dataclass(slots=True)
 class LogTally:
-    """Event counts for the repair report."""
-
     read: int = 0
     reconstructed: int = 0
     own_missing: int = 0  # own events that a row depends on and that could not be recovered
@@ -85,7 +83,6 @@ class LogSalvage:
         """Queue each event of the damaged log for the replay, if its signature is valid."""
         tx = self._tx
         tx.execute("CREATE TEMP TABLE meshnode_salvaged_deltas (base, delta BLOB)")
-        # `verified` also yields rows from orphaned pages, since the signature check rejects any that do not belong.
         for row in self._source.rows(tx, "meshnode_log", verified=True):
             stored = bytes(row["event"]) if isinstance(row.get("event"), bytes) else b""
             if base := stored_events.base_of(stored):  # its base may not have been read yet
@@ -158,7 +155,6 @@ class LogSalvage:
                 self._tally.own_missing += 1
 
     def _replay(self) -> None:
-        """Replay the queued events in batches of bounded size."""
         batch: list[Event] = []
         size = 0
         for (data,) in self._tx.execute("SELECT event FROM meshnode_salvaged ORDER BY rank"):
@@ -196,7 +192,6 @@ def reconstruct(context: Context, tx: Tx, row: SurvivingRow, rank: Rank) -> Even
     values = {name: value for name, (value, _) in (row.shown or {}).items() if row.state.columns.get(name) == rank}
     # SQLite stores True and False as 1 and 0.
     booleans = {name: bool(value) if value in (0, 1) else value for name, value in values.items()}
-    # A delete has None for its columns.
     payloads = (None,) if rank == row.state.tombstone else (values, booleans)
     ancestries = _likely_ancestry(context, tx, row, rank, values)
     guesses = ((ancestry, columns) for ancestry in ancestries for columns in payloads)
@@ -256,10 +251,7 @@ def restore_own_events(context: Context, keys: Sequence[tuple[int, bytes]]) -> N
 
 
 def _load(context: Context, tx: Tx, table_no: int, key_bytes: bytes) -> SurvivingRow | None:
-    """Return a row's state and SQL values.
-
-    Return None if its table is unusable, its key or state is invalid, or a constraint keeps it out of the table.
-    """
+    """Return a row's state and SQL values, or None if either is unusable, or the row is withheld."""
     entry = context.tables.numbered(tx, table_no)
     destination = context.destination(tx, entry)
     if destination is None or (key := key_of(destination, key_bytes)) is None:

@@ -39,7 +39,7 @@ class Salvage:
         self.pages = pages
         self.damaged: set[str] = set()  # tables read so far that may have lost rows
         self._reached: set[int] = set()  # the pages that belong to a tree
-        self._free = pages.free()
+        self._free = pages.free()  # if None, free pages count as orphans too
         self._trees = {SCHEMA: self._walk(1, has_rowids=True)}
         self.schema = self._read_schema(known)
         for each in self.schema.values():
@@ -114,7 +114,6 @@ class Salvage:
     def _orphans(self, *, has_rowids: bool) -> Iterator[int]:
         """Yield the b-tree pages that are neither in a tree nor free, as when their parent page is lost."""
         for no in range(1, self.pages.count + 1):
-            # `_free` is None if the freelist is unreadable, so free pages may then be yielded too.
             if no not in self._reached and no not in (self._free or ()):
                 page = self.pages.tree_page(no)
                 if page is not None and page.has_rowids == has_rowids:
@@ -179,7 +178,6 @@ def _layout(tx: Tx, table: str) -> tuple[list[str | None], str | None]:
 
 
 def _row_by_name(cell: Cell, names: Sequence[str | None], rowid: str | None) -> dict[str, Any]:
-    """Map column names to a cell's values, skipping generated columns (None), and add the rowid under its name."""
     row = {name: value for name, value in zip(names, cell.values, strict=False) if name is not None}
     if rowid is not None:
         row[rowid] = cell.rowid

@@ -61,7 +61,6 @@ class DeletedRowExchange:
         rows = await self._wanted()
         if not rows:
             return False
-        # `asked` lists the sites that a forwarded question has already reached. This one starts here.
         answered_all = await self._ask(driver, rows, asked=())
         return not answered_all or await self._wanted() != rows
 
@@ -106,11 +105,9 @@ class DeletedRowExchange:
             await asyncio.sleep(PAUSE_S)
 
     def _drivers(self) -> list[SessionDriver]:
-        """Return the connections to the members whose release can send deleted rows."""
         return [each for each in self._open_drivers() if FEATURE_DELETED in each.offered.features]
 
     async def _wanted(self) -> list[DeletedRow]:
-        """Return the deleted rows that a conflict may bring back, and whose last values may not all be here."""
         return await self._storage.read(lambda tx: DeletedRows(tx).wanted())
 
     async def _lacking(self, rows: Sequence[DeletedRow]) -> list[DeletedRow]:
@@ -141,7 +138,6 @@ class DeletedRowExchange:
                 return False
             unfinished = await self._storage.transact(partial(_store_answers, driver.peer, answered), driver.peer)
             todo[: len(answered)] = unfinished
-            # The answers' events are in the log now, so wake the senders.
             self._runtime.peers.log_grew()
         return True
 

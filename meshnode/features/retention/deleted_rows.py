@@ -212,6 +212,5 @@ class DeletedRows:
 
 
 def _was_requested(row: DeletedRow, verified: VerifiedEvent) -> bool:
-    """Return whether an event in an answer was asked for: it belongs to the row and is below the requested rank."""
     event = verified.event
     return (event.schema, event.table, event.key_bytes) == (row.schema, row.table, row.key) and event.rank < row.below

@@ -128,10 +128,7 @@ def unforget(context: Context, schema: str, name: str, key: Mapping[str, KeyValu
 
 
 def _keys_to_unforget(tx: Tx, destination: ReplicatedTable, key: Mapping[str, KeyValue]) -> list[bytes]:
-    """Return the stored keys that a user's key stands for, by adding the hidden key columns that it may omit.
-
-    These are a token, which tells apart rows that were given the same id, and the origin, which is the writing device.
-    """
+    """Return the stored keys that a user's key stands for, by adding the hidden key columns that it may omit."""
     keys = [key]
     if destination.has_token:
         tokens = held.take_tokens(tx, destination.no, cbor.encode(dict(key)))
@@ -164,7 +161,6 @@ def _means_every_origin(destination: ReplicatedTable, key: Mapping[str, KeyValue
 
 
 def _of_every_origin(tx: Tx, key: Mapping[str, KeyValue]) -> list[dict[str, KeyValue]]:
-    """Return the key once for each known device, with that device in its origin column."""
     return [{**key, ORIGIN: site.hex()} for site in known_sites(tx)]
 
 

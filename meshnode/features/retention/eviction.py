@@ -70,8 +70,7 @@ def pending(
 ) -> list[tuple[TableEntry, Sweep]]:
     """Return the unfinished evictions. `unconfirmed` finds a table's first event that some member may lack."""
     with context.transaction() as tx:
-        # By table number, the `everything` flag that the eviction was started with.
-        unfinished = pending_evictions.pending(tx)
+        unfinished = pending_evictions.pending(tx)  # the `everything` flag by table number
         return [
             (entry, _eviction_sweep(context, entry, unconfirmed(tx, entry), everything=unfinished[entry.no]))
             for entry in context.tables.registered(tx)
@@ -93,7 +92,6 @@ def compaction(
     """
     with context.transaction() as tx:
         number = context.tables.number(tx, _require_registered(context, tx, schema, name))
-        # An event is `needed` if a future state of its row, or restoring the row, may depend on it.
         return Sweep(
             context,
             number,

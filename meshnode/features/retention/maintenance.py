@@ -92,10 +92,7 @@ async def finish_erasure(storage: Storage) -> None:
 
 
 async def follow_requests(storage: Storage, send_requests: Callable[[], Awaitable[None]]) -> None:
-    """Send each new request for a table's history, which would otherwise wait for the next connection.
-
-    Runs until cancelled.
-    """
+    """Send each new request for a table's history, which would otherwise wait for the next connection."""
     sent = 0
 
     def is_due() -> bool:
@@ -161,7 +158,6 @@ async def evict(
         warning = risks.eviction_warning(mesh, entry.text, sites) if sites else ""
         return [mesh.name_of(site) for site in sites], warning, risks.first_unconfirmed(mesh, entry)
 
-    # Rows deleted here at or after `unconfirmed` may need their last values, in case a member has edited them.
     lacking, warning, unconfirmed = await storage.read(assess)
     size_before = await asyncio.to_thread(size_on_disk, storage.file.path)
     sweep = await storage.write(
@@ -176,7 +172,6 @@ async def evict(
 
 
 async def finish_evictions(storage: Storage, read_mesh: Callable[[Tx], MeshSnapshot]) -> None:
-    """Finish the evictions that an earlier run left incomplete."""
 
     def unconfirmed(tx: Tx, entry: TableEntry) -> Hlc | None:
         return risks.first_unconfirmed(read_mesh(tx), entry)

@@ -93,7 +93,6 @@ class NeededByRow:
         insert = None
         if not state.exists:
             restorable = restorable or self._is_unconfirmed(state.tombstone) or self._keeps_values(key)
-        # `_table` is a string, the reason, if the table is unusable.
         elif not (isinstance(self._table, str) or is_whole(state, self._table.columns)):
             # The row was written after its delete, but not in every column. Only its history tells a new insert from an
             # edit that needs the older values (profile §5.10).
@@ -117,10 +116,8 @@ class RowFilter:
     """
 
     def __init__(self, filters: NeededByRow, key: bytes, state: RowState, waiting: Sequence[Event]) -> None:
-        """Set up two filters: one for the row's present state, and one for its state once `waiting` is merged."""
         self._waiting_ranks = {event.rank for event in waiting}
-        # Heads are derived only as events are merged. Until then, waiting events may be heads if they have several
-        # authors, or if one has `ancestry`, the record of seen writes from which conflicts are derived.
+        # Heads are derived only as events are merged, so until then any waiting event that may conflict counts as one.
         self._may_conflict = len({event.site for event in waiting}) > 1 or any(event.ancestry for event in waiting)
         self._merged = self._waiting = filters.for_row(key, state), state
         if waiting:
@@ -131,7 +128,6 @@ class RowFilter:
         """Return whether the next lower event is needed, its unneeded blobs, and the state that it was judged by."""
         is_waiting = event.rank in self._waiting_ranks
         event_filter, state = self._waiting if is_waiting else self._merged
-        # Heads are found only as events are merged, so any waiting event that may conflict is treated as one.
         is_head = event.rank in heads or (self._may_conflict and is_waiting)
         if event.is_annotation:  # it writes no values, so it supersedes nothing
             return is_head or event.rank == state.upsert, set(), state  # the latest upsert makes the row exist
@@ -219,7 +215,7 @@ class UnconfirmedContent:
         if stored is None or stored.signed.content.blobs:
             return False
         tag = table_tag(self._context.mesh_id, self._entry.schema, self._entry.name)
-        # A group is one author's events in the table. A `held` one is not applied there yet, and proves nothing.
+        # A `held` group is not applied there yet, and proves nothing.
         groups = (group for group in stored.signed.content.groups if group.table == tag and not group.held)
         reached = {group.site: max(group.newest, group.watermark) for group in groups}
         return all(event.hlc <= reached.get(event.site, ZERO) for event in events)

@@ -43,7 +43,6 @@ def preview_retirement(mesh: MeshSnapshot, site: bytes, at_ms: int | None, *, al
     tables |= in_watermarks & evicted
     since_ms = min((each.first_ms for each in written), default=mesh.now_ms)
     entries = (entry for entry in TableNumbers().known(mesh.tx) if entry.text in tables)
-    # Why this device may lack the values that the reverted writes replaced, or "".
     cause = gaps.cause(mesh.tx, mesh.membership, mesh.own, entries, since_ms)
     others = [each.site for each in mesh.others() if each.cutoff is None and each.site not in revoked]
     warnings = [_history_warning(mesh, sorted(tables), cause, others)] if tables and cause else []
@@ -71,7 +70,6 @@ def _admitted_after(membership: Membership, site: bytes, cutoff: Hlc) -> list[by
 
 
 def _history_warning(mesh: MeshSnapshot, tables: list[str], cause: str, others: list[bytes]) -> str:
-    """Warn that reverted values may be lost. `cause` is why history is missing, and `others` the remaining members."""
     names = ", ".join(site_label(mesh.membership, site) for site in others)
     outlook = f"Unless another member has kept them ({names})," if others else "No other member remains, so"
     return (
@@ -109,7 +107,6 @@ def first_unconfirmed(mesh: MeshSnapshot, table: TableEntry) -> Hlc | None:
     With a merge rule every author counts, because this device may be the last to have the edits of one.
     """
     members = _recipients(mesh, table)
-    # A string in place of the definition means that the table is unusable.
     opened = open_replicated_table(mesh.tx, table) if table.registered else ""
     has_merge_rule = not isinstance(opened, str) and opened.merged_columns
     authors = list(mesh.membership.by_site) if has_merge_rule else [mesh.own]
@@ -143,7 +140,6 @@ def _first_unconfirmed_by_author(
 
 
 def eviction_warning(mesh: MeshSnapshot, table: str, lacking: list[bytes]) -> str:
-    """Return the warning for evicting events that these members have not confirmed."""
     names = ", ".join(site_label(mesh.membership, site) for site in lacking)
     return (
         f"{pluralize(len(lacking), 'member')} had not confirmed events evicted from {table}: {names}. Unless "

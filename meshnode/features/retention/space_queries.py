@@ -37,8 +37,7 @@ def trim_changes(tx: Tx, table_numbers: Iterable[int]) -> None:
     last = min(max((_last_surplus(tx, number) for number in table_numbers), default=0), _last_before_recent(tx))
     for seq, data in tx.execute("SELECT seq, change FROM meshnode_changes WHERE seq <= ? ORDER BY seq", (last,)):
         change = changes.unpack(data)
-        # A row is `gone` if a purge of revoked events has removed it.
-        if change.gone or change.op == changes.FORGET:
+        if change.gone or change.op == changes.FORGET:  # purged or forgotten
             last = seq - 1  # the row left no tombstone, so a subscriber that starts over would never drop it
             break
     tx.execute("DELETE FROM meshnode_changes WHERE seq <= ?", (last,))

@@ -113,7 +113,6 @@ class Sweep:
         return more
 
     def finish(self) -> None:
-        """Drop the temporary row index."""
         if self._has_index:
             with self._context.transaction() as tx:
                 self._row_index.drop(tx)
@@ -234,13 +233,11 @@ class Sweep:
             return set()
         merged = table.merged_columns
         has_conflict = any(each.column in merged for each in conflict_store.derived(tx, table.no, key))
-        # `_unconfirmed` is the clock of the first event that some member may lack, or None if all are confirmed.
         since = ZERO if has_conflict or waiting_rows.ranks(tx, table.no, key) else self._unconfirmed
         if since is None:
             return set()
         events = [each for _, each in event_log.of_row(tx, table.no, key) if each.columns]
         edits = [each for each in events if each.hlc >= since and merged & table.accepted(each.columns or {}).keys()]
-        # Ancestry has one claim per column. Its `parents` are the clocks of the writes that the edit started from.
         claims = (claim for each in edits if each.ancestry for claim in decode_untrusted(each.ancestry).values())
         parents = {clock for claim in claims for clock in claim.parents or ()}
         return {each.rank for each in edits} | {each.rank for each in events if each.rank[:CLOCK_BYTES] in parents}
@@ -259,7 +256,6 @@ class Sweep:
         return event.hlc.physical < self._before_ms
 
     def _is_valid(self, event: Event) -> bool:
-        """Return whether an event is neither revoked nor forged."""
         return self._context.membership.judge(event.site, event.hlc) is None and not is_forged(event)
 
     def _waiting_events(self, tx: Tx, key: bytes) -> list[Event]:
@@ -298,7 +294,6 @@ class Sweep:
         gaps = [each.gap for each in removals.values()]
         for reason in {gap.reason for gap in gaps}:
             alike = [gap for gap in gaps if gap.reason == reason]
-            # Events up to `until_ms` may be missing. The rest still give the right rows from `exact_from_ms` on.
             until_ms = max(gap.until_ms for gap in alike)
             exact_from_ms = max(gap.exact_from_ms for gap in alike)
             history_gaps.record(tx, entry, Gap(reason, until_ms, exact_from_ms, expected=self._expected))

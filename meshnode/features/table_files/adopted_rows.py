@@ -69,7 +69,6 @@ class AdoptedRows:
         stored = history.rows.get(row.key)
         if stored is None or without_internal(stored.columns) != row.columns:
             return {}  # a past version, or another row with its id
-        # The base row is the file's row as of its last sync.
         base = base_rows.get(history.tx, (history.table.no, stored.key_bytes))
         if base is None:
             return {}

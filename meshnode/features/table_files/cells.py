@@ -36,8 +36,7 @@ class Converter:
 
     def convert(self, row: RawRow) -> RowChange:
         """Return the change that a row stands for. Raises UsageError if it is invalid."""
-        # Only a typed format (JSON) can mean an empty string as a key.
-        for name in self._key_names:
+        for name in self._key_names:  # only a typed row can mean an empty string as a key
             if not row.typed and (row.values[name] is None or is_blank(row.values[name])):
                 raise UsageError(f"the key column {name!r} is empty")
         values = validate_values({name: self._value(name, raw, typed=row.typed) for name, raw in row.values.items()})
@@ -47,7 +46,6 @@ class Converter:
         return RowChange(key=key, columns=values)
 
     def _value(self, name: str, raw: Any, *, typed: bool) -> Any:
-        """Convert one cell for its column. `typed` says that the format tells text from numbers, as JSON does."""
         column, kind = self._columns[name]
         if isinstance(raw, BadCell):
             raise UsageError(f"column {name!r}: {raw.problem}")
@@ -99,10 +97,7 @@ class Converter:
         return parse_column_value(number or text, column)
 
     def _fit(self, value: Any, column: ColumnView, kind: str, *, typed: bool) -> Any:
-        """Convert a value other than text for a column of the affinity `kind`. Raises UsageError.
-
-        The value comes from JSON if `typed`, and otherwise usually from a worksheet.
-        """
+        """Convert a value other than text for a column of the affinity `kind`. Raises UsageError."""
         is_key = column.name in self._key_names
         is_whole = isinstance(value, float) and value.is_integer() and abs(value) <= EXACT_FLOAT
         if kind == "text" and isinstance(value, int | float) and not typed:  # as the worksheet shows it

@@ -21,7 +21,7 @@ _IGNORED: Final = re.compile(r"^['#]|[\s_\-\u200b\ufeff]")
 
 def folded(name: str) -> str:
     """Return a name without case, spaces, underscores and hyphens."""
-    if len(name) > _FOLDED_CHARACTERS:  # the search for a header also tries huge cells of data
+    if len(name) > _FOLDED_CHARACTERS:
         return name
     return _IGNORED.sub("", unicodedata.normalize("NFKC", name).casefold())
 
@@ -43,11 +43,9 @@ class ColumnMatcher:
     def find(self, name: str) -> ColumnView | None:
         """Return the column that a name in the file stands for, or None."""
         name = self._rename(name)
-        # MARK is the apostrophe that `export` puts before a name that looks like a formula.
         return self.by_name.get(name) or self.by_name.get(name.removeprefix(MARK)) or self._by_folded.get(folded(name))
 
     def missing_key(self, names: Iterable[str]) -> str | None:
-        """Return the first key column that is not among the names, or None."""
         found = {column.name for name in names if (column := self.find(name))}
         return next((name for name in self.key_names if name not in found), None)
 
@@ -62,7 +60,6 @@ class ColumnMatcher:
         return found
 
     def _rename(self, name: str) -> str:
-        """Return the column name that `--rename` gives to a name in the file, or else that name."""
         return self._renamed.get(folded(name), name) if self._renamed else name
 
     def _unknown(self, name: str) -> ColumnView | None:

@@ -103,7 +103,6 @@ def _quoted(source: str, cells: list[str], *, padded: bool) -> list[bool] | None
 
 
 def _problem(text: str) -> str:
-    """Reword an error message of the `csv` module for the user."""
     if text == "unexpected end of data":
         return "a quoted field begins here and never ends"
     return f"invalid quoting: {text}"

@@ -111,10 +111,7 @@ class Grid:
     def _belongs_to_footer(
         self, footer: list[FileRecord], record: FileRecord, filled: list[Any], *, after_blank: bool
     ) -> bool:
-        """Return whether the record starts or continues a footer. Any lone cell, such as a link, continues one.
-
-        `footer` has the records held back so far, and `filled` the record's non-blank cells.
-        """
+        """Return whether the record starts or continues a footer. Any lone cell, such as a link, continues one."""
         fits = (
             (bool(footer) and len(filled) == 1 < len(self._columns))
             or self._is_note(record, filled, set_apart=after_blank)
@@ -198,7 +195,6 @@ class Grid:
         width = len(self._columns)
         if len(cells) < width:
             return self._ragged or all(at in self._unnamed for at in range(len(cells), width))
-        # `_extra` is the number of surplus empty cells in the first row.
         return self._ragged or (len(cells) - width == self._extra and all(map(is_blank, cells[width:])))
 
     def _exported_quoting(self, record: FileRecord) -> list[bool] | None:

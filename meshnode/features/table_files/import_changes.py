@@ -30,5 +30,4 @@ def changes_to_import(context: Context, tx: Tx, changes: Sequence[LocalChange]) 
         from meshnode.features.table_files.adopted_rows import AdoptedRows
 
         changes = list(AdoptedRows(TableHistory(tx, entry.text, context.membership)).without_unchanged(changes))
-    # A write to a deleted key may need a new delete first, or peers would take it for an offline edit.
     return list(marking_inserts(context, tx, changes)) if changes else []

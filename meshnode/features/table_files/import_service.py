@@ -99,7 +99,6 @@ class ImportService:
 
 
 def _write(context: Context, tx: Tx, table: str, rows: Sequence[RowChange]) -> None:
-    """Sign and apply imported rows. In an adopted table, cells that match its export are left out."""
     schema, name = parse_table(table)
     changes = [LocalChange(schema, name, row.key, row.columns) for row in rows]
     write_changes(context, tx, changes_to_import(context, tx, changes))

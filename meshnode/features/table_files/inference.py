@@ -27,11 +27,10 @@ class TypeInference:
         self._typed = False
 
     def add(self, row: RawRow) -> None:
-        """Record the kind of each value in a row, such as "integer" or "text"."""
         self._typed = row.typed
         for name, value in row.values.items():
             kinds = self._kinds[name]
-            # One text makes a column TEXT, except in JSON (`typed`), where mixed kinds make it untyped.
+            # One text makes a column TEXT, except in typed rows, where mixed kinds make it untyped.
             is_decided = "text" in kinds and not row.typed
             if not is_decided and (kind := self._kind(value, typed=row.typed)):
                 kinds.add(kind)
@@ -44,7 +43,6 @@ class TypeInference:
         return TableView(table=columns.table.table, key=key, columns=others)
 
     def _type(self, name: str) -> str:
-        """Return the SQL type for the kinds of values seen in a column. A column without values is TEXT."""
         kinds = self._kinds[name]
         types = {_TYPES.get(kind, "TEXT") for kind in kinds} or {"TEXT"}
         if len(types) == 1:
@@ -54,10 +52,7 @@ class TypeInference:
         return "" if self._typed else "TEXT"  # an untyped column keeps each JSON value's own type
 
     def _kind(self, value: Any, *, typed: bool) -> str | None:
-        """Classify a value, or return None if it says nothing. A "large" integer would lose digits as a REAL.
-
-        If `typed`, as in JSON, a string is text even if it looks like a number.
-        """
+        """Classify a value, or return None if it says nothing. A "large" integer would lose digits as a REAL."""
         if value is None or isinstance(value, BadCell):
             return None
         if isinstance(value, str):

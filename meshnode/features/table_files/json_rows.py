@@ -32,7 +32,6 @@ def read_json(file: BinaryIO, encoding: str, columns: ColumnMatcher, warn: Warn)
     with open_text(file, encoding, newline=None) as text:
         first = True
         for item in _Document(text).items() if spans_lines else _lines(text):
-            # `item` is an overlong line, or the line number and text of one JSON value.
             for row in [item] if isinstance(item, BadRow) else _objects(*item, columns, warn):
                 if isinstance(row, RawRow):
                     yield _matched(row, columns, first=first)
@@ -42,10 +41,7 @@ def read_json(file: BinaryIO, encoding: str, columns: ColumnMatcher, warn: Warn)
 
 
 def _lines(text: TextIO) -> Iterator[tuple[int, str] | BadRow]:
-    """Yield the number and text of each non-blank line, without a byte order mark or trailing comma.
-
-    A line that is too long gives a BadRow.
-    """
+    """Yield the number and text of each non-blank line, without a byte order mark or trailing comma."""
     lines = Lines(text)
     while True:
         try:
@@ -60,9 +56,8 @@ def _lines(text: TextIO) -> Iterator[tuple[int, str] | BadRow]:
 def _objects(line: int, source: str, columns: ColumnMatcher, warn: Warn) -> Iterator[RawRow | BadRow]:
     """Yield the row in one JSON value, or the rows in a wrapper such as `{"rows": [...]}`."""
     try:
-        # Refuse undecodable bytes, and a value with too many items, before parsing it.
         check_decoded(source)
-        check_item_count(source)
+        check_item_count(source)  # before the memory is spent
         value = parse_json(source)
     except UsageError as error:
         yield BadRow(line, str(error))

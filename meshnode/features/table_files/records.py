@@ -29,7 +29,6 @@ class FileRecord(msgspec.Struct):
     quoted: list[bool] | None = None  # which cells were in quotes, if any was
 
     def filled(self) -> list[Any]:
-        """Return the cells that are not blank."""
         return [cell for cell in self.cells if not isinstance(cell, str) or cell.strip()]
 
 
@@ -60,5 +59,4 @@ class BadCell(msgspec.Struct, frozen=True):
 
 
 def is_blank(cell: Any) -> bool:
-    """Return whether a cell is empty or contains only white space."""
     return isinstance(cell, str) and not cell.strip()

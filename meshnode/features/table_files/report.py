@@ -33,7 +33,6 @@ class TableImportBuilder(msgspec.Struct):
             self._listed.add(row.problem)
 
     def warn(self, line: int, message: str) -> None:
-        """Record a warning, unless it repeats an earlier one."""
         if len(self._warnings) < PROBLEMS_LISTED:
             self._warnings.setdefault(message, line)
 

@@ -117,7 +117,6 @@ class Source:
         if sum(each is not None for each in headers.values()) > 1:  # a blank worksheet gives None
             self._warn(header.record.line, f"only the worksheet {sheet!r} was read")
         book.warn_about(sheet, header.record.line, self._warn)  # merged cells, and formulas with doubtful results
-        # A worksheet's rows are `ragged`: they may omit the empty cells at their end.
         return Grid(header, columns, self._options, self._warn, ragged=True).rows(book.records(sheet))
 
 

@@ -56,7 +56,6 @@ def _check_utf8(file: BinaryIO) -> None:
                 undecoded = len(chunk) - len(chunk.encode("utf-8", "ignore").decode())
                 balance += non_ascii - 2 * undecoded  # valid non-ASCII characters minus bad bytes
                 if undecoded and first_bad is None and (found := _UNDECODED.search(chunk)):
-                    # The decoder represents a bad byte as U+DC00 plus its value.
                     first_bad = line + chunk.count("\n", 0, found.start()), ord(found[0]) - 0xDC00
             line += chunk.count("\n")
     if first_bad is not None and balance <= 0:
@@ -154,6 +153,5 @@ def first_lines(text: TextIO, characters: int) -> TextIO:
 
 
 def cannot_read(line: int, error: Exception) -> UnreadableError:
-    """Describe a disk or decoding error."""
     hint = "; check --encoding" if isinstance(error, UnicodeError) else ""
     return UnreadableError(line, f"cannot read the rest of the file: {reason_of(error)}{hint}")

@@ -75,8 +75,6 @@ class Workbook:
             listed = ", ".join(cells for _, cells in merged[:_RANGES_LISTED])
             more = f" and {len(merged) - _RANGES_LISTED} more" if len(merged) > _RANGES_LISTED else ""
             warn(merged[0][0], f"merged cells ({listed}{more}) are empty except for the first: unmerge and fill them")
-        # The workbook asks to be recalculated on opening. `has_results` means that some formula has a result other than
-        # 0, which programs that cannot calculate store for all.
         wants_calculation = self._wants_calculation or scan.wants_calculation
         if scan.has_results and wants_calculation:
             warn(header_line, "the results of formulas may be out of date: recalculate and save the workbook")
@@ -96,7 +94,6 @@ class _RowReader:
             raise ValueError(f"row {line} is out of order")
         if line > SHEET_ROWS:
             raise UnreadableError(line, f"the worksheet has more than {SHEET_ROWS} rows")
-        # By column, the last line that a formula without a usable result fills.
         self._uncalculated = {column: last for column, last in self._uncalculated.items() if last >= line}
         values: dict[int, Any] = {}
         column = size = 0

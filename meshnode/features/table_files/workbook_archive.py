@@ -103,7 +103,6 @@ class PartScan:
         self._bytes += len(chunk)
         if self._bytes - self._parser.CurrentByteIndex > TAG_BYTES:  # the parser waits for the end of a tag
             raise self._exceeded(f"{TAG_BYTES // MIB} MiB in one XML tag")
-        # `_item_depth` is 0 outside an item.
         if self._item_depth and self._bytes - self._item_start > IMPORTED_ROW_BYTES:
             raise self._exceeded(f"{IMPORTED_ROW_BYTES // MIB} MiB in one row")
         if not self._item_depth and self._bytes - self._bytes_in_items > LAYOUT_BYTES:
@@ -123,7 +122,6 @@ class PartScan:
             self.root = name
 
     def _start_item(self) -> None:
-        """Begin a row or shared string. Raises UnreadableError if the part has too many."""
         self._item_depth, self._item_start = self._depth, self._parser.CurrentByteIndex
         self._cells = self._item_elements = 0
         self._items += 1
@@ -146,7 +144,6 @@ class PartScan:
         self._previous = name
 
     def _start_layout(self, name: str, attributes: dict[str, str]) -> None:
-        """Count a layout element, and note merged cells and a request to recalculate formulas on opening."""
         self._layout_elements += 1
         if self._layout_elements > LAYOUT_ELEMENTS:
             raise self._exceeded(f"{LAYOUT_ELEMENTS} XML elements of styles or layout")

@@ -39,7 +39,7 @@ class RowPlace(NamedTuple):
 
 class ChangeCursor(NamedTuple):
     seq: int  # the last change delivered
-    rows: RowPlace | None = None
+    rows: RowPlace | None = None  # None outside a snapshot
 
 
 def begin(tx: Tx, since: int | None) -> ChangeCursor:
@@ -56,10 +56,7 @@ def snapshot_cursor() -> ChangeCursor:
 
 
 def read_next_page(tx: Tx, cursor: ChangeCursor, wanted: Wanted, limit: int) -> tuple[list[ChangeView], ChangeCursor]:
-    """Return the next page and the cursor after it. The cursor is unchanged at the end of the feed.
-
-    `wanted` selects tables by name. `cursor.rows` is the position within a snapshot, or None outside one.
-    """
+    """Return the next page and the cursor after it. The cursor is unchanged at the end of the feed."""
     if cursor.rows is None and queries.oldest_change(tx) <= cursor.seq + 1:
         if page := queries.changes_since(tx, cursor.seq, limit, PAGE_BYTES):
             own_site = meta.read_bytes(tx, meta.SITE)

@@ -121,7 +121,6 @@ def _common_codec(values: Sequence[Any]) -> FieldCodec | None:
 
 
 def format_value(value: Any) -> str:
-    """Return a shortened repr for error messages."""
     text = repr(value)
     return text if len(text) <= _SHOWN_CHARACTERS else f"{text[:_SHOWN_CHARACTERS]}…"
 

@@ -30,10 +30,7 @@ class Indexes(NamedTuple):
 def parse_indexes(
     row_type: RowType[Any], key: Sequence[str], indexes: Sequence[Names] | None, search: Names | None
 ) -> Indexes:
-    """Check the arguments of `Table.create`. Raises UsageError, or RowError for an unknown field.
-
-    None, which keeps the existing indexes of that kind, is passed through. `search` names the full-text fields.
-    """
+    """Check the arguments of `Table.create`. Raises UsageError, or RowError for an unknown field."""
     ordinary = None if indexes is None else [_fields(row_type, "indexes", each) for each in _listed("indexes", indexes)]
     if ordinary and not all(ordinary):
         raise UsageError("each entry of `indexes` needs at least one field")

@@ -98,7 +98,6 @@ def _is_convertible(info: Any, seen: set[int]) -> bool:
 
 
 def _encode_custom(value: Any) -> Any:
-    """Convert a value that msgspec cannot encode itself: a path or a Pydantic type."""
     if isinstance(value, PurePath):
         return value.as_posix()
     if pydantic_models.is_pydantic_type(type(value)):
@@ -107,5 +106,4 @@ def _encode_custom(value: Any) -> Any:
 
 
 def _decode_custom(python: type, value: Any) -> Any:
-    """Convert decoded JSON to the type `python`, which msgspec does not know: a path or a Pydantic type."""
     return python(value) if issubclass(python, PurePath) else pydantic_models.from_json_value(python, value)

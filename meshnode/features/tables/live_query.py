@@ -88,10 +88,7 @@ async def run_once(prepare: Callable[[], LiveQuery]) -> tuple[LiveQuery, list[An
 async def live_rows(
     host: QueryHost, sql: str, params: Params, row: type[Any], misfit: MismatchHandler | None = None
 ) -> AsyncGenerator[list[Any]]:
-    """Yield the current result, then each different one, until the node closes.
-
-    `row` is the row type. A row that does not fit it is skipped if there is a `misfit` handler to report it to.
-    """
+    """Yield the current result, then each different one, until the node closes."""
     if host._ended():
         return
     changed, loop = host.storage.changed, asyncio.get_running_loop()
@@ -177,7 +174,6 @@ class LiveQuery:
 
     def poll_and_close(self) -> list[Any] | None:
         """Run `poll`, then close an adopted file, because some files are synced only while nothing has them open."""
-        # The stamp has the inode, size and modification time of the database, and those of its WAL or None.
         stamp = database_stamp(self._file.path)
         has_wal = stamp[1] is not None  # a commit in a WAL can become visible without changing the stamp
         if stamp == self._stamp_when_closed and not has_wal:

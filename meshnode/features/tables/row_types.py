@@ -142,7 +142,6 @@ class RowType(Generic[T]):
         return self._field_names.get(column, column)
 
     def _with_field_names(self, row: R) -> R | RowView:
-        """Return the row with its renamed columns under the names that the fields use."""
         if not self._field_names:
             return row
         return RowView(
@@ -172,7 +171,6 @@ class RowType(Generic[T]):
         return self.columns({column: value for column, value in found if value is not UNSET})
 
     def columns(self, values: Mapping[str, Any]) -> dict[str, Scalar]:
-        """Convert some of a row's fields to column values."""
         return {name: self.value(name, value) for name, value in values.items()}
 
     def patch(self, values: Mapping[str, Any]) -> dict[str, Scalar]:
@@ -201,7 +199,6 @@ class RowType(Generic[T]):
         return None if value is None else self._convert(column, field.kind.write, value)
 
     def value(self, column: str, value: Any) -> Scalar:
-        """Convert one field to its column value."""
         if not isinstance(column, str):
             raise RowError(self.table, "", f"a column name must be a string, got {column!r}")
         field = self.field(column)
@@ -220,7 +217,6 @@ class RowType(Generic[T]):
         if not (row.cleared and self.fields):
             return False
         row = self._with_field_names(row)
-        # An incomplete row is the remainder that an offline edit has left of a deleted row.
         return row.incomplete or any(field.required and field.column in row.cleared for field in self.fields)
 
     def row(self, view: RowView) -> T:
@@ -279,7 +275,6 @@ class RowType(Generic[T]):
         return {name: self._read_or_raw(name, value) for name, value in named.items()}
 
     def _read_or_raw(self, column: str, value: Any) -> Any:
-        """Convert a stored value to its field's type. Return it unchanged if it has no field or does not fit."""
         field = self._by_column.get(column)
         if field is None or value is None:
             return value
@@ -332,7 +327,6 @@ def _read(field: Field, cell: Any) -> Any:
     """Return a field's value, or raise ValueError. An optional field keeps a written null."""
     if cell is not None and cell is not UNSET:
         return field.kind.read(cell)
-    # `default` is a factory, or None if the field has no default.
     if field.optional and (cell is None or field.default is None):
         return None
     if field.default is not None:

@@ -85,10 +85,7 @@ class RequestedWrite(msgspec.Struct, frozen=True):
         return replace(self, base=values, saved=_EARLIER_SAVES.add(base, values, self.columns))
 
     def for_table(self, table: ReplicatedTable) -> RequestedWrite:
-        """Return an upsert or patch under the current names of the table's columns.
-
-        `table.aliases` holds the other names of renamed columns. A put is unchanged: it must use the current names.
-        """
+        """Return an upsert or patch under the current names of the table's columns."""
         if not table.aliases or self.intent is Intent.PUT:
             return self
         columns = {table.current_name(name): value for name, value in self.columns.items()}
@@ -110,7 +107,6 @@ def untyped_write(
 
 
 def check_one_base(rows: Sequence[object], base: object) -> None:
-    """Raise UsageError if a base is given for several rows."""
     if base is not None and len(rows) != 1:
         raise UsageError("`base` goes with exactly one row; to save several, upsert each in a transaction")
 
@@ -212,7 +208,6 @@ class _Plan:
     def changes(self, write: RequestedWrite) -> list[LocalChange]:
         """Return the changes for one write, given the row as the earlier writes of this transaction leave it."""
         destination, table = self._table(write.schema, write.table)
-        # Only `delete_where` has a condition.
         if write.condition is not None:
             return self._delete_all(write, destination, matching_keys(self._tx, table, write.condition))
         write = write.for_table(destination)
@@ -341,8 +336,7 @@ class _Plan:
         ranks = stored.state.columns
         changed = [name for name in overwritten if name in ranks and _differs(stored.row, name, seen.get(name), write)]
         known = self._written_by_caller(write, stored, planned, changed)
-        # `listed_columns` leaves out those with the merge rule `latest`, which never have conflicts.
-        listed = [name for name in changed if name in table.destination.listed_columns]
+        listed = [name for name in changed if name in table.destination.listed_columns]  # not under `latest`
         self.unseen.add_cells(table, stored, listed, known)
         return {name: seen.get(name) for name in changed if name not in known}
 

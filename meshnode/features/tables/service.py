@@ -176,10 +176,8 @@ class TableService:
         return await self._policy()
 
     async def put(self, table: str, key: Values, columns: Values, *, base: Values | None = None) -> Receipt:
-        # With a `base`, the row that the caller had read, only the columns that differ from it are written.
         if base is not None:
             return await self.write_rows([untyped_write(table, Intent.PUT, key, columns, base)])
-        # If the row was deleted, `marking_inserts` makes peers take this for a new row, not an edit of the old one.
         return await self._put_rows(table, [RowChange(key=key, columns=columns)], marking_inserts)
 
     async def remove(self, table: str, key: Values) -> Receipt:
@@ -223,7 +221,6 @@ def undelivered_warnings(context: Context, tx: Tx, entry: TableEntry) -> list[st
     """Return a warning for each active member that wants the table and has not acknowledged all of its events."""
     warnings, table = [], (entry.schema, entry.name)
     for member in context.membership.members():
-        # A member with a cutoff is retired.
         is_peer = member.site != context.site and member.cutoff is None
         if not (is_peer and peers.scope_of(tx, member.site).contains(*table)):
             continue

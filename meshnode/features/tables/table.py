@@ -257,7 +257,6 @@ class Table(Generic[T]):
         pages = self._host.change_pages(since=since, table=self.name, with_rows=True)
         row_type, known = self.row_type, {field.column for field in self.row_type.fields}
         async for page in pages:
-            # Each entry pairs a change with its current row, which is None if the row is gone.
             names = {name for change in page for part in change if part is not None for name in part.columns}
             names.update(name for view, _ in page for name in view.old)
             if row_type.fields and not names <= known:  # a column may have been renamed

@@ -27,10 +27,7 @@ def check_renamed(row_type: RowType[Any], renamed: Mapping[str, str]) -> None:
 def missing_columns(
     row_type: RowType[Any], key: Sequence[str], table: ReplicatedTable, renamed: Mapping[str, str]
 ) -> dict[str, str]:
-    """Return the columns to add, with their types. Raises RegistrationError, naming the field, if more is needed.
-
-    `key` names the wanted key columns, and `renamed` maps former column names to new ones.
-    """
+    """Return the columns to add, with their types. Raises RegistrationError, naming the field, if more is needed."""
     name = row_type.python.__name__
     table_key = [column.name for column in table.key if not is_internal(column.name)]
     if set(key) != set(table_key):

@@ -200,7 +200,6 @@ def named(tx: Tx, membership: Membership, ids: Sequence[str]) -> dict[str, FileC
 
 
 def cards(tx: Tx, membership: Membership, ids: Sequence[str]) -> dict[str, ConflictCard]:
-    """Explain the conflicts that `named` finds."""
     return {text: each.card() for text, each in named(tx, membership, ids).items()}
 
 

@@ -59,7 +59,6 @@ class WholeFileService:
         runtime.sync_whole_files = self.sync
 
     async def find(self, path: Path) -> WholeFile | None:
-        """Return the whole file at a path, or None."""
         home = self._runtime.home.path
         return await self._runtime.storage.read(lambda tx: whole_files.find(tx, home, path))
 

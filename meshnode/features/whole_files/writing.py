@@ -107,7 +107,6 @@ def write_delta(tx: Tx, chain: Chain, copy: Path, content: Content, delta: Path)
 
 
 async def upload(storage: Storage, path: Path, progress: Progress) -> Blob:
-    """Add a snapshot or delta to the blob store."""
     size, job = path.stat().st_size, Upload(storage)  # noqa: ASYNC240
     async with aclosing(job.run(snapshots.chunks_of(path), size)) as steps:
         async for done in steps:
