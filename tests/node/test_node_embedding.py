@@ -28,7 +28,7 @@ from support.nodes import (
 import meshnode
 from meshnode import Config, Home, Node, RowChange, join
 from meshnode.errors import BusyError, IdentityError, NotFoundError, StoreError, TransportError, UsageError
-from meshnode.features.tables import change_cursor
+from meshnode.features.tables import change_feed
 
 
 async def test_entering_creates_a_mesh_and_exiting_releases_resources(tmp_path: Path) -> None:
@@ -183,7 +183,7 @@ async def test_changes_resume_without_a_gap_across_a_restart(tmp_path: Path) -> 
 async def test_changes_start_now_by_default_and_end_with_the_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    begin, subscribed = change_cursor.begin, threading.Event()
+    begin, subscribed = change_feed.begin, threading.Event()
 
     def begin_and_signal(tx, since):
         cursor = begin(tx, since)
@@ -191,7 +191,7 @@ async def test_changes_start_now_by_default_and_end_with_the_node(
             subscribed.set()
         return cursor
 
-    monkeypatch.setattr(change_cursor, "begin", begin_and_signal)
+    monkeypatch.setattr(change_feed, "begin", begin_and_signal)
     async with Node(tmp_path / "n", config=loopback()) as node:
         await add_notes(node)
         await node.put(TABLE, {"id": "before"}, {})

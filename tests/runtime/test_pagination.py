@@ -13,7 +13,7 @@ from meshnode.api.interface import PAGE_BYTES
 from meshnode.api.views.common import RowChange, RowView
 from meshnode.api.views.events import EventPage, EventQuery
 from meshnode.errors import UsageError
-from meshnode.features.tables import change_cursor
+from meshnode.features.tables import change_feed
 from meshnode.node.local import LocalNode, open_local
 from meshnode.node.node import Node
 
@@ -57,12 +57,12 @@ async def test_rows_page_backward_from_a_key(node: LocalNode) -> None:
 
 async def test_change_and_snapshot_pages_are_limited_by_bytes(node: LocalNode) -> None:
     for since in (0, -2):  # from the change feed, then as a snapshot
-        place, sizes, told = change_cursor.ChangeCursor(since), [], []
+        place, sizes, told = change_feed.ChangeCursor(since), [], []
         if since < 0:
-            place = change_cursor.ChangeCursor(0, change_cursor.RowPlace(0, 0, b""))
+            place = change_feed.ChangeCursor(0, change_feed.RowPlace(0, 0, b""))
         for _ in range(20):
             page, after = await node.storage.read(
-                lambda tx, at=place: change_cursor.read_next_page(tx, at, lambda _: True, 256)
+                lambda tx, at=place: change_feed.read_next_page(tx, at, lambda _: True, 256)
             )  # type: ignore[misc]
             sizes.append(len(page))
             told += [change.key["id"] for change in page]

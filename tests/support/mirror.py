@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from meshnode.api.views.common import ChangeView, RowView
-from meshnode.features.tables import change_cursor
-from meshnode.features.tables.change_cursor import ChangeCursor
+from meshnode.features.tables import change_feed
+from meshnode.features.tables.change_feed import ChangeCursor
 from support.engines import Bench
 
 
@@ -48,7 +48,7 @@ def as_rows(rows: list[RowView]) -> dict[Any, tuple[dict[str, Any], set[str]]]:
 def follow(bench: Bench, place: ChangeCursor, *, limit: int = 1000, table: str | None = None) -> Iterator[ChangeView]:
     """Yield the changes after `place` until caught up, reading each page in a separate snapshot."""
     while True:
-        page, after = bench.read(change_cursor.read_next_page, place, lambda text: table in (None, text), limit)
+        page, after = bench.read(change_feed.read_next_page, place, lambda text: table in (None, text), limit)
         assert len(page) <= limit
         yield from page
         if after == place:
@@ -58,4 +58,4 @@ def follow(bench: Bench, place: ChangeCursor, *, limit: int = 1000, table: str |
 
 def told(bench: Bench, since: int = 0) -> list[ChangeView]:
     """Return all changes after `since`."""
-    return list(follow(bench, bench.read(change_cursor.begin, since)))
+    return list(follow(bench, bench.read(change_feed.begin, since)))

@@ -30,11 +30,11 @@ from meshnode.features.apps.projection_tables import SCHEMA
 from meshnode.features.history.queries import limited_query
 from meshnode.features.tables.change_feed import ChangeFeed
 from meshnode.features.tables.indexes import Indexes
-from meshnode.features.tables.keys import named_key, stored_key
 from meshnode.features.tables.row_pages import matching_keys
 from meshnode.features.tables.row_writes import Intent, RequestedWrite, check_patches
 from meshnode.features.tables.table_access import TableAccess
 from meshnode.features.tables.transaction_scope import TransactionScope
+from meshnode.features.tables.where import named_key, stored_key
 from meshnode.home.app_home import default_home
 from meshnode.home.database_file import DatabaseFile
 from meshnode.home.directory import Home

@@ -24,7 +24,7 @@ from meshnode.api.views.apps import (
 )
 from meshnode.api.views.common import ChangeView, RowView, table_text
 from meshnode.errors import UsageError
-from meshnode.features.tables import change_cursor
+from meshnode.features.tables import change_feed
 from meshnode.features.tables.change_feed import CHANGE_PAGE
 from meshnode.features.tables.row_writes import Intent, RequestedWrite, receipt_of, write_rows
 from meshnode.limits import NAME_BYTES
@@ -115,16 +115,14 @@ class _Schema(NamedTuple):
 class _Position(NamedTuple):
     """An app's position in the change feed, and the table definitions last sent to it."""
 
-    cursor: change_cursor.ChangeCursor
+    cursor: change_feed.ChangeCursor
     version: int = -1  # of the schema when `shapes` was read; -1 makes the first page read them
     shapes: list[TableShape] | None = None
 
 
-def _begin(tx: Tx, epoch: bytes, since: int) -> change_cursor.ChangeCursor:
+def _begin(tx: Tx, epoch: bytes, since: int) -> change_feed.ChangeCursor:
     """Resume at the app's position, or start a snapshot if this database never had it, as after a restore."""
-    return (
-        change_cursor.ChangeCursor(since) if changes.has_passed(tx, epoch, since) else change_cursor.snapshot_cursor()
-    )
+    return change_feed.ChangeCursor(since) if changes.has_passed(tx, epoch, since) else change_feed.snapshot_cursor()
 
 
 def _epoch(text: str) -> bytes:
@@ -138,8 +136,8 @@ def _next_page(tx: Tx, schema: _Schema, position: _Position) -> tuple[Projection
     """Return the next page, or None if nothing changed, and the new position."""
     cursor = position.cursor
     # `cursor.rows` is set in the middle of a snapshot. One also begins if the feed no longer has the app's position.
-    is_snapshot = position.cursor.rows is not None or not change_cursor.is_retained(tx, position.cursor.seq)
-    page_changes, next_cursor = change_cursor.read_next_page(tx, cursor, schema.has, CHANGE_PAGE)
+    is_snapshot = position.cursor.rows is not None or not change_feed.is_retained(tx, position.cursor.seq)
+    page_changes, next_cursor = change_feed.read_next_page(tx, cursor, schema.has, CHANGE_PAGE)
     rows = _current_rows(tx, page_changes, is_snapshot=is_snapshot)
     # A column can gain a former name without a change to its SQL table.
     version = catalog.version_now(tx) + schema_records.generation(tx)

@@ -7,7 +7,7 @@ from meshnode.engine.core.context import Context, Hooks
 from meshnode.engine.core.environment import Environment
 from meshnode.engine.delivery.incarnation import resume
 from meshnode.engine.members.membership import load_membership
-from meshnode.features.integrity.clock_stride import start_stride
+from meshnode.features.integrity.salvage import start_stride
 from meshnode.model.site import SiteKey
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Database

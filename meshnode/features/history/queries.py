@@ -14,11 +14,9 @@ from meshnode.api.json_values import validate_value
 from meshnode.api.views.common import Key, Value
 from meshnode.api.views.history import ActivityPage, QueryResult, RevertReport, RowHistory, RowPage
 from meshnode.errors import UsageError
-from meshnode.features.history.activity import activity
 from meshnode.features.history.bounded_query import find_pages, run_bounded
-from meshnode.features.history.revert_report import Orphans, Tally
-from meshnode.features.history.revert_scope import RevertRequest, RevertScope
-from meshnode.features.history.row_history import row_history
+from meshnode.features.history.listings import activity, row_history
+from meshnode.features.history.revert_scope import Orphans, RevertRequest, RevertScope, Tally
 from meshnode.features.history.row_search import Search
 from meshnode.features.history.table_history import TableHistory
 from meshnode.features.tables.row_types import RowType

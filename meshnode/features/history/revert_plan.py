@@ -21,7 +21,7 @@ A cell with a merge rule does not go back to a value. The undone edits are taken
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from functools import cached_property
+from functools import cache, cached_property
 from itertools import groupby
 from typing import Any, Final, NamedTuple
 
@@ -31,17 +31,19 @@ from meshnode.api.views.common import Key, Values
 from meshnode.api.views.history import RevertedRow
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import BusyError
+from meshnode.features.adoption.migrations.mesh_schema import MeshSchema
+from meshnode.features.adoption.migrations.versions import AppVersion, Order
 from meshnode.features.adoption.sync import base_rows
 from meshnode.features.history.completeness import awaits_close
-from meshnode.features.history.converted import ConvertedColumns
+from meshnode.features.history.listings import cell_changes
 from meshnode.features.history.merged_cells import CellReverts, MergedCells
-from meshnode.features.history.row_history import cell_changes
 from meshnode.features.history.table_history import Cutoff, PastRow, TableHistory, time_of
 from meshnode.features.history.transactions import LoggedTransaction
 from meshnode.features.history.unwritten import UnwrittenCells
 from meshnode.merge.rows import RowState, merge_events
 from meshnode.model.ancestry import Ranges
 from meshnode.model.conflict import same_value
+from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.origin_keys import may_sign
 from meshnode.model.row_names import row_name
 from meshnode.model.schema_records import MergeRule
@@ -365,3 +367,31 @@ def _oldest_rank(state: RowState) -> bytes | None:
 def _same(one: Any, other: Any) -> bool:
     """Compare values in the form that queries return, in which True is 1 and an infinity is text."""
     return same_value(presentable(one), presentable(other))
+
+
+class ConvertedColumns:
+    """The data migrations of one table, which decide whether a past value is in the format that `site` writes.
+
+    A revert is a new write at the version of this device's file. If a migration turned euros into cents, then euros
+    written by a migrated device are never converted, and cents written by an unmigrated one are converted twice.
+    """
+
+    def __init__(self, history: TableHistory, site: bytes) -> None:
+        mesh, entry = MeshSchema(history.tx), history.rows.entry
+        self._versions = mesh.versions
+        self._first_run = cache(mesh.versions.first_run)  # it reads every version change, and is needed for each cell
+        self._table = mesh.table(entry.schema, entry.name)
+        self._own = self._table.version_at(site)
+
+    def may_differ_in_format(self, column: str, rank: Rank | None) -> bool:
+        """Return whether a migration makes it unsafe to write a cell's value again. `rank` is None if it had none."""
+        return any(rank is None or self._separates(each, rank) for each in self._table.rewritten_by.get(column, ()))
+
+    def _separates(self, migration: AppVersion, rank: Rank) -> bool:
+        """Return whether an event predates a migration, or only one of its file and this device's had been migrated."""
+        # Compare whole clocks: a migration's results are dated within the millisecond of the write before them.
+        if hlc_of_rank(rank) <= self._first_run(migration):
+            return True
+        period = self._table.period(rank)
+        written, own = (self._versions.compare(migration, each) for each in (period and period.version, self._own))
+        return Order.UNKNOWN not in (written, own) and written.is_ahead != own.is_ahead

@@ -1,28 +1,35 @@
-"""Turn the arguments of a revert into a plan for each table that it covers."""
+"""Turn the arguments of a revert into a plan for each table that it covers, and summarize their steps."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from meshnode.api.interface import PAGE_BYTES, values_size
 from meshnode.api.views.common import Key
+from meshnode.api.views.history import RevertedRow, RevertReport
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.history import transactions
 from meshnode.features.history.completeness import file_warnings, tables_of
+from meshnode.features.history.listings import changes_size
 from meshnode.features.history.revert_plan import RevertPlan, RevertStep, UndoPlan
 from meshnode.features.history.table_history import Cutoff, TableHistory, checked_time, usable_tables
 from meshnode.features.whole_files import history as whole_history
+from meshnode.model.formatting import pluralize
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import find_site, named_sites
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.row_family import RowFamily
 from meshnode.util.paths import path_of
 
 FIRST_ROW: Final[RowId] = (-1, b"")
 _PARTIAL: Final = "this device has only part of the transaction, and the rest is not undone"
+_ROWS_SHOWN: Final = 100
 
 
 class RevertRequest(NamedTuple):
@@ -116,3 +123,73 @@ def _tables_to_revert(tx: Tx, home: Path, request: RevertRequest) -> list[str]:
         raise NotFoundError(f"{request.file} is not adopted: `meshnode status` lists the adopted files")
     file_tables = tables_of(tx, file)
     return [name for no, name in usable_tables(tx).items() if no in file_tables]
+
+
+class Orphans:
+    """Finds the rows of adopted files that a revert would leave without their parent."""
+
+    def __init__(self, tx: Tx) -> None:
+        self._tx = tx
+        self._family = RowFamily(tx)
+        self._deleted: set[RowId] = set()
+        self._new_parents: dict[RowId, list[RowId]] = {}
+
+    def add(self, step: RevertStep) -> None:
+        row = step.table_no, step.key_bytes
+        if step.view.action == "delete":
+            self._deleted.add(row)
+        elif step.view.action == "update":
+            self._new_parents[row] = [parent for _, parent in self._family.parents(row, step.cells)]
+
+    def warnings(self) -> list[str]:
+        names = usable_tables(self._tx)
+        children = set(self._family.children(self._deleted)) - self._deleted
+        # The revert may also move a child to another parent.
+        orphans = (row for row in children if not self._deleted.isdisjoint(self._parents_after_revert(row)))
+        counts = Counter(table_no for table_no, _ in orphans)
+        return [
+            f"this deletes the parent of {pluralize(count, 'row')} of {names[no]}: the foreign key then hides such a "
+            "row, clears its reference or keeps the parent"
+            for no, count in sorted(counts.items())
+        ]
+
+    def _parents_after_revert(self, row: RowId) -> list[RowId]:
+        if row in self._new_parents:
+            return self._new_parents[row]
+        return [parent for _, parent in self._family.parents(row)]
+
+
+class Tally:
+    def __init__(self, scope: RevertScope) -> None:
+        self._table, self._to_ms, self._position = scope.table, scope.to_ms, scope.position
+        self._history_warnings: dict[str, None] = {}
+        self._actions = Counter[str]()
+        self._reasons = Counter[str]()
+        self._rows: list[RevertedRow] = []
+        self._room = PAGE_BYTES
+
+    def add(self, row: RevertedRow) -> None:
+        """Count one row, and keep it for the report unless the row limit or the byte budget (`_room`) is used up."""
+        self._actions[row.action] += 1
+        if row.reason:
+            self._reasons[row.reason] += 1
+        if len(self._rows) < _ROWS_SHOWN and self._room > 0:
+            self._rows.append(row)
+            self._room -= values_size(row.key) + changes_size(row.changes)
+
+    def add_warnings(self, warnings: Iterable[str]) -> None:
+        self._history_warnings.update(dict.fromkeys(warnings))
+
+    def report(self, warnings: Sequence[str] = ()) -> RevertReport:
+        skips = [f"skipping {pluralize(count, 'row')}: {reason}" for reason, count in self._reasons.items()]
+        return RevertReport(
+            table=self._table,
+            to_ms=self._to_ms,
+            restored=self._actions["restore"],
+            updated=self._actions["update"],
+            deleted=self._actions["delete"],
+            skipped=self._actions["skip"],
+            rows=self._rows,
+            position=self._position,
+            warnings=[*self._history_warnings, *skips, *warnings],
+        )

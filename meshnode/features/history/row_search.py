@@ -14,7 +14,7 @@ from meshnode.features.history.table_history import Cutoff, TableHistory
 from meshnode.features.history.unwritten import UnwrittenCells
 from meshnode.features.tables.read_cache import ReadCache
 from meshnode.features.tables.row_pages import RowPages, parse_order, reporting_invalid
-from meshnode.features.tables.time_limit import time_limit
+from meshnode.features.tables.sql_query import time_limit
 from meshnode.features.tables.where import Condition
 from meshnode.home.database_file import DatabaseFile
 from meshnode.model.formatting import did_you_mean, pluralize, quoted

@@ -17,8 +17,7 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.features.adoption.sync.limits import payloads
 from meshnode.features.history.revert_plan import CHANGED_SINCE, RevertStep
-from meshnode.features.history.revert_report import Tally
-from meshnode.features.history.revert_scope import FIRST_ROW, RevertRequest, RevertScope
+from meshnode.features.history.revert_scope import FIRST_ROW, RevertRequest, RevertScope, Tally
 from meshnode.features.tables.reinserts import insert_over
 from meshnode.features.tables.transaction_scope import TransactionScope
 from meshnode.features.whole_files import decisions

@@ -20,7 +20,7 @@ from meshnode.codec import cbor
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.history.completeness import Completeness
 from meshnode.features.history.transactions import LoggedTransaction
-from meshnode.features.tables.keys import named_key, stored_key
+from meshnode.features.tables.where import named_key, stored_key
 from meshnode.merge.rows import RowMerge, RowState, merge_events
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event

@@ -14,10 +14,9 @@ from typing import Any, Final
 
 from meshnode.codec import cbor
 from meshnode.errors import CorruptStateError
-from meshnode.features.integrity.check_conflicts import check_conflicts
 from meshnode.features.integrity.check_file import check_file
 from meshnode.features.integrity.check_log import KeyLookup, RowEvents, check_held, check_log
-from meshnode.features.integrity.check_state import UNREADABLE, state_faults
+from meshnode.features.integrity.check_state import UNREADABLE, check_conflicts, state_faults
 from meshnode.features.integrity.check_streams import check_streams
 from meshnode.features.integrity.check_watermarks import WatermarkChecker
 from meshnode.features.integrity.findings import Findings, append_bounded

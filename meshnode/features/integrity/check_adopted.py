@@ -1,14 +1,15 @@
-"""Check that each adopted file is intact and current, and that its rows equal their base rows."""
+"""Check the applications' files: each is intact and current, and agrees with its base rows or its versions."""
 
 from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from meshnode.engine.conflicts import conflict_store
-from meshnode.errors import BusyError, MeshError, NotFoundError
+from meshnode.errors import BusyError, CodecError, DamagedError, MeshError, NotFoundError
 from meshnode.features.adoption import status
 from meshnode.features.adoption.file import app_file, schema
 from meshnode.features.adoption.file.newer_sqlite import NewerSqliteError
@@ -19,10 +20,16 @@ from meshnode.features.adoption.sync.bindings import read_bindings
 from meshnode.features.integrity.check_file import check_file
 from meshnode.features.integrity.check_state import UNREADABLE
 from meshnode.features.integrity.findings import Findings
+from meshnode.features.whole_files import pages, snapshots, state, version_table
+from meshnode.features.whole_files import status as whole_status
+from meshnode.features.whole_files.state import Defect
+from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.collations import Collation, define_collations
+from meshnode.model.membership import Membership
 from meshnode.store.sqlite.database import Tx, no_fault
-from meshnode.store.tables import adopted_files
+from meshnode.store.tables import adopted_files, whole_files
 from meshnode.store.tables.adopted_files import AdoptedFile
+from meshnode.store.tables.whole_files import WholeFile
 
 _PAGE_ROWS: Final = 1024
 _DAMAGED: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
@@ -131,3 +138,39 @@ def _differences(tx: Tx, db: sqlite3.Connection, table_no: int, table: AppTable)
         extra = sum(limits.is_valid_key(row.key) for row in app_file.all_rows(db, table)) - present
         if extra > 0:
             yield "rows", f"{extra} of them appeared, and no insert was captured"
+
+
+def check_whole_files(tx: Tx, home: Path, membership: Membership, findings: Findings) -> None:
+    """Check every whole file. Changes that are not in a version yet, and conflicts, are not differences."""
+    problems = whole_status.lasting_problems(tx, home, membership)
+    for file in whole_files.read_all(tx):
+        path = str(home / file.path)
+        for fault in filter(None, (problems.get(path) or _file_fault(tx, home, file), _version_fault(tx, file))):
+            findings.add_difference("", path, fault)
+
+
+def _file_fault(tx: Tx, home: Path, file: WholeFile) -> str:
+    """Read a file, to find the damage that leaves its stamp as it was."""
+    path, known = home / file.path, state.load(tx, file)
+    with scratch_folder(home) as folder, suppress(BusyError):
+        reading = snapshots.take(path, folder / "copy", lambda _done, _total: None)
+        if isinstance(reading, Defect):
+            return "" if known.base is None else whole_status.defect_text(reading)
+        is_unwritten = snapshots.stamp_of(path) == known.stamp
+        if is_unwritten and not isinstance(known.reading, Defect) and reading.digest != known.reading.digest:
+            return whole_status.defect_text(Defect.DAMAGED)
+    return ""
+
+
+def _version_fault(tx: Tx, file: WholeFile) -> str:
+    graph = version_table.read(tx, file.schema).graph
+    for head in graph.heads:
+        chain = graph.chain_of(head, stored=True)
+        try:
+            if chain and pages.digest_of(version_table.chunks_of(tx, chain)) != head.digest:
+                return f"version {head.id} does not match its digest"
+        except CodecError as error:
+            return f"version {head.id} cannot be used, because {error}"
+        except DamagedError:
+            pass  # the check of the blobs reports it
+    return ""

@@ -11,11 +11,10 @@ from msgspec.structs import replace
 from meshnode.api.interface import Operations
 from meshnode.api.views.common import CheckReport, DifferenceView
 from meshnode.errors import CorruptStateError, DamagedError, UsageError
-from meshnode.features.integrity.adopted_rebuild import damaged_files, rebuild_file
 from meshnode.features.integrity.check_adopted import stored_fault
 from meshnode.features.integrity.check_file import check_file
 from meshnode.features.integrity.check_state import UNREADABLE, state_faults
-from meshnode.features.integrity.database_rebuild import rebuild, relink, rescue_unlinked
+from meshnode.features.integrity.database_rebuild import damaged_files, rebuild, rebuild_file, relink, rescue_unlinked
 from meshnode.features.integrity.findings import Findings
 from meshnode.features.integrity.salvage import SalvageReport
 from meshnode.features.integrity.service import NOT_SALVAGED

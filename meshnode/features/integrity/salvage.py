@@ -2,15 +2,20 @@
 
 Signed records and events are verified again. The application's tables and the owner's settings are copied. Delivery
 state is dropped, so every stream restarts and peers resend whatever is missing.
+
+Up to database format 7, the store lived inside the adopted file. *Old* refers to that layout, in which the table
+`meshnode_captured` queues the keys of rows that the application has written and the node has not signed yet.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from itertools import chain
 from typing import Any, Final
+
+import msgspec
 
 from meshnode.engine.conflicts import conflict_store, repeats
 from meshnode.engine.core.context import Context
@@ -19,18 +24,15 @@ from meshnode.engine.core.missed_events import RESUMED
 from meshnode.engine.members.membership import add_records, load_membership
 from meshnode.errors import CorruptStateError, StoreError
 from meshnode.features.blobs.damage import refill_from_rows
-from meshnode.features.integrity import salvage_adopted
-from meshnode.features.integrity.check_conflicts import is_intact
-from meshnode.features.integrity.check_state import UNREADABLE, mistyped
-from meshnode.features.integrity.clock_stride import start_stride
+from meshnode.features.integrity.check_state import UNREADABLE, is_intact, mistyped
 from meshnode.features.integrity.repair import MENDED
 from meshnode.features.integrity.salvage_log import LogSalvage, LogTally
 from meshnode.features.integrity.salvage_reader import SCHEMA, Salvage, TableCopier, insert
-from meshnode.limits import ATTACHMENT_BYTES
+from meshnode.limits import ATTACHMENT_BYTES, SKEW_MS
 from meshnode.model.blobs import Blob
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.formatting import pluralize
-from meshnode.model.hlc import ZERO, Hlc
+from meshnode.model.hlc import ZERO, Hlc, Stride
 from meshnode.model.policy import TableClass
 from meshnode.model.site import SiteKey
 from meshnode.runtime.engine import Engine
@@ -43,6 +45,8 @@ from meshnode.store.sqlite.database import Database, Tx
 from meshnode.store.sqlite.meta import DUPLICATE_IDENTITY
 from meshnode.store.sqlite.u64 import from_sql
 from meshnode.store.tables import adopted_files, catalog, origins, queries, renames, search_index, shapes, whole_files
+from meshnode.store.tables.adopted_files import FileState, Position, Wait, decode_options
+from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.manifest import Manifest
 
 # The values of `meshnode_meta` that are carried over, each with the reader that validates it.
@@ -61,6 +65,8 @@ _NO_MEMBERSHIP: Final = (
     "neither the database nor the home has a readable copy of this device's membership, so nothing was changed: run "
     "`meshnode invite` on another device and `meshnode check --repair --rejoin` here, or use `meshnode restore FILE`"
 )
+_MIN_STEP = 2**24  # beyond any counter that counted up from zero
+_RANDOM_STEP_BYTES = 3  # separates two restores of one backup
 
 
 @dataclass(slots=True)
@@ -109,7 +115,7 @@ class Rebuilder:
             self._restore_conflicts(context, tx)
             self._restore_adoption(context, tx)
         # Up to format 7, tables may have SQL writes that the log lacks, and that rewriting them from it would undo.
-        with salvage_adopted.keeping_unsigned_rows(context):
+        with keeping_unsigned_rows(context):
             engine = Engine.open(database, self._env, self._key)
             while engine.follow_schema():  # writes lost rows from the log
                 pass
@@ -287,9 +293,7 @@ class Rebuilder:
         last_change = conflict_store.last_change(tx)
         tx.execute("DELETE FROM meshnode_conflicts WHERE NOT derived")  # those come only from the damaged file
         is_mistyped = f"SELECT 1 FROM meshnode_conflicts WHERE id = ? AND ({mistyped(tx, 'meshnode_conflicts')})"  # noqa: S608
-        for row in chain(
-            self._source.rows(tx, "meshnode_conflicts"), salvage_adopted.older_conflicts(tx, self._source)
-        ):
+        for row in chain(self._source.rows(tx, "meshnode_conflicts"), older_conflicts(tx, self._source)):
             try:
                 with tx.savepoint():
                     # A conflict that the replay has not derived again may have the only copy of its values.
@@ -316,13 +320,13 @@ class Rebuilder:
 
     def _restore_adoption(self, context: Context, tx: Tx) -> None:
         source = self._source
-        salvage_adopted.restore_files(context, tx, source, self._manifest)
+        restore_files(context, tx, source, self._manifest)
         # An older database format has no table `meshnode_files`, so its absence is no loss.
         predates_files = ("table", "meshnode_files") not in source.schema and SCHEMA not in source.damaged
         if self._is_lost("meshnode_adopted") or (self._is_lost("meshnode_files") and not predates_files):
             self._report_loss("the list of adopted tables: if there were any, run `meshnode adopt` again")
         if adopted_files.has_old_adoption(tx):  # up to format 7, the store lived inside the adopted file
-            salvage_adopted.restore_old_queue(context, tx, source)
+            restore_old_queue(context, tx, source)
             if "meshnode_captured" in source.damaged:
                 self._report_loss(
                     "the queue of unsigned SQL writes: deleted rows may reappear, and edits become conflicts"
@@ -382,3 +386,113 @@ def _recreate_lost_entries(tx: Tx) -> None:
         sql = "INSERT INTO meshnode_blobs (no, hash, size, missing) VALUES (?, ?, ?, 0)"
         # Hashes are unique. A duplicate gets none, like any blob that is being removed.
         tx.execute(sql, (number, None if content.find(tx, blob) else blob.hash, blob.size))
+
+
+def start_stride(tx: Tx, env: Environment) -> None:
+    """Make the HLC's logical counter advance in large random steps, so that new events miss the clocks of lost ones.
+
+    A lost event may be dated up to the allowed clock skew ahead, so the steps last until that time has passed.
+    """
+    step = _MIN_STEP + int.from_bytes(env.random_bytes(_RANDOM_STEP_BYTES))
+    meta.write_stride(tx, Stride(step, until_ms=max(meta.read_clock(tx).physical, env.wall_ms()) + SKEW_MS))
+
+
+def restore_files(context: Context, tx: Tx, source: Salvage, manifest: Manifest) -> None:
+    """List the adopted files again, without their base rows, so that each is reconciled with the store."""
+    stored = {row["no"]: row for row in source.rows(tx, "meshnode_files")}
+    in_manifest = {row["no"]: row for row in manifest.rows.get("meshnode_files", ())}
+    for no, row in (stored | in_manifest).items():  # the manifest is authenticated, so its path and options win
+        state = _reset_state(stored.get(no, {}))
+        # An entry with unreadable state that the manifest's list lacks is taken to be a product of the damage.
+        is_garbage = not state and "meshnode_files" in manifest.rows and no not in in_manifest
+        try:
+            decode_options(row["options"])  # raises if they are damaged
+            if type(row["path"]) is not str or is_garbage:
+                raise ValueError("damaged entry")
+        except UNREADABLE:
+            source.damaged.add("meshnode_files")
+            continue
+        insert(tx, context.env.sqlite, "meshnode_files", row | {"state": state})
+
+
+def _reset_state(row: dict[str, Any]) -> bytes | None:
+    """Return a file's stored state, reset so that it is compared afresh, or None if it is unreadable.
+
+    The user's answers and any pending erasure are kept. The file waits for a peer, because it may have rows that peers
+    have yet to resend.
+    """
+    with suppress(*UNREADABLE):
+        state = msgspec.msgpack.decode(row["state"], type=FileState)
+        state.position = Position()
+        state.planned = state.note = state.note_before_match = None
+        state.problem = ""
+        state.modified_ms = 0
+        state.wait = Wait.NONE
+        state.awaits_peer = True
+        # The file may have synced rows that the rebuilt store lacks, so one peer may not be enough.
+        state.was_ahead = True
+        return msgspec.msgpack.encode(state)
+    return None
+
+
+def older_conflicts(tx: Tx, source: Salvage) -> Iterator[dict[str, Any]]:
+    """Yield the conflicts that had a table of their own up to format 13, as rows of the ledger."""
+    if ("table", "meshnode_file_conflicts") in source.schema:
+        # `rows` takes the layout from a table of that name.
+        columns = "id PRIMARY KEY, table_no, key, status, active, change, recorded_ms, detail"
+        tx.execute(f"CREATE TEMP TABLE meshnode_file_conflicts ({columns}) WITHOUT ROWID")
+        for row in source.rows(tx, "meshnode_file_conflicts"):
+            yield row | migrations.detail_columns(row.get("detail")) | {"certain": 1, "watched": 0}
+
+
+def restore_old_queue(context: Context, tx: Tx, source: Salvage) -> None:
+    """Copy the queue of unsigned writes of a store that is inside an adopted file."""
+    # The queue has one column per part of the longest key: k0, k1 and so on. A new one has only k0.
+    for at in range(1, max((len(table.key) for table in _old_tables(context, tx)), default=1)):
+        tx.execute(f"ALTER TABLE meshnode_captured ADD COLUMN k{at}")
+    source.copy_rows(tx, context.env.sqlite, "meshnode_captured")
+    tx.execute(f"DELETE FROM meshnode_captured WHERE {mistyped(tx, 'meshnode_captured')}")  # noqa: S608
+    if not source.damaged.isdisjoint(("meshnode_log", "meshnode_rows")):
+        # The store may lack rows. A non-null `looked` marks the first scan as unfinished, so the file waits for a peer.
+        tx.execute("UPDATE meshnode_adopted SET looked = x''")
+
+
+@contextmanager
+def keeping_unsigned_rows(context: Context) -> Iterator[None]:
+    """Preserve the rows with unsigned writes across a block that rewrites tables from the log, which lacks them."""
+    with context.transaction() as tx:
+        tables = _old_tables(context, tx) if adopted_files.has_old_adoption(tx) else []
+        for table in tables:
+            tx.execute(
+                f"CREATE TEMP TABLE meshnode_kept_{table.no} AS SELECT {_columns(table)} FROM {table.quoted}"  # noqa: S608
+                f" WHERE {_queued_condition(table)}"
+            )
+    yield
+    with context.transaction() as tx:
+        for table in tables:
+            kept = f"temp.meshnode_kept_{table.no}"
+            key = ", ".join(quote(column.name) for column in table.key)
+            tx.execute(
+                # Undo the block's writes to rows that the application had deleted (`gone`) or written.
+                f"DELETE FROM {table.quoted} WHERE {_queued_condition(table, 'gone')}"  # noqa: S608
+                f" OR ({key}) IN (SELECT {key} FROM {kept})"
+            )
+            sql = f"INSERT OR REPLACE INTO {table.quoted} ({_columns(table)}) SELECT * FROM {kept}"  # noqa: S608
+            tx.execute(sql)
+            tx.execute(f"DROP TABLE {kept}")
+
+
+def _old_tables(context: Context, tx: Tx) -> list[ReplicatedTable]:
+    numbers = [no for (no,) in tx.execute("SELECT table_no FROM meshnode_adopted").fetchall()]
+    return [table for no in numbers if (table := context.destination(tx, context.tables.numbered(tx, no)))]
+
+
+def _columns(table: ReplicatedTable) -> str:
+    return ", ".join(map(quote, [*(column.name for column in table.key), *table.columns]))
+
+
+def _queued_condition(table: ReplicatedTable, condition: str = "1") -> str:
+    """Return an SQL condition for the rows of a table that have an unsigned write matching `condition`."""
+    key = ", ".join(quote(each.name) for each in table.key)
+    queued_key = ", ".join(f"k{at}" for at in range(len(table.key)))
+    return f"({key}) IN (SELECT {queued_key} FROM meshnode_captured WHERE table_no = {table.no} AND {condition})"  # noqa: S608

@@ -79,7 +79,7 @@ class IntegrityService:
 
                 check_adopted(tx, runtime.home.path, findings, running=runtime.running)
             if not findings.needs_rebuild and whole_files.read_all(tx):
-                from meshnode.features.integrity.check_whole import check_whole_files  # rarely needed
+                from meshnode.features.integrity.check_adopted import check_whole_files  # rarely needed
 
                 check_whole_files(tx, runtime.home.path, runtime.membership(tx), findings)
             return findings

@@ -18,8 +18,7 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.offer_planner import PeerCaches
 from meshnode.engine.members.history_cuts import announce_cut
 from meshnode.features.clock.recovery import doubtful_above
-from meshnode.features.retention.awaited_authors import AwaitedAuthors
-from meshnode.features.retention.needed_events import NeededByRow, RowFilter, UnconfirmedContent
+from meshnode.features.retention.needed_events import AwaitedAuthors, NeededByRow, RowFilter, UnconfirmedContent
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
 from meshnode.model.ancestry import decode_untrusted

@@ -10,9 +10,9 @@ from meshnode.api.column_values import affinity
 from meshnode.api.views.common import ColumnView
 from meshnode.api.views.table_files import ImportOptions
 from meshnode.errors import UsageError
+from meshnode.features.table_files.cell_text import FORMULA, MARK, TOTALS_LABEL, needs_mark
 from meshnode.features.table_files.cells import BLOB_LITERAL
-from meshnode.features.table_files.columns import ColumnMatcher
-from meshnode.features.table_files.header import Header
+from meshnode.features.table_files.columns import ColumnMatcher, Header
 from meshnode.features.table_files.records import (
     BadCell,
     BadRow,
@@ -23,7 +23,6 @@ from meshnode.features.table_files.records import (
     Warn,
     is_blank,
 )
-from meshnode.features.table_files.text_marks import FORMULA, MARK, TOTALS_LABEL, needs_mark
 
 FOOTER_RECORDS: Final = 20  # a longer run of rows is data
 # A footnote mark, a label such as "Source:", East Asian punctuation, or at least four words.

@@ -17,11 +17,10 @@ from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import write_changes
 from meshnode.engine.core.context import Context
 from meshnode.errors import ClosedError, UsageError
-from meshnode.features.table_files.checked_file import CheckedFile, RowBatch
+from meshnode.features.table_files.checked_file import CheckedFile, RowBatch, TableImportBuilder
 from meshnode.features.table_files.import_changes import changes_to_import
 from meshnode.features.table_files.importer import NOT_ABOUT_A_ROW, WriteFile, import_file, write_batch, write_batches
 from meshnode.features.table_files.records import BadRow, UnreadableError
-from meshnode.features.table_files.report import TableImportBuilder
 from meshnode.features.tables.transaction_scope import TransactionScope
 from meshnode.home.database_file import open_input
 from meshnode.home.spool import read_spool

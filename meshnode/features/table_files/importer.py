@@ -12,10 +12,9 @@ from meshnode.api.interface import Operations
 from meshnode.api.views.common import RowChange, TableView, parse_table, table_text
 from meshnode.api.views.table_files import ImportOptions, TableImport
 from meshnode.errors import ClosedError, FileFormatError, MembershipError, NotFoundError, RegistrationError, UsageError
-from meshnode.features.table_files.checked_file import CheckedFile, RowBatch
+from meshnode.features.table_files.checked_file import CheckedFile, RowBatch, TableImportBuilder
 from meshnode.features.table_files.columns import folded
 from meshnode.features.table_files.records import BadRow, UnreadableError
-from meshnode.features.table_files.report import TableImportBuilder
 from meshnode.features.table_files.source import check_options
 from meshnode.model.formatting import pluralize
 from meshnode.util.tasks import run_in_thread_shielded

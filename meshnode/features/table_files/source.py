@@ -9,11 +9,10 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 
 from meshnode.api.views.table_files import ImportOptions
 from meshnode.errors import UsageError
-from meshnode.features.table_files.columns import ColumnMatcher
+from meshnode.features.table_files.columns import HEADER_CHARACTERS, ColumnMatcher, Header, best_header, find_header
 from meshnode.features.table_files.delimited import USUAL_DELIMITERS, read_records
 from meshnode.features.table_files.formats import IMPORT_FORMATS, format_of
 from meshnode.features.table_files.grid import Grid
-from meshnode.features.table_files.header import HEADER_CHARACTERS, Header, best_header, find_header
 from meshnode.features.table_files.json_rows import read_json
 from meshnode.features.table_files.records import BadRow, RawRow, UnreadableError, Warn
 from meshnode.features.table_files.text_input import CHUNK, detect_encoding

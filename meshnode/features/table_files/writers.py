@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from meshnode.api.json_values import to_json
 from meshnode.api.views.common import ColumnView, RowView, TableView
-from meshnode.features.table_files.text_marks import FORMULA, MARK, may_need_marks, needs_mark
+from meshnode.features.table_files.cell_text import FORMULA, MARK, may_need_marks, needs_mark
 from meshnode.store.tables.queries import presentable, presentable_column
 
 DELIMITERS: Final = {"csv": ",", "tsv": "\t"}

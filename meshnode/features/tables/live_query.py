@@ -16,8 +16,7 @@ from meshnode.errors import BehindError, ClosedError, UsageError
 from meshnode.features.tables.read_cache import ReadCache
 from meshnode.features.tables.row_types import MismatchHandler, Page
 from meshnode.features.tables.sql_query import Params as Params
-from meshnode.features.tables.sql_query import QueryLimits, SqlQuery, short_sql
-from meshnode.features.tables.time_limit import time_limit
+from meshnode.features.tables.sql_query import QueryLimits, SqlQuery, short_sql, time_limit
 from meshnode.home.database_file import DatabaseFile
 from meshnode.model.profiles import Access
 from meshnode.runtime.storage import Storage

@@ -12,11 +12,10 @@ from msgspec import UNSET
 from meshnode.api.views.common import Key
 from meshnode.codec import cbor
 from meshnode.errors import RowError, UsageError
-from meshnode.features.tables.keys import named_key
 from meshnode.features.tables.read_cache import CachedTable, ReadCache
 from meshnode.features.tables.row_types import Page, RowType
 from meshnode.features.tables.typed_sql import TypedView
-from meshnode.features.tables.where import Condition
+from meshnode.features.tables.where import Condition, named_key
 from meshnode.model.event import Scalar
 from meshnode.model.tokens import is_internal
 from meshnode.store.sqlite.database import Tx

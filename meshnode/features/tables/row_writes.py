@@ -31,14 +31,11 @@ from meshnode.engine.apply.local_writes import require_table, write_changes
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, RowError, UsageError
-from meshnode.features.tables.earlier_saves import EarlierSaves
-from meshnode.features.tables.keys import named_key
+from meshnode.features.tables.base_edits import CellEdit, EarlierSaves, RuleEdits, UnseenWrites
 from meshnode.features.tables.reinserts import insert_over
 from meshnode.features.tables.row_pages import matching_keys
 from meshnode.features.tables.row_types import RowType
-from meshnode.features.tables.rule_edits import CellEdit, RuleEdits
-from meshnode.features.tables.unseen_writes import UnseenWrites
-from meshnode.features.tables.where import Condition
+from meshnode.features.tables.where import Condition, named_key
 from meshnode.merge.rows import RowState
 from meshnode.model.conflict import SITE_OF_RANK, same_value
 from meshnode.model.event import Event, Scalar

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
-from contextlib import closing
+import threading
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
 from itertools import islice
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -194,3 +196,33 @@ def short_sql(sql: str) -> str:
 def _short(sql: str) -> str:
     text = " ".join(sql.split())
     return text if len(text) <= _SHOWN_CHARACTERS else f"{text[:_SHOWN_CHARACTERS]}…"
+
+
+@contextmanager
+def time_limit(tx: Tx, seconds: float) -> Iterator[None]:
+    """Abort the enclosed statements with UsageError once they have run for this long."""
+    end, late = time.monotonic() + seconds, False
+
+    def is_late() -> bool:
+        nonlocal late
+        late = late or time.monotonic() > end
+        return late
+
+    def stop() -> None:
+        nonlocal late
+        late = True
+        tx.interrupt()
+
+    # SQLite asks `is_late` after many steps, and a step can be slow. The timer alone would miss later statements.
+    timer = threading.Timer(seconds, stop)
+    timer.start()
+    try:
+        with tx.interrupting(is_late):
+            yield
+    except Exception as error:
+        if late:
+            raise UsageError(f"the query was stopped at its time limit of {seconds:g} s") from error
+        raise
+    finally:
+        timer.cancel()
+        timer.join()

@@ -13,19 +13,20 @@ from meshnode.api.views.common import Key as Key
 from meshnode.errors import ClosedError, NotFoundError, RegistrationError, RowError, UsageError
 from meshnode.features.tables.change import Change
 from meshnode.features.tables.indexes import Indexes, parse_indexes
-from meshnode.features.tables.keys import stored_key
 from meshnode.features.tables.pydantic_models import copy_row
 from meshnode.features.tables.read_cache import ReadCache
 from meshnode.features.tables.row_pages import RowPages, row_by_key
+from meshnode.features.tables.row_types import SHARED_COLUMN, Page, RowType
 from meshnode.features.tables.row_types import MismatchHandler as MismatchHandler
-from meshnode.features.tables.row_types import Page, RowType
 from meshnode.features.tables.row_writes import Intent, RequestedWrite, check_one_base, no_row_to_edit
-from meshnode.features.tables.upgrade import check_renamed, missing_columns
-from meshnode.features.tables.where import Where, condition_of
+from meshnode.features.tables.where import Where, condition_of, stored_key
+from meshnode.model.tokens import is_internal
 from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
+from meshnode.store.tables.affinity import affinity_of
 from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.renames import latest_names
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -305,3 +306,51 @@ class Table(Generic[T]):
 
     def __repr__(self) -> str:
         return f"Table({self.name!r}, {self.row_type.python.__name__})"
+
+
+def check_renamed(row_type: RowType[Any], renamed: Mapping[str, str]) -> None:
+    """Raise UsageError unless each rename leads from a name that is no longer a field to one that is."""
+    name, fields = row_type.python.__name__, {field.column for field in row_type.fields}
+    # Chains are followed to their end, so with a -> b -> c only `c` must be a field.
+    for old, new in latest_names(renamed).items():
+        if old in fields:
+            raise UsageError(f"`renamed` maps former names to new ones, but {old!r} is still a field of {name}")
+        if new not in fields:
+            raise UsageError(f"`renamed` maps {old!r} to {new!r}, which is not a field of {name}")
+
+
+def missing_columns(
+    row_type: RowType[Any], key: Sequence[str], table: ReplicatedTable, renamed: Mapping[str, str]
+) -> dict[str, str]:
+    """Return the columns to add to another application version's table. Raises RegistrationError if more is needed."""
+    name = row_type.python.__name__
+    table_key = [column.name for column in table.key if not is_internal(column.name)]
+    if set(key) != set(table_key):
+        raise RegistrationError(
+            f"table {table.text!r} has the key {table_key}, not {list(key)}; a key cannot change, so use a new table"
+        )
+    declared = {column.name: column.declared for column in (*table.key, *table.columns.values())}
+    latest = latest_names(renamed)
+    missing = {}
+    taken = set()  # the columns that earlier fields use
+    for field in row_type.fields:
+        former_names = [old for old, new in latest.items() if new == field.column]
+        candidates = map(table.current_name, (field.column, *former_names))
+        column = next((each for each in candidates if each in declared), None)
+        problem = ""
+        if column is None and field.required:
+            problem = "it is new, so existing rows have no value for it; give it a default or make it optional"
+        elif column is None:
+            missing[field.column] = field.kind.sql
+        elif column in taken:
+            # One field has the column's former name, and another its current one.
+            problem = SHARED_COLUMN
+        elif affinity_of(declared_type := declared[column], strict=False).value != field.kind.sql:
+            problem = (
+                f"{field.kind.name} needs a {field.kind.sql} column, but the column is {declared_type or 'untyped'}; "
+                "keep the field's type, or add a field with another name"
+            )
+        if problem:
+            raise RegistrationError(f"field {field.name!r} of {name} does not fit table {table.text!r}: {problem}")
+        taken.add(column)
+    return missing

@@ -18,7 +18,7 @@ from meshnode.api.views.common import ChangeView
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.features.retention import eviction
-from meshnode.features.tables.change_cursor import begin
+from meshnode.features.tables.change_feed import begin
 from meshnode.model.hlc import Hlc
 from meshnode.runtime import row_queries
 from meshnode.store.log import changes

@@ -17,7 +17,7 @@ from meshnode.engine.delivery import incarnation
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.conflicts.resolution import acknowledge
 from meshnode.features.conflicts.service import resolve
-from meshnode.features.integrity.check_conflicts import check_conflicts
+from meshnode.features.integrity.check_state import check_conflicts
 from meshnode.features.integrity.findings import Findings
 from meshnode.model.conflict import Status
 

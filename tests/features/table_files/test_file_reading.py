@@ -15,9 +15,8 @@ from hypothesis import strategies as st
 from meshnode.api.views.common import ColumnView, TableView
 from meshnode.api.views.table_files import ImportOptions
 from meshnode.features.table_files import text_input
-from meshnode.features.table_files.checked_file import CheckedFile
+from meshnode.features.table_files.checked_file import CheckedFile, TableImportBuilder
 from meshnode.features.table_files.records import UnreadableError
-from meshnode.features.table_files.report import TableImportBuilder
 
 TABLE = TableView(
     table="notes",

@@ -13,11 +13,10 @@ from meshnode.api import json_values
 from meshnode.api.views.common import ColumnView, TableView
 from meshnode.api.views.table_files import ImportOptions
 from meshnode.features.table_files import text_input
-from meshnode.features.table_files.checked_file import CheckedFile
+from meshnode.features.table_files.checked_file import CheckedFile, TableImportBuilder
 from meshnode.features.table_files.columns import folded
 from meshnode.features.table_files.delimited import read_records
 from meshnode.features.table_files.records import UnreadableError
-from meshnode.features.table_files.report import TableImportBuilder
 
 TABLE = TableView(table="t", key=[ColumnView(name="id", type="TEXT")], columns=[ColumnView(name="v", type="TEXT")])
 MAIN = "http://schemas.openxmlformats.org/spreadsheetml/2006/main"

@@ -117,7 +117,7 @@ class Sandbox:
         return {
             "meshnode.model.event._PAYLOAD_BYTES": PAYLOAD_BYTES,
             "meshnode.features.adoption.sync.limits._ROOM": PAYLOAD_BYTES - KIB,
-            "meshnode.features.tables.rule_edits.INLINE_MERGE_CHARACTERS": PAYLOAD_BYTES,
+            "meshnode.features.tables.base_edits.INLINE_MERGE_CHARACTERS": PAYLOAD_BYTES,
             "meshnode.sync.send_window.SendWindow.events": self._plan.batch_events,
             "meshnode.engine.delivery.catch_up.CATCH_UP_BACKLOG": self._plan.catch_up_backlog,
         }

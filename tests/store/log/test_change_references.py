@@ -9,7 +9,7 @@ from support.mirror import Mirror, as_rows, told
 
 from meshnode.features.retention import eviction
 from meshnode.features.retention.erasure import forget
-from meshnode.features.tables.change_cursor import is_retained
+from meshnode.features.tables.change_feed import is_retained
 from meshnode.model.hlc import Hlc
 from meshnode.runtime import row_queries
 from meshnode.store.log import changes, event_log
