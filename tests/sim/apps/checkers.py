@@ -281,8 +281,13 @@ async def same_conflicts(state: State) -> Findings:
 async def listed_once(state: State) -> Findings:
     """No device lists two conflicts between the same values of one cell or row."""
     for device in state.mesh.members:
-        for one, other in combinations(state.open_conflicts(device), 2):
-            if {one.kind, other.kind} <= {"write", "value", "incomplete"} and _subject(one) == _subject(other):
+        listed = state.open_conflicts(device)
+        for one, other in combinations(listed, 2):
+            if not ({one.kind, other.kind} <= {"write", "value", "incomplete"} and _subject(one) == _subject(other)):
+                continue
+            if any((each.kind, each.table, each.key) == ("id", one.table, one.key) for each in listed):
+                state.excuse("two rows with one id have the same conflict, on one card")
+            else:
                 yield Finding(f"{device.name} lists both the {describe(one)} and the {describe(other)}")
 
 
