@@ -10,6 +10,7 @@ from meshnode.merge.rows import RowState
 from meshnode.model.event import KeyValue
 from meshnode.model.tokens import token_column
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import file_rows
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.row_states import unpack_state
 
@@ -63,12 +64,11 @@ def complete_key(
     """
     if not is_plain_key(table, key):
         return key  # the caller reports an invalid one
-    token = new_token or 0
-    if rows := rows_with_key(tx, table.no, key):
-        known_token, state = rows[0]
-        if state.exists or new_token is None:
-            token = known_token
-    return {**key, table.key[-1].name: token}
+    rows, column = rows_with_key(tx, table.no, key), table.key[-1].name
+    live = [{**key, column: token} for token, state in rows if state.exists]
+    if len(live) > 1:
+        return min(live, key=lambda each: file_rows.is_hidden(tx, table.no, cbor.encode(each)))
+    return live[0] if live else {**key, column: rows[0][0] if rows and new_token is None else new_token or 0}
 
 
 def is_plain_key(table: ReplicatedTable, key: Mapping[str, KeyValue]) -> bool:

@@ -235,3 +235,20 @@ def test_a_link_that_replaces_a_hidden_one_with_another_parent_keeps_it_as_a_con
         assert ("j", "x") in [(each.table, each.column) for each in await a.node.conflicts()]
 
     assert play(script).findings == []
+
+
+def test_a_put_writes_the_row_that_the_file_shows_under_an_id():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(b, "INSERT INTO t1 (id, tag, r0) VALUES (8, 'v2', 1)")
+        await mesh.execute(a, "DELETE FROM t0")
+        await act(mesh, a, "sync")
+        await mesh.execute(a, "INSERT INTO t1 (id, tag) VALUES (8, 'v3')")
+        async with a.undone():
+            await a.start()
+            await a.node.put("t1", {"id": 8}, {"b": "v4"})
+            assert [(row["tag"], row["b"]) for row in mesh.rows(a)["t1"]] == [("v3", "v4")]
+
+    assert play(script).findings == []
