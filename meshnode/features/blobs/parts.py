@@ -101,6 +101,12 @@ def read_part(tx: Tx, stored: StoredBlob, part: int) -> bytes | None:
     return None if digests is None else b"".join(digests)
 
 
+def find_part(tx: Tx, *, blob: Blob, part: int) -> bytes | None:
+    """Like `read_part`, but also return None for a blob that is not stored."""
+    stored = content.find(tx, blob)
+    return None if stored is None else read_part(tx, stored, part)
+
+
 def record_failure(peer: bytes, blob: Blob, error: NoRoomError | MalformedError, context: Context, tx: Tx) -> None:
     """Record why a blob was not stored. Its rows keep waiting, and all others sync as usual."""
     if isinstance(error, MalformedError):

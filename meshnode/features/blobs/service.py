@@ -13,6 +13,7 @@ from typing import Final
 from meshnode.api.interface import ATTACHMENT_WAIT_S
 from meshnode.api.views.blobs import AttachmentProgress
 from meshnode.errors import BehindError, DamagedError, NotFoundError, UsageError
+from meshnode.features.blobs import parts
 from meshnode.features.blobs.upload import Stream, Upload
 from meshnode.home.database_file import open_input
 from meshnode.home.output_file import OutputFile, check_output_path
@@ -22,8 +23,8 @@ from meshnode.model.formatting import quoted
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.blobs import content
 from meshnode.store.blobs.content import StoredBlob
-from meshnode.store.sqlite.database import Tx
 from meshnode.util.tasks import ChangeNotifier
+from meshnode.wire.blob_frames import DIGESTS
 
 POLL_S: Final = 0.1  # minimum time between two looks at a download
 
@@ -76,9 +77,9 @@ class AttachmentService:
         async with aclosing(self._download(blob, timeout_s)) as states:
             async for _ in states:
                 # A chunk is verified against the blob's list of digests, which arrives first.
-                has_digests = await self._runtime.storage.read(partial(_has_digests, blob=blob))
-                while has_digests and number < blob.chunks:
-                    data = await self._runtime.storage.read(partial(_read_chunk, blob=blob, number=number))
+                digests = await self._runtime.storage.read(partial(parts.find_part, blob=blob, part=DIGESTS))
+                while digests is not None and number < blob.chunks:
+                    data = await self._runtime.storage.read(partial(parts.find_part, blob=blob, part=number + 1))
                     if data is None:
                         break
                     yield data[skip:]
@@ -155,13 +156,3 @@ def _validated_blob(attachment: Attachment) -> Blob:
             f"{ATTACHMENT_NAME_BYTES} bytes without slashes or control characters"
         )
     return blob_of(attachment)
-
-
-def _has_digests(tx: Tx, *, blob: Blob) -> bool:
-    stored = content.find(tx, blob)
-    return stored is not None and content.digests(tx, stored) is not None
-
-
-def _read_chunk(tx: Tx, *, blob: Blob, number: int) -> bytes | None:
-    stored = content.find(tx, blob)
-    return None if stored is None else content.read_chunk(tx, stored, number)

@@ -116,13 +116,11 @@ class PeerDiscovery:
         if self._discovery is not None:
             self._discovery.refresh()
         await asyncio.sleep(seconds)
-        dialing, discovery = self.plans.reasons(), self._discovery
-        snapshot = (
-            DiscoverySnapshot(OFF, self.selection, isolation_reason=MDNS_OFF)
-            if discovery is None
-            else snapshot_discovery(discovery)
-        )
-        return replace(snapshot, dialing=dialing, owners=self.plans.owners)
+        if self._discovery is None:
+            snapshot = DiscoverySnapshot(OFF, self.selection, isolation_reason=MDNS_OFF)
+        else:
+            snapshot = snapshot_discovery(self._discovery)
+        return replace(snapshot, dialing=self.plans.reasons(), owners=self.plans.owners)
 
     def announce_nearby(self, port: int) -> None:
         """Announce the nearby pairing port, or withdraw it if `port` is 0 (profile §10.4)."""

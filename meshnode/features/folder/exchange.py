@@ -183,14 +183,15 @@ class PeerExchange:
 
     async def _check_blobs(self, blobs: list[Blob]) -> dict[str, Blob]:
         """Return the blobs without an intact file, by file name, and record for the status whether there are any."""
-        absent = await in_thread(partial(self._absent, blobs))
+
+        def find_absent() -> dict[str, Blob]:
+            named = {self.outbox.blob_name(blob): blob for blob in blobs}
+            return {name: blob for name, blob in named.items() if not self.outbox.is_intact(name)}
+
+        absent = await in_thread(find_absent)
         if (await self.read_state()).lacks_blobs != bool(absent):
             await self._save(lacks_blobs=bool(absent))
         return absent
-
-    def _absent(self, blobs: list[Blob]) -> dict[str, Blob]:
-        named = {self.outbox.blob_name(blob): blob for blob in blobs}
-        return {name: blob for name, blob in named.items() if not self.outbox.is_intact(name)}
 
     async def read_state(self) -> FolderState:
         return await self._runtime.storage.read(partial(folder_state.read, peer=self._peer.site))
@@ -216,7 +217,7 @@ async def write_blob(storage: Storage, channel: Channel, blob: Blob) -> bool:
     """Write a blob's file. Return False if part of the blob is gone or damaged here."""
     async with channel.create(channel.blob_name(blob)) as file:
         for number in range(blob.chunks + 1):
-            data = await storage.read(partial(_stored_part, blob=blob, number=number))
+            data = await storage.read(partial(parts.find_part, blob=blob, part=number))
             if data is None:
                 return False
             await in_thread(partial(file.write, len(data).to_bytes(_LENGTH_BYTES) + data))
@@ -241,12 +242,6 @@ async def read_blob(storage: Storage, channel: Channel, blob: Blob, peer: bytes)
     while storage.engine.context.pending.waiting_rows:
         await storage.transact(deferred_merges.step)
     return True
-
-
-def _stored_part(tx: Tx, *, blob: Blob, number: int) -> bytes | None:
-    """Return a part from this device's store, or None if it is missing or damaged."""
-    stored = content.find(tx, blob)
-    return None if stored is None else parts.read_part(tx, stored, number)
 
 
 def _next_part_untrusted(file: EncryptedInput) -> bytes:

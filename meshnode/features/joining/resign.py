@@ -5,7 +5,7 @@ The tables keep their values and the change feed gets no entries: only the ranks
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import chain, groupby
 from operator import itemgetter
@@ -18,7 +18,6 @@ from meshnode.codec import cbor
 from meshnode.engine.apply.rebuild import ROWS_LOOKED_AT, key_values
 from meshnode.engine.apply.rematerialize import Rematerializer
 from meshnode.engine.core.context import Context
-from meshnode.engine.schema.publishing import publish
 from meshnode.errors import MembershipError
 from meshnode.limits import BATCH_BYTES, BATCH_EVENTS
 from meshnode.merge.rows import RowState
@@ -234,11 +233,6 @@ def own_schema(context: Context, tx: Tx) -> list[SchemaBody]:
     }
     # A clock's changeset mark names a commit in the old log, so it is removed here as it is from the events.
     return [*(replace(each, after=without_mark(each.after)) for each in versions), *definitions.values()]
-
-
-def sign_schema(context: Context, tx: Tx, bodies: Sequence[SchemaBody]) -> None:
-    for body in bodies:
-        publish(context, tx, body)
 
 
 def _writable_from(context: Context, hlc: Hlc) -> Hlc:

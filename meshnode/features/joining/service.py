@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
@@ -75,9 +74,8 @@ class JoinService:
 
         async def handshake(key: SiteKey, config: Config, device_name: str) -> tuple[JoinedMesh, str]:
             joined, addresses = await pair(parsed, key, config, device_name, timeout_s, self._progress.tell)
-            return JoinedMesh(
-                parsed.mesh_id, parsed.founder, parsed.site, joined.records, addresses
-            ), joined.inviter_name
+            mesh = JoinedMesh(parsed.mesh_id, parsed.founder, parsed.site, joined.records, addresses)
+            return mesh, joined.inviter_name
 
         return await self._join(handshake, name, timeout_s, _Confirmed(merge, leave_members, leave_content))
 
@@ -130,7 +128,10 @@ class JoinService:
             raise UsageError(f"`timeout_s` must be a positive number of seconds, got {timeout_s}")
         key = runtime.storage.engine.context.key
         assert key is not None
-        with self._exclusively():
+        if self._progress.status.phase:  # empty while no join is running
+            raise BusyError("this device is already joining a mesh")
+        self._progress.begin("pairing")
+        try:
             await self._check_ready(confirmed)
             mesh, inviter_name = await self._unless_closed(handshake(key, self._mesh.config, device_name))
             # Nearby pairing has no invite, so only the handshake reveals which mesh it is.
@@ -143,18 +144,9 @@ class JoinService:
             except asyncio.CancelledError:  # the node must not stay half stopped
                 await asyncio.gather(switch, return_exceptions=True)
                 raise
-        return replace(join_view(runtime.home, key, mesh, device_name, inviter_name), backup=backup)
-
-    @contextmanager
-    def _exclusively(self) -> Iterator[None]:
-        """Allow one join at a time, or raise BusyError. The phase is empty while none is running."""
-        if self._progress.status.phase:
-            raise BusyError("this device is already joining a mesh")
-        self._progress.begin("pairing")
-        try:
-            yield
         finally:
             self._progress.begin("")
+        return replace(join_view(runtime.home, key, mesh, device_name, inviter_name), backup=backup)
 
     async def _unless_closed(self, handshake: Awaitable[tuple[JoinedMesh, str]]) -> tuple[JoinedMesh, str]:
         """Run the handshake, and raise ClosedError if the node closes first."""

@@ -14,6 +14,7 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.ancestry_periods import announce_from_the_start
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import RESUMED
+from meshnode.engine.schema.publishing import publish
 from meshnode.errors import MembershipError
 from meshnode.features.backup.backup import backup
 from meshnode.features.joining import adopted, deleted_rows, home_files, left_behind, resign
@@ -86,7 +87,8 @@ def switch_mesh(context: Context, tx: Tx, mesh: JoinedMesh, rematched: Collectio
         )
     # Announce from when our events record the writes that they replace. That must cover the old rows signed below.
     announce_from_the_start(context, tx)
-    resign.sign_schema(context, tx, schema)
+    for body in schema:
+        publish(context, tx, body)
     progress.begin("signing", total)
     resign.sign_winners(context, tx, progress.advance)
 

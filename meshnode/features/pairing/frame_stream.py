@@ -3,30 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from typing import Protocol
 
 from meshnode.codec.framing import FrameReader, frame
 from meshnode.errors import CloseCode, ProtocolError
-from meshnode.net.transport.interface import CloseInfo
-
-
-class PairingLink(Protocol):
-    """The part of `net.transport.link.Link` that pairing uses."""
-
-    site: bytes
-    public_key: bytes
-    spki: bytes
-    own_spki: bytes
-    ending: CloseInfo | None
-    on_control: Callable[[bytes], None]
-    on_closed: Callable[[CloseCode | None, str, bool], None]
-
-    def send_control(self, data: bytes) -> None:
-        """Write to the pairing stream."""
-
-    def close(self, code: CloseCode, reason: str) -> None:
-        """Close the connection with an application close code."""
+from meshnode.net.transport.link import Link
 
 
 class LinkClosedError(Exception):
@@ -38,7 +18,7 @@ class LinkClosedError(Exception):
 class FrameStream:
     """Reads up to `most` frames, of up to `limit` bytes each, from a connection's control stream."""
 
-    def __init__(self, link: PairingLink, limit: int, most: int) -> None:
+    def __init__(self, link: Link, limit: int, most: int) -> None:
         self._reader = FrameReader(limit)
         self._queue: asyncio.Queue[bytes | Exception] = asyncio.Queue()
         self._max_frames = most

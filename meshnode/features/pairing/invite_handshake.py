@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final, Literal, Protocol
 
 from meshnode.errors import CloseCode, MeshError, PairingError, ProtocolError, UnansweredError
-from meshnode.features.pairing.frame_stream import FrameStream, LinkClosedError, PairingLink
+from meshnode.features.pairing.frame_stream import FrameStream, LinkClosedError
 from meshnode.features.pairing.invite_format import Invite
 from meshnode.features.pairing.invite_protocol import (
     DECLINED_MESSAGE,
@@ -30,6 +30,7 @@ from meshnode.limits import (
     UNKNOWN_INVITES_PER_MINUTE,
 )
 from meshnode.model.site import SiteKey
+from meshnode.net.transport.link import Link
 from meshnode.util.tasks import cancel_and_wait
 
 _REFUSAL = "pairing refused"  # the same for every refusal with code 2, so that it reveals nothing
@@ -77,51 +78,43 @@ class UnknownInvites:
 
 
 def run_inviter(
-    link: PairingLink, parties: PairingParties, store: InviteStore, *, name: str, nonce: bytes, unknown: UnknownInvites
+    link: Link, parties: PairingParties, store: InviteStore, *, name: str, nonce: bytes, unknown: UnknownInvites
 ) -> Coroutine[Any, Any, bytes | None]:
     """Start reading, and return a coroutine that runs the inviter's side and closes the connection.
 
     Its result is the admitted public key, or None. Call this as the connection is handed over, because the joiner's
     first frame may already be there.
     """
-    return _run_inviter(link, FrameStream(link, HELLO_BYTES, _FRAMES), parties, store, name, nonce, unknown)
+    frames = FrameStream(link, HELLO_BYTES, _FRAMES)
 
+    async def run() -> bytes | None:
+        admitted: bytes | None = None
+        code, reason = CloseCode.NOT_AUTHENTICATED, _REFUSAL
+        try:
+            async with asyncio.timeout(HANDSHAKE_S) as deadline:
+                outcome = await _admit(frames, Inviter(parties, nonce), store, parties, name, unknown, deadline)
+                if isinstance(outcome, PendingApproval):
+                    reason = WAITING
+                elif isinstance(outcome, str):  # the user declined
+                    reason = outcome
+                elif outcome is None:  # success
+                    admitted = parties.joiner_public_key
+                    code, reason = CloseCode.DONE, ""
+                    await frames.next()  # wait for the joiner to close; another frame or a timeout also ends it
+                else:
+                    code = outcome
+        except ProtocolError as error:
+            code, reason = error.code, str(error)
+        except MeshError:
+            code, reason = CloseCode.INTERNAL, "internal error"
+            raise
+        except (LinkClosedError, TimeoutError):
+            pass  # the outcome so far stands, including an admission
+        finally:
+            link.close(code, reason)
+        return admitted
 
-async def _run_inviter(
-    link: PairingLink,
-    frames: FrameStream,
-    parties: PairingParties,
-    store: InviteStore,
-    name: str,
-    nonce: bytes,
-    unknown: UnknownInvites,
-) -> bytes | None:
-    """Run the inviter's side and close the connection with its outcome. Return the admitted key, or None."""
-    admitted: bytes | None = None
-    code, reason = CloseCode.NOT_AUTHENTICATED, _REFUSAL
-    try:
-        async with asyncio.timeout(HANDSHAKE_S) as deadline:
-            outcome = await _admit(frames, Inviter(parties, nonce), store, parties, name, unknown, deadline)
-            if isinstance(outcome, PendingApproval):
-                reason = WAITING
-            elif isinstance(outcome, str):  # the user declined
-                reason = outcome
-            elif outcome is None:  # success
-                admitted = parties.joiner_public_key
-                code, reason = CloseCode.DONE, ""
-                await frames.next()  # wait for the joiner to close; another frame or a timeout also ends it
-            else:
-                code = outcome
-    except ProtocolError as error:
-        code, reason = error.code, str(error)
-    except MeshError:
-        code, reason = CloseCode.INTERNAL, "internal error"
-        raise
-    except (LinkClosedError, TimeoutError):
-        pass  # the outcome so far stands, including an admission
-    finally:
-        link.close(code, reason)
-    return admitted
+    return run()
 
 
 async def _admit(
@@ -182,7 +175,7 @@ async def _wait_for_decision(frames: FrameStream, store: InviteStore, invite_id:
 
 
 async def run_joiner(
-    link: PairingLink,
+    link: Link,
     parties: PairingParties,
     invite: Invite,
     *,

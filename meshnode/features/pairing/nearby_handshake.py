@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from meshnode.errors import CloseCode, MeshError, PairingError, ProtocolError
-from meshnode.features.pairing.frame_stream import FrameStream, LinkClosedError, PairingLink
+from meshnode.features.pairing.frame_stream import FrameStream, LinkClosedError
 from meshnode.features.pairing.nearby_protocol import (
     CodeComparison,
     Guest,
@@ -20,6 +20,7 @@ from meshnode.features.pairing.nearby_protocol import (
 )
 from meshnode.limits import FRAME_BYTES, HANDSHAKE_S, HELLO_BYTES, NEARBY_CONFIRM_S
 from meshnode.net.transport.config import ALPN_NEARBY, EndpointConfig
+from meshnode.net.transport.link import Link
 from meshnode.util.tasks import cancel_and_wait
 from meshnode.wire.pairing_code import NearbyParties
 
@@ -78,69 +79,62 @@ class HostContext:
 
 
 def run_host(
-    link: PairingLink, parties: NearbyParties, store: NearbyStore, hosting: HostContext, ask: Confirm
+    link: Link, parties: NearbyParties, store: NearbyStore, hosting: HostContext, ask: Confirm
 ) -> Coroutine[Any, Any, HostResult]:
     """Start reading, and return a coroutine that runs the host's side and closes the connection."""
-    return _run_host(link, FrameStream(link, HELLO_BYTES, _FRAMES), parties, store, hosting, ask)
+    frames = FrameStream(link, HELLO_BYTES, _FRAMES)
 
+    async def run() -> HostResult:
+        host, compared = Host(parties, hosting.nonce, hosting.name), False
+        close_code, close_reason = CloseCode.NOT_AUTHENTICATED, CLOSED
+        try:
+            async with asyncio.timeout(HANDSHAKE_S) as deadline:
+                identified = host.receive_untrusted(await frames.next())
+                assert isinstance(identified, GuestIdentified)
+                refused = await store.nearby_rejection_reason(parties.guest.public_key)
+                if refused is not None:
+                    close_code, close_reason = refused, REFUSED
+                    return HostResult(
+                        host.guest_name, compared=False, reason=_RETIRED if refused is CloseCode.RETIRED else _UNABLE
+                    )
+                # Commit to our nonce. The guest replies with its own, from which this side can compute the digits.
+                frames.send(host.opened())
+                comparison = host.receive_untrusted(await frames.next())
+                assert isinstance(comparison, CodeComparison)
+                if not hosting.turn():  # only one guest gets to compare digits
+                    close_code, close_reason = CloseCode.LIMIT, BUSY
+                    return HostResult(host.guest_name, compared=False, reason="another device started pairing first")
+                # With our nonce, the guest can compute the digits too.
+                frames.send(host.revealed())
+                compared = True
+                deadline.reschedule(asyncio.get_running_loop().time() + NEARBY_CONFIRM_S)
+                if not await _both_agree(frames, host, ask(comparison)):
+                    close_reason = DECLINED
+                    return HostResult(host.guest_name, compared=True, reason="declined here")
+                deadline.reschedule(None)  # a timeout could not undo a stored vouch
+                records = await store.grant_access(parties.guest.public_key, host.guest_name)
+                if isinstance(records, CloseCode):
+                    close_code, close_reason = records, REFUSED
+                    return HostResult(host.guest_name, compared=True, reason=_UNABLE)
+                frames.send(host.welcome(hosting.mesh_id, hosting.founder, records, hosting.port))
+                close_code, close_reason = CloseCode.DONE, ""
+                await _until_closed(frames)
+                return HostResult(host.guest_name, compared=True, joined=True)
+        except ProtocolError as error:
+            close_code, close_reason = error.code, str(error)
+            return HostResult(host.guest_name, compared, reason=f"the guest broke the protocol: {error}")
+        except LinkClosedError as error:
+            return HostResult(host.guest_name, compared, reason=_host_message(error))
+        except TimeoutError:
+            close_reason = TOO_LATE
+            return HostResult(host.guest_name, compared, reason="the digits were not confirmed in time")
+        except MeshError:
+            close_code, close_reason = CloseCode.INTERNAL, "internal error"
+            raise
+        finally:
+            link.close(close_code, close_reason)
 
-async def _run_host(
-    link: PairingLink,
-    frames: FrameStream,
-    parties: NearbyParties,
-    store: NearbyStore,
-    hosting: HostContext,
-    ask: Confirm,
-) -> HostResult:
-    """Run the host's side: exchange nonces, let both users compare the digits, and admit the guest."""
-    host, compared = Host(parties, hosting.nonce, hosting.name), False
-    close_code, close_reason = CloseCode.NOT_AUTHENTICATED, CLOSED
-    try:
-        async with asyncio.timeout(HANDSHAKE_S) as deadline:
-            identified = host.receive_untrusted(await frames.next())
-            assert isinstance(identified, GuestIdentified)
-            refused = await store.nearby_rejection_reason(parties.guest.public_key)
-            if refused is not None:
-                close_code, close_reason = refused, REFUSED
-                return HostResult(
-                    host.guest_name, compared=False, reason=_RETIRED if refused is CloseCode.RETIRED else _UNABLE
-                )
-            # Commit to our nonce. The guest replies with its own, from which this side can compute the digits.
-            frames.send(host.opened())
-            comparison = host.receive_untrusted(await frames.next())
-            assert isinstance(comparison, CodeComparison)
-            if not hosting.turn():  # only one guest gets to compare digits
-                close_code, close_reason = CloseCode.LIMIT, BUSY
-                return HostResult(host.guest_name, compared=False, reason="another device started pairing first")
-            # With our nonce, the guest can compute the digits too.
-            frames.send(host.revealed())
-            compared = True
-            deadline.reschedule(asyncio.get_running_loop().time() + NEARBY_CONFIRM_S)
-            if not await _both_agree(frames, host, ask(comparison)):
-                close_reason = DECLINED
-                return HostResult(host.guest_name, compared=True, reason="declined here")
-            deadline.reschedule(None)  # a timeout could not undo a stored vouch
-            records = await store.grant_access(parties.guest.public_key, host.guest_name)
-            if isinstance(records, CloseCode):
-                close_code, close_reason = records, REFUSED
-                return HostResult(host.guest_name, compared=True, reason=_UNABLE)
-            frames.send(host.welcome(hosting.mesh_id, hosting.founder, records, hosting.port))
-            close_code, close_reason = CloseCode.DONE, ""
-            await _until_closed(frames)
-            return HostResult(host.guest_name, compared=True, joined=True)
-    except ProtocolError as error:
-        close_code, close_reason = error.code, str(error)
-        return HostResult(host.guest_name, compared, reason=f"the guest broke the protocol: {error}")
-    except LinkClosedError as error:
-        return HostResult(host.guest_name, compared, reason=_host_message(error))
-    except TimeoutError:
-        close_reason = TOO_LATE
-        return HostResult(host.guest_name, compared, reason="the digits were not confirmed in time")
-    except MeshError:
-        close_code, close_reason = CloseCode.INTERNAL, "internal error"
-        raise
-    finally:
-        link.close(close_code, close_reason)
+    return run()
 
 
 async def _both_agree(frames: FrameStream, host: Host, asking: Awaitable[bool]) -> bool:
@@ -168,7 +162,7 @@ async def _until_closed(frames: FrameStream) -> None:
 
 
 async def run_guest(
-    link: PairingLink, parties: NearbyParties, ask: Confirm, *, name: str, nonce: bytes, now_ms: Callable[[], int]
+    link: Link, parties: NearbyParties, ask: Confirm, *, name: str, nonce: bytes, now_ms: Callable[[], int]
 ) -> tuple[Welcome, str]:
     """Run the guest's side and return the welcome and the host's name. Raises PairingError."""
     frames, guest = FrameStream(link, FRAME_BYTES, _FRAMES), Guest(parties, nonce, name)

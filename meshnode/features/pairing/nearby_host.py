@@ -111,9 +111,8 @@ class PairingMode:
             lambda: self._claim_comparison(link),
         )
         handshake = run_host(link, parties, self._jobs, hosting, lambda comparison: self._ask(link, comparison))
-        self._spawn(self._finish_handshake(handshake)).add_done_callback(
-            lambda _: handshake.close()
-        )  # it may never have started
+        task = self._spawn(self._finish_handshake(handshake))
+        task.add_done_callback(lambda _: handshake.close())  # it may never have started
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.get_running_loop().create_task(work)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -19,7 +19,6 @@ from meshnode.limits import INVITE_TRIES, INVITE_TTL_MS, NEARBY_LONGEST_MS, NEAR
 from meshnode.model.formatting import quoted
 from meshnode.model.iroh_address import IrohAddress, iroh_id, open_iroh_record_untrusted
 from meshnode.model.membership import Membership
-from meshnode.model.record import MEMBER
 from meshnode.model.site import short_text, site_id_of, site_text
 from meshnode.model.transports import PUBLIC_RELAYS, TRANSPORT_IROH, TRANSPORT_QUIC
 from meshnode.runtime.runtime import NOT_RUNNING, Runtime
@@ -30,6 +29,7 @@ from meshnode.util.tasks import ChangeNotifier
 from meshnode.wire.frames import INVITE_ID_BYTES
 
 if TYPE_CHECKING:  # keeps read-only commands fast
+    from meshnode.features.pairing.invite_format import Invite
     from meshnode.features.pairing.nearby_host import PairingMode
     from meshnode.runtime.engine import Engine
 
@@ -48,18 +48,30 @@ class PairingService:
         self._nearby: PairingMode | None = None
 
     async def invite(self, ttl_ms: int = INVITE_TTL_MS, *, confirm: bool = False, role: str = "member") -> InviteView:
+        from meshnode.features.pairing.invite_validation import create_invite  # loads the engine
+
         self._runtime.check_open()
         require_enabled(self._mesh.config)
         require_pairing_transport(self._mesh.config)
         addresses = self._mesh.addresses() if TRANSPORT_QUIC in self._mesh.config.transports else []
         iroh = await self._iroh_address()
-        view = await self._runtime.write(
-            lambda engine: open_invite(engine, addresses, ttl_ms, confirm=confirm, role=role, iroh=iroh)
-        )
-        if self._mesh.network is not None:  # None while the node is offline
+
+        def create(engine: Engine) -> Invite:
+            with engine.context.transaction() as tx:
+                return create_invite(engine.context, tx, addrs=addresses, ttl_ms=ttl_ms, confirm=confirm, role=role)
+
+        invite = await self._runtime.write(create)
+        if self._mesh.network is not None:
             # The network accepts pairing connections only until the last invite expires.
-            self._mesh.network.invite_opened(view.expires_ms)
-        return view
+            self._mesh.network.invite_opened(invite.expires_ms)
+        return InviteView(
+            invite=replace(invite, iroh=iroh).text(),
+            expires_ms=invite.expires_ms,
+            addresses=list(invite.addrs),
+            id=invite.invite_id.hex(),
+            confirm=confirm,
+            role=role,
+        )
 
     async def _iroh_address(self) -> IrohAddress | None:
         """Return the iroh address for an invite: the live one, the stored one if offline, or None without iroh."""
@@ -88,7 +100,8 @@ class PairingService:
             await ChangeNotifier.wait(changed, min(deadline - clock(), EXPIRY_POLL_S))
 
     async def invites(self) -> list[OpenInviteView]:
-        return await self._runtime.storage.read(lambda tx: open_invites(tx, wall_ms()))
+        invites = await self._runtime.storage.read(lambda tx: invite_store.list_open(tx, wall_ms()))
+        return [_open_view(each) for each in invites]
 
     async def withdraw_invite(self, invite_id: str) -> OpenInviteView:
         return await self._runtime.write(lambda engine: withdraw(engine, invite_id))
@@ -140,29 +153,6 @@ class PairingService:
             await self._nearby.close(reason)
 
 
-def open_invite(
-    engine: Engine,
-    addresses: Sequence[str],
-    ttl_ms: int,
-    *,
-    confirm: bool,
-    role: str = MEMBER,
-    iroh: IrohAddress | None = None,
-) -> InviteView:
-    from meshnode.features.pairing.invite_validation import create_invite  # loads the engine
-
-    with engine.context.transaction() as tx:
-        invite = create_invite(engine.context, tx, addrs=addresses, ttl_ms=ttl_ms, confirm=confirm, role=role)
-    return InviteView(
-        invite=replace(invite, iroh=iroh).text(),
-        expires_ms=invite.expires_ms,
-        addresses=list(invite.addrs),
-        id=invite.invite_id.hex(),
-        confirm=confirm,
-        role=role,
-    )
-
-
 def stored_iroh_address(engine: Engine, config: Config) -> IrohAddress:
     """Return the iroh address of a node that is not online: the last one, or its id and first relay."""
     from meshnode.engine.members.authority import own_key  # loads the engine
@@ -179,19 +169,11 @@ def stored_iroh_address(engine: Engine, config: Config) -> IrohAddress:
 
 def founder_public_key(engine: Engine) -> bytes:
     """Return the founder's public key for nearby pairing. Raises MembershipError on a non-authority."""
-    from meshnode.features.pairing.invite_validation import (  # loads the engine
-        may_admit,
-        no_authority_message,
-    )
+    from meshnode.features.pairing.invite_validation import may_admit, no_authority_message  # loads the engine
 
     if not may_admit(engine.context):
         raise MembershipError(no_authority_message(engine.context))
     return engine.context.founder
-
-
-def open_invites(tx: Tx, now_ms: int) -> list[OpenInviteView]:
-    """Return the usable invites, soonest expiry first."""
-    return [_open_view(each) for each in invite_store.list_open(tx, now_ms)]
 
 
 def withdraw(engine: Engine, invite_id: str) -> OpenInviteView:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import IntEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -27,11 +27,17 @@ class DifferenceKind(IntEnum):
         return self.name.lower()
 
 
-_BY_CODE: Final = {
-    comparison.HORIZON: DifferenceKind.HORIZON,
-    comparison.POLICY: DifferenceKind.POLICY,
-    comparison.SCHEMA: DifferenceKind.SCHEMA,
-    comparison.WAITED_FOR: DifferenceKind.PENDING,
+class _Reason(NamedTuple):
+    kind: DifferenceKind
+    of_event: str  # followed by "here" or "there"
+    of_row: str
+
+
+_REASONS: Final = {
+    comparison.HORIZON: _Reason(DifferenceKind.HORIZON, "it is no longer retained", "retention"),
+    comparison.POLICY: _Reason(DifferenceKind.POLICY, "it is excluded by policy", "replication policy"),
+    comparison.SCHEMA: _Reason(DifferenceKind.SCHEMA, "its key does not fit the table", "a missing table"),
+    comparison.WAITED_FOR: _Reason(DifferenceKind.PENDING, "it is still expected", "undelivered events"),
 }
 
 
@@ -85,23 +91,14 @@ def _add_event(row: DifferingRow, name: EventName, code: int, *, ours: bool) -> 
     if name.state == comparison.DAMAGED:
         kind, what = DifferenceKind.FAULT, f"an event is unreadable {where}"
     elif code != comparison.UNEXPLAINED:
-        kind = _BY_CODE[code]
-        what = f"an event exists only {where}: {_explanation(code, 'there' if ours else 'here')}"
+        kind = _REASONS[code].kind
+        what = f"an event exists only {where}: {_REASONS[code].of_event} {'there' if ours else 'here'}"
     elif name.state == comparison.PENDING:
         kind, what = DifferenceKind.PENDING, f"an event exists only {where}, not delivered yet"
     else:
         kind, what = DifferenceKind.FAULT, f"an event exists only {where}"
     row.add_finding(kind, what)
     return kind
-
-
-def _explanation(code: int, where: str) -> str:
-    return {
-        comparison.HORIZON: f"it is no longer retained {where}",
-        comparison.POLICY: f"it is excluded by policy {where}",
-        comparison.SCHEMA: f"its key does not fit the table {where}",
-        comparison.WAITED_FOR: f"it is still expected {where}",
-    }[code]
 
 
 def _add_differing_rows(rows: dict[tuple[int, bytes], DifferingRow], search: RangeSearch, agreement: Agreement) -> None:
@@ -130,9 +127,9 @@ def _row_versions(side: OneSidedItems) -> dict[tuple[int, bytes], tuple[RowName,
 def _explain_row(ours: RowName | None, theirs: RowName | None, codes: Iterable[int]) -> tuple[DifferenceKind, str]:
     """Explain why our row and the peer's differ. `codes` are the reasons why either side lacks some of its events."""
     versions = [each for each in (ours, theirs) if each is not None]
-    causes = [_BY_CODE[code] for code in codes if code != comparison.UNEXPLAINED]
+    causes = [_REASONS[code] for code in codes if code != comparison.UNEXPLAINED]
     if causes:
-        return max(causes), f"the rows differ because of {_cause(max(causes))}"
+        return max(causes).kind, f"the rows differ because of {max(causes).of_row}"
     if any(each.set == comparison.FROZEN for each in versions):
         return DifferenceKind.HORIZON, "the rows differ and depend on events below a horizon"
     if ours is None or theirs is None:
@@ -147,14 +144,6 @@ def _explain_row(ours: RowName | None, theirs: RowName | None, codes: Iterable[i
         where = "here" if ours.state == comparison.WITHHELD else "there"
         return DifferenceKind.SCHEMA, f"the row is withheld {where}: constraints of the table differ"
     return DifferenceKind.FAULT, "the rows have different values although their events and clocks match"
-
-
-def _cause(kind: DifferenceKind) -> str:
-    return {
-        DifferenceKind.POLICY: "replication policy",
-        DifferenceKind.HORIZON: "retention",
-        DifferenceKind.SCHEMA: "a missing table",
-    }.get(kind, "undelivered events")
 
 
 def schema_note(own: TableDescriptor, theirs: TableDescriptor) -> str:

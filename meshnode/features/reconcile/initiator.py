@@ -86,12 +86,9 @@ class ComparisonInitiator:
             lambda tx: table_negotiation.accepted_tables(tx, peer_scope, their_tables)
         )
         own_names = {(each.schema, each.name) for each in advertised.tables}
+        peer_names = [(each.schema, each.name) for each in their_tables]
         if only is not None:  # the peer lists all of its tables regardless
-            accepted_indexes = [
-                index
-                for index in accepted_indexes
-                if (their_tables[index].schema, their_tables[index].name) in own_names
-            ]
+            accepted_indexes = [at for at in accepted_indexes if peer_names[at] in own_names]
         all_pairs = list(match_tables(advertised.tables, their_tables).values())
         pairs = [all_pairs[each] for each in accepted_indexes]
         # Both sides derive the same terms of comparison. `thinned` says that one may have dropped superseded events.
@@ -103,11 +100,11 @@ class ComparisonInitiator:
         )
         search = RangeSearch(accepted_indexes)
         await self.run_search(search, agreement)
-        peer_names = {(each.schema, each.name) for each in their_tables}
         # The tables that are not compared, each with whether it was this side that left it out.
-        excluded = [(*name, False) for name in sorted(own_names - peer_names)]
+        excluded = [(*name, False) for name in sorted(own_names.difference(peer_names))]
         if only is None:
-            excluded += [(*name, True) for name in sorted(peer_names - {(each.schema, each.name) for each, _ in pairs})]
+            compared = {(each.schema, each.name) for each, _ in pairs}
+            excluded += [(*name, True) for name in sorted(set(peer_names) - compared)]
         return Outcome(search, agreement, pairs, advertised, excluded)
 
     async def run_search(self, search: RangeSearch, agreement: Agreement) -> None:

@@ -164,10 +164,8 @@ class ComparedTable:
         if key_width == 1:
             shown = {row[0]: row[1:] for row in self._tx.execute(sql, wanted)}
         else:
-            shown = {
-                row[:key_width]: row[key_width:]
-                for row in self._tx.execute(sql, [value for key in wanted for value in key])
-            }
+            rows = self._tx.execute(sql, [value for key in wanted for value in key]).fetchall()
+            shown = {row[:key_width]: row[key_width:] for row in rows}
         return [shown.get(key, MISSING) for key in keys]
 
 

@@ -182,12 +182,8 @@ class SnapshotScan:
         """Find the events of the marked leaves, by hashing again only the slices of the log that have any."""
         event_filter = EventFilter(tx, self.agreement)
         for slice_no in self._events.slices(leaves):
-            next_slice = slice_no + 1
-            last_position = (
-                self._slice_positions[next_slice] - 1
-                if next_slice < len(self._slice_positions)
-                else self._last_position
-            )
+            is_last = slice_no + 1 == len(self._slice_positions)
+            last_position = self._last_position if is_last else self._slice_positions[slice_no + 1] - 1
             for row in scan_queries.scan_log(tx, self._slice_positions[slice_no], last_position):
                 table = event_filter.table_of(row)
                 item = item_of(self.agreement.key, bytes_of(tx, row))

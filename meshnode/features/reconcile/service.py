@@ -27,11 +27,10 @@ from meshnode.features.replication.mesh import Mesh
 from meshnode.features.replication.network import Network
 from meshnode.model.formatting import clock_text
 from meshnode.model.hlc import Hlc
-from meshnode.model.membership import Member
 from meshnode.model.site import short_text, site_text
 from meshnode.runtime.runtime import Runtime
+from meshnode.runtime.site_lookup import NamedSite, named_sites
 from meshnode.runtime.storage import Storage
-from meshnode.store.delivery import peers
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.delivery.resend_queue import count as reoffers_of
 from meshnode.store.log import event_log
@@ -68,32 +67,25 @@ class ReconcileService:
     ) -> VerifyReport:
         self._runtime.check_running()
         only = None if table is None else parse_table(table)
-        site, name = await self._runtime.storage.read(lambda tx: named_peer(tx, self._mesh.others(tx, peer)))
+        (member,) = await self._runtime.storage.read(lambda tx: named_sites(tx, self._mesh.others(tx, peer)))
         network = self._mesh.require_network()
-        comparison = Verification(network, self._runtime.storage, site, name, only, tell or (lambda _progress: None))
+        comparison = Verification(network, self._runtime.storage, member, only, tell or (lambda _progress: None))
         return await comparison.run(repair=repair)
 
 
 class Verification:
-    """One run of `verify` against the member with this `site` and `name`. `only` limits it to a (schema, table)."""
+    """One run of `verify` against a member. `only` limits it to a (schema, table)."""
 
     def __init__(
-        self,
-        network: Network,
-        storage: Storage,
-        site: bytes,
-        name: str,
-        only: tuple[str, str] | None,
-        on_progress: ProgressCallback,
+        self, network: Network, storage: Storage, peer: NamedSite, only: tuple[str, str] | None, tell: ProgressCallback
     ) -> None:
         assert isinstance(network.comparisons, ComparisonCoordinator)
         self._comparisons = network.comparisons
         self._network = network
         self._storage = storage
-        self._site = site
-        self._name = name
+        self._site, self._name = peer.site, peer.name
         self._only = only
-        self._on_progress = on_progress
+        self._on_progress = tell
 
     async def run(self, *, repair: bool) -> VerifyReport:
         """Compare. With `repair`, exchange the missing events and compare again."""
@@ -153,13 +145,6 @@ class Verification:
             return report, (len(only_here), len(only_there))
         finally:
             self._comparisons.close(initiator)
-
-
-def named_peer(tx: Tx, members: Sequence[Member]) -> tuple[bytes, str]:
-    """Return the site and current name of the only member in `members`."""
-    (member,) = members
-    known = peers.read_all(tx)
-    return member.site, known[member.site].name if member.site in known else member.name
 
 
 class _Progress:

@@ -107,7 +107,7 @@ class Network:
         self._clock = ClockMonitor(storage, self.clock_changed)
         self._background = BackgroundTasks()
         self._spawn = self._background.spawn
-        self._discovery = PeerDiscovery(
+        self.finder = PeerDiscovery(
             settings,
             self._boot,
             key_of=lambda site: self._membership.key_of(site),
@@ -117,7 +117,7 @@ class Network:
             on_notice=self._notice,
             on_over=lambda kind: self._spawn(self._end_notice(kind)),
         )
-        self._iroh_directory = IrohDirectory(settings, storage, self._discovery.plans.set_iroh_address)
+        self._iroh_directory = IrohDirectory(settings, storage, self.finder.plans.set_iroh_address)
         self._transports = Transports(
             EndpointIdentity.create(settings.mesh_id, settings.key, wall_ms()),
             # With `yields`, a full node drops a connection to make room for a member with a closer site id.
@@ -142,7 +142,7 @@ class Network:
         self._spawn(self._reports.run())
         self._blobs.start()
         self._spawn(self._iroh_directory.run())
-        self._discovery.start(self._transports, self._members(), addresses)
+        self.finder.start(self._transports, self._members(), addresses)
         self._spawn(self._clock.run())
         self.comparisons.start(self.open_drivers)
 
@@ -156,7 +156,7 @@ class Network:
             await self._end_notice(PORT_TAKEN)
         if TRANSPORT_HYPERSWARM in self.settings.config.transports:
             bootstrap = self.settings.config.hyperswarm_bootstrap
-            self._transports.listen_hyperswarm(bootstrap, self._discovery.plans.set_tunnels)
+            self._transports.listen_hyperswarm(bootstrap, self.finder.plans.set_tunnels)
         iroh = self._transports.iroh
         publish_address(iroh, self._iroh_directory)
         if iroh is not None:
@@ -177,7 +177,7 @@ class Network:
         await self._iroh_directory.flush()
         for driver in list(self._drivers.values()):
             driver.send_bye(code, reason)
-        await self._discovery.stop()
+        await self.finder.stop()
         await self.comparisons.stop()
         drivers = [*self._drivers.values(), *self._closing]  # includes any that connected during the awaits
         await self._transports.close(code, reason)
@@ -201,10 +201,6 @@ class Network:
     def hyperswarm_state(self) -> str:
         """`on`, `connecting` or a problem, or an empty string if Hyperswarm is not enabled."""
         return "" if self._transports.hyperswarm is None else self._transports.hyperswarm.forwarder.state
-
-    @property
-    def finder(self) -> PeerDiscovery:
-        return self._discovery
 
     @property
     def handshaking(self) -> int:
@@ -257,19 +253,19 @@ class Network:
 
     async def follow(self, config: Config) -> None:
         """Apply changed dialing and discovery settings."""
-        await self._discovery.follow(config)
+        await self.finder.follow(config)
 
     def driver_to(self, site: bytes) -> SessionDriver | None:
         """Return the driver for a site, or None unless it is connected and has sent its hello."""
-        found = [each for each in self.open_drivers() if each.peer == site and each.session.hello is not None]
-        return found[0] if found else None
+        found = (each for each in self.open_drivers() if each.peer == site and each.session.hello is not None)
+        return next(found, None)
 
     async def policy_changed(self, change: PolicyChange) -> None:
         """Apply a new policy. A scope change reconnects, because the scope is part of the hello (profile §8.7)."""
         for driver in list(self._drivers.values()):
             if change.scope:
                 driver.send_bye(CloseCode.DONE, "reconnecting after a scope change")
-                self._discovery.plans.redial(driver.peer)
+                self.finder.plans.redial(driver.peer)
             else:
                 # Frames that are already staged stay valid only if the policy excludes nothing new.
                 driver.policy_changed(widened=not change.narrowed)
@@ -281,7 +277,7 @@ class Network:
         for driver in list(self._drivers.values()):
             if driver.peer != keep:
                 driver.send_bye(CloseCode.DONE, "reconnecting after a clock change")
-                self._discovery.plans.redial(driver.peer)
+                self.finder.plans.redial(driver.peer)
         await self.membership_changed()
         self.log_grew()
 
@@ -293,7 +289,7 @@ class Network:
         self._introduction = records if fits_frame else ()
         self._transports.authenticator.recheck()
         self._iroh_directory.membership_changed()
-        self._discovery.set_members(self._members())
+        self.finder.set_members(self._members())
         await self.ask()
 
     async def wake(self, sites: Iterable[bytes]) -> None:
@@ -304,7 +300,7 @@ class Network:
                 driver.wake()
                 wanted.discard(driver.peer)
         for site in wanted:
-            self._discovery.plans.redial(site)
+            self.finder.plans.redial(site)
         await self.ask()
 
     async def ask(self) -> None:
@@ -393,7 +389,7 @@ class Network:
         """Wait for the jobs of replaced links, because two sessions on one stream would cause reconnects."""
         if driver.link.closed:
             return  # `_on_session_end` has already run, so the peer must not be marked as connected
-        self._discovery.plans.linked(driver.peer, driver.link.route)
+        self.finder.plans.linked(driver.peer, driver.link.route)
         leaving = [other.stopped() for other in self._closing if other.peer == driver.peer]
         if leaving:
             with suppress(TimeoutError):
@@ -436,7 +432,7 @@ class Network:
     def _save_inbound_address(self, driver: SessionDriver) -> None:
         """Remember the peer's source address, at which it can also be dialed."""
         address = parse_address(driver.link.remote_address)
-        self._discovery.plans.quic.record_inbound_address(driver.peer, address)
+        self.finder.plans.quic.record_inbound_address(driver.peer, address)
         self._save_address(driver.peer, address)
 
     def _on_commit(self, driver: SessionDriver, result: CommitResult) -> None:
@@ -471,7 +467,7 @@ class Network:
             if state.awaits_backlog and ending.code is CloseCode.DUPLICATE:
                 state = replace(state, offered=None)  # `wait_synced` must hear from the connection that takes over
             self._peer_states[driver.peer] = state
-            self._discovery.unlinked(driver.peer, ending.code, ending.why, ours=ending.local)
+            self.finder.unlinked(driver.peer, ending.code, ending.why, ours=ending.local)
         self._broadcast_links()
         self._own_history.on_disconnect(driver.peer)  # local writes no longer wait for this peer's answer
         if not ending.local:
@@ -495,7 +491,7 @@ class Network:
         if self._membership.retired(self.settings.key.site) is None and is_first_claim:
             text = f"{short_text(peer)} says that this device was retired, but has not sent proof"
             self._spawn(self._record_retirement_claim(peer, text))
-            self._discovery.plans.redial(peer)
+            self.finder.plans.redial(peer)
 
     async def _finish_session(self, driver: SessionDriver) -> None:
         """Wait for a closed connection's store jobs, then record when the peer was last seen."""
@@ -552,8 +548,8 @@ class Network:
 
     def announce_nearby(self, port: int) -> str:
         """Announce the nearby pairing port, or withdraw it if `port` is 0. Return the discovery state."""
-        self._discovery.announce_nearby(port)
-        return self._discovery.state
+        self.finder.announce_nearby(port)
+        return self.finder.state
 
     # --- dialing
 

@@ -80,11 +80,8 @@ class MeshSnapshot(msgspec.Struct, frozen=True):
 
     def report_of(self, site: bytes) -> StoredReport | None:
         """Return another active member's progress report. For a connected member only its acks count."""
-        if (
-            site == self.own
-            or self.peer_states.get(site, PeerState()).linked
-            or self.membership.retired(site) is not None
-        ):
+        is_linked = self.peer_states.get(site, PeerState()).linked
+        if site == self.own or is_linked or self.membership.retired(site) is not None:
             return None
         return self.reports.get(site)
 
@@ -236,7 +233,7 @@ def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> 
     view = PeerView(
         site=site_text(member.site),
         short=short_text(member.site),
-        name=row.name if row else member.name,
+        name=mesh.name_of(member.site),
         role=member.role,
         retired=member.cutoff is not None,
         linked=state.linked,
@@ -334,9 +331,7 @@ def wait_result(views: Sequence[PeerView], *, live_only: bool, unsure: Container
     behind = [
         _behind_view(view) for view in awaited if not is_delivered(view) or view.unconfirmed or view.site in unsure
     ]
-    reason = ""
-    if live_only and not awaited:
-        reason = "no member is connected"
+    reason = "no member is connected" if live_only and not awaited else ""
     return WaitResult(complete=not behind and not reason, members=len(members), behind=behind, reason=reason)
 
 

@@ -84,11 +84,8 @@ class ReplicationService:
 
     async def request_sync(self, peer: str | None = None, *, table: str | None = None) -> SyncRequest:
         table_name = None if table is None else parse_table(table)
-        members = [
-            each
-            for each in await self._runtime.storage.read(lambda tx: self._mesh.others(tx, peer))
-            if each.cutoff is None  # not retired
-        ]
+        others = await self._runtime.storage.read(lambda tx: self._mesh.others(tx, peer))
+        members = [each for each in others if each.cutoff is None]  # not retired
         linked = self._runtime.peers.linked
         asked = await self._runtime.storage.write(
             lambda engine: sync_status.request_from_members(engine.context, members, table_name, linked)
@@ -162,11 +159,9 @@ class ReplicationService:
         This applies only if no member has answered for the row yet, and one that could was connected a moment ago.
         """
         disconnected = {bytes.fromhex(view.site) for view in views if not (view.linked or view.retired)}
-        scopes = (
-            await self._runtime.storage.read(lambda tx: _scopes_of_recent_peers(tx, disconnected))
-            if disconnected
-            else []
-        )
+        if not disconnected:
+            return ""
+        scopes = await self._runtime.storage.read(lambda tx: _scopes_of_recent_peers(tx, disconnected))
         network = self._mesh.network
         rows = await network.comparisons.unasked_rows() if network and scopes else []
         can_ask = any(scope.contains(row.schema, row.table) for scope in scopes for row in rows)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from meshnode.api.views.common import table_text
 from meshnode.api.views.replication import AskedView, FrontierView, RequestView, StagedView, SyncStateView
-from meshnode.engine.delivery.stream_status import SyncState, sync_state
+from meshnode.engine.delivery.stream_status import sync_state
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.replication.peer_status import PeerState, offered_to
 from meshnode.model.membership import Member, Membership
@@ -152,15 +152,10 @@ def _sync_state_view(tx: Tx, member: Member, path: str, name: str, peer_state: P
         backfills=[_describe_backfill(each) for each in state.backfills],
         asked=[RequestView(id=each.id.hex(), what=_describe_request(each)) for each in state.asked],
         unanswered=[each.hex() for each in state.unanswered],
-        last_error=_last_error(tx, member, peer_state, state),
+        last_error=state.faults[-1] if state.faults else peer_state.note or notices.latest_of(tx, member.site, _ERRORS),
         stuck=bool(state.faults),
         why="; ".join(state.faults),
     )
-
-
-def _last_error(tx: Tx, member: Member, peer_state: PeerState, state: SyncState) -> str:
-    """Return the most relevant error: a damaged stream, else the last connection failure, else a stored notice."""
-    return state.faults[-1] if state.faults else peer_state.note or notices.latest_of(tx, member.site, _ERRORS)
 
 
 def _describe_request(request: Request) -> str:

@@ -59,11 +59,10 @@ def _device(path: Path, depth: int) -> Device:
 def _lower_devices(path: Path) -> list[str]:
     """Return the devices that an interface is built on, such as a bridge's ports or a VLAN's network card."""
     try:
-        return sorted(each.name.removeprefix("lower_") for each in path.iterdir() if each.name.startswith("lower_"))[
-            :PORTS
-        ]
+        names = [each.name.removeprefix("lower_") for each in path.iterdir() if each.name.startswith("lower_")]
     except OSError:
         return []
+    return sorted(names)[:PORTS]
 
 
 def _read_attribute(path: Path) -> str:

@@ -52,15 +52,10 @@ class HostResolver:
         if answer is None:
             loop = asyncio.get_running_loop()
             answer = self._pending[name] = loop.create_future()
-            answer.add_done_callback(lambda done: self._on_done(name, done))
+            answer.add_done_callback(lambda _: self._pending.pop(name, None))
             # A daemon thread does not delay process exit.
             threading.Thread(target=self._run_lookup, args=(name, answer, loop), name="resolver", daemon=True).start()
         return answer
-
-    def _on_done(self, name: tuple[str, int], done: asyncio.Future[list[AddressInfo]]) -> None:
-        self._pending.pop(name, None)
-        if not done.cancelled():
-            done.exception()  # mark it retrieved, since all callers may have timed out
 
     def _run_lookup(
         self, name: tuple[str, int], answer: asyncio.Future[list[AddressInfo]], loop: asyncio.AbstractEventLoop

@@ -58,22 +58,15 @@ def _refusal(network: Network, policy: WifiPolicy) -> str | None:
     if policy.everywhere:
         return None
     match network:
-        case Wired():
-            if policy.announce_on_wired_networks:
-                return None
+        case Wired() if not policy.announce_on_wired_networks:
             return "not a Wi-Fi network, and announce_on_wired_networks is false"
-        case Unknown(why):
-            if policy.announce_on_unknown_networks:
-                return None
+        case Unknown(why) if not policy.announce_on_unknown_networks:
             return f"the network type is unknown ({why}), and announce_on_unknown_networks is false"
-        case Wifi(None, why):
-            if policy.announce_on_unknown_networks:
-                return None
+        case Wifi(None, why) if not policy.announce_on_unknown_networks:
             return f"the Wi-Fi name is unknown ({why}), and announce_on_unknown_networks is false"
-        case Wifi(ssid):
-            if ssid in policy.trusted_ssids:
-                return None
-            return f"connected to {quote_ssid(ssid or b'')}, which is not in trusted_ssids"
+        case Wifi(bytes(ssid)) if ssid not in policy.trusted_ssids:
+            return f"connected to {quote_ssid(ssid)}, which is not in trusted_ssids"
+    return None
 
 
 def quote_ssid(ssid: bytes) -> str:

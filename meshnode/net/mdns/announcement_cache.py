@@ -76,9 +76,7 @@ class AnnouncementCache:
         self._own_site, self._own_tag = own_site, own_tag
         self._open = open_attestation
         self._instances: dict[str, _Entry] = {}
-        self._instances_by_site: dict[
-            bytes, dict[str, None]
-        ] = {}  # site -> its instances, in the order they were first seen
+        self._instances_by_site: dict[bytes, dict[str, None]] = {}  # in the order in which they were first seen
         self._reported: dict[bytes, DiscoveredSite] = {}
         self._rejected: dict[str, SeenAnnouncement] = {}  # kept for display
 

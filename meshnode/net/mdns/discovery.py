@@ -258,10 +258,8 @@ class Discovery:
             self._send_goodbye = not blocked.moved  # it would reveal this node to a network that the policy blocks
             has_changed = self.selection.used != used
             # Retry interfaces that failed, since a new IPv6 address is tentative at first.
-            needs_other_sockets = (has_changed or paths.refused) and multicast_paths(
-                self.selection
-            ).hosts != paths.hosts
-            if needs_other_sockets or responder.is_reset:
+            may_need_other_sockets = has_changed or paths.refused
+            if (may_need_other_sockets and multicast_paths(self.selection).hosts != paths.hosts) or responder.is_reset:
                 return
             self._blocked = blocked
             if has_changed:  # a cable may have been unplugged or plugged in
@@ -279,7 +277,8 @@ class Discovery:
                 await responder.browse()
             if clock() - swept_at >= self._timing.sweep_s:
                 swept_at = clock()
-                self._refresh_expired(responder)
+                for instance in self._cache.instances():  # resolves expired records again, or drops the instance
+                    self._process(responder, instance)
             if self._service is not None and clock() - self_check_started >= self._timing.self_check_s:
                 self._report_self_check(responder, paths)
                 self._browse_wanted |= not self._received_own  # repeat a failed check soon
@@ -309,11 +308,8 @@ class Discovery:
         if self._received_own or self.selection.unplugged:
             self._set_state(True, _reach_problem(paths, self.selection))
         else:
-            self._set_state(
-                True,
-                f"{_NOT_RECEIVED}: {responder.denial}" if responder.denial else MULTICAST_BLOCKED,
-                multicast_blocked=True,
-            )
+            problem = f"{_NOT_RECEIVED}: {responder.denial}" if responder.denial else MULTICAST_BLOCKED
+            self._set_state(True, problem, multicast_blocked=True)
 
     def _set_state(self, working: bool, reason: str, *, multicast_blocked: bool = False) -> None:
         """Update the state, reporting each problem once when it starts and once when it clears.
@@ -370,11 +366,6 @@ class Discovery:
             responder.forget(instance)
         else:
             self._store_untrusted(responder, resolved)
-
-    def _refresh_expired(self, responder: Responder) -> None:
-        """Resolve expired records again, dropping instances that no longer answer."""
-        for instance in self._cache.instances():
-            self._process(responder, instance)
 
     def _needs_addresses_untrusted(self, summary: ResolvedInstance) -> bool:
         """Return whether to read an instance's addresses, which is too expensive to do for a whole flood."""

@@ -224,11 +224,8 @@ class Connection:
                 self._send_deferred_close()
             return
         # Stream data also shows that the peer accepted us, in case the confirmation was lost.
-        if (
-            self._handshaken
-            and not self.usable
-            and (self.quic.confirmed or self._received_by_stream or self._opened_streams)
-        ):
+        is_accepted = self.quic.confirmed or self._received_by_stream or self._opened_streams
+        if self._handshaken and not self.usable and is_accepted:
             self._owner.authenticator.confirmed(self)
         if self._received_by_stream and self.sink is not None:
             chunks, self._received_by_stream = self._received_by_stream, {}

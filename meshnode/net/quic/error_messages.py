@@ -33,11 +33,10 @@ _ALERTS: Final[Mapping[int, str]] = {
 
 def describe_quic_error(error: int) -> str:
     """Describe a QUIC error code, always including its number."""
-    # QUIC reports a TLS alert as its number plus `_TLS`.
-    description = _ALERTS.get(error - _TLS) if _TLS <= error < 2 * _TLS else _ERRORS.get(error)
-    kind = f"TLS alert {error - _TLS}" if _TLS <= error < 2 * _TLS else f"QUIC error {error:#x}"
-    return (
-        f"{description} ({kind})"
-        if description
-        else f"connection aborted ({kind}); if the peer is yours, {_SAME_RELEASE}"
-    )
+    if _TLS <= error < 2 * _TLS:
+        description, kind = _ALERTS.get(error - _TLS), f"TLS alert {error - _TLS}"
+    else:
+        description, kind = _ERRORS.get(error), f"QUIC error {error:#x}"
+    if description is None:
+        return f"connection aborted ({kind}); if the peer is yours, {_SAME_RELEASE}"
+    return f"{description} ({kind})"

@@ -40,7 +40,7 @@ from meshnode.net.quic.connection import Connection
 from meshnode.net.transport.authentication import Authenticator, await_dial
 from meshnode.net.transport.interface import Route
 from meshnode.net.transport.link import Link
-from meshnode.net.udp.datagram_socket import Address, Datagram, address_text
+from meshnode.net.udp.datagram_socket import Address, Datagram
 from meshnode.util.log_events import LogEvent, log_event
 
 _LONG_HEADER = 0x80
@@ -159,13 +159,8 @@ class Multiplexer(ABC):
         try:
             connection.process()
         except Exception:  # a bug must close only this connection, never the listener
-            log_event(
-                logger,
-                logging.ERROR,
-                LogEvent.FAULT,
-                trace=True,
-                work=f"a connection of {address_text(connection.address)}",
-            )
+            work = f"a connection of {connection.remote_address}"
+            log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work=work)
             connection.abandon("internal error")
 
     def _run_turn(self) -> None:

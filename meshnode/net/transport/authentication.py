@@ -194,15 +194,8 @@ class Authenticator:
         link = self._links.pop(connection, None)
         dial = self._dials.pop(connection, None)
         if dial is not None and not dial.opened.done():
-            dial.opened.set_exception(
-                TransportError(
-                    f"{connection.remote_address}: {describe_close(ending)}",
-                    ending.code,
-                    link.site if link else None,
-                    ours=ending.local,
-                    reason=ending.reason,
-                )
-            )
+            text, site = f"{connection.remote_address}: {describe_close(ending)}", link.site if link else None
+            dial.opened.set_exception(TransportError(text, ending.code, site, ours=ending.local, reason=ending.reason))
         if link is not None:
             if not link.admitted and ending.local and ending.code is CloseCode.NOT_A_MEMBER:
                 self._notices.post("not-a-member", link.site, f"{short_text(link.site)} is not a member")

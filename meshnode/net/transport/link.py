@@ -74,7 +74,7 @@ class Link:
         self._streams_allowed = False
         self._streams: deque[SideStream] = deque()  # not yet accepted; the transport limits their number
         self._streams_changed = ChangeNotifier()
-        self._drain_waiters: dict[asyncio.Future[None], int] = {}  # the callers of `drained`, with their thresholds
+        self._sent = ChangeNotifier()  # for the callers of `drained`
 
     def __repr__(self) -> str:
         direction = "to" if self.opened_by_us else "from"
@@ -146,15 +146,9 @@ class Link:
 
     async def drained(self, below: int = LOW_WATER_BYTES) -> None:
         """Wait until at most `below` bytes are unacknowledged. Raises TransportError if the link ends first."""
-        while self.buffered > below or self.ending is not None:
-            if self.ending is not None:
-                raise closed_error(self.ending)
-            waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._drain_waiters[waiter] = below
-            try:
-                await waiter
-            finally:
-                self._drain_waiters.pop(waiter, None)
+        await self._sent.until(lambda: self.ending is not None or self.buffered <= below)
+        if self.ending is not None:
+            raise closed_error(self.ending)
 
     async def ping(self, seconds: float) -> bool:
         """Return whether the peer answers a ping within `seconds`."""
@@ -255,12 +249,7 @@ class Link:
             self.connection.consumed(len(control) + len(events))
 
     def progressed(self) -> None:
-        """Wake the `drained` callers whose threshold is reached."""
-        if self._drain_waiters:
-            buffered = self.buffered
-            for waiter, below in self._drain_waiters.items():
-                if buffered <= below and not waiter.done():
-                    waiter.set_result(None)
+        self._sent.notify()
 
     def moved(self) -> None:
         """Notify the node that `remote_address` changed."""
@@ -275,9 +264,7 @@ class Link:
             return
         self.ending = ending
         self._streams_changed.notify()
-        for waiter in self._drain_waiters:
-            if not waiter.done():
-                waiter.set_result(None)
+        self._sent.notify()
         if self._before_handover is None:  # the node has the link
             try:
                 self.on_closed(ending.code, ending.reason, ending.local)

@@ -205,11 +205,8 @@ class DatagramSocket:
         """Read the waiting datagrams, up to a limit, and pass them on as one batch."""
         batch: list[Datagram] = []
         # Ancillary data gives a datagram's local address, and the segment size if GRO has joined several.
-        read = (
-            self._read_with_ancillary_untrusted
-            if self._sources is not None or self._segmentation.receives
-            else self._read_plain
-        )
+        has_ancillary = self._sources is not None or self._segmentation.receives
+        read = self._read_with_ancillary_untrusted if has_ancillary else self._read_plain
         for _ in range(DRAIN_DATAGRAMS):
             try:
                 read(batch)
