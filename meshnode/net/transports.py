@@ -43,11 +43,9 @@ class Transports:
         self._identity = identity
 
     async def listen_quic(self, host: str, port: int) -> None:
-        """Start the QUIC endpoint. Raises TransportError."""
         self.quic = await Endpoint.listen(host, port, self._identity, self.authenticator)
 
     async def listen_iroh(self, options: IrohOptions) -> None:
-        """Start the iroh endpoint. Raises TransportError."""
         from meshnode.net.iroh.endpoint import IrohEndpoint  # needs the extra
 
         self.iroh = IrohEndpoint(options, self.authenticator, self._identity.mesh_id, self._identity.key)
@@ -67,7 +65,6 @@ class Transports:
         return 0 if endpoint is None else endpoint.port
 
     def links(self) -> list[Link]:
-        """Return the live links, one per site."""
         return self.authenticator.links.live()
 
     def link_to(self, site: bytes) -> Link | None:
@@ -99,7 +96,6 @@ class Transports:
         raise TransportError(f"{address.label}: its transport is not in the setting `transports`")
 
     async def close(self, code: CloseCode = CloseCode.SHUTTING_DOWN, reason: str = "shutting down") -> None:
-        """Close every link with `code` and release the ports."""
         self.authenticator.stop()
         for endpoint in (self.quic, self.hyperswarm, self.iroh):
             if endpoint is not None:

@@ -4,5 +4,5 @@
 and `wanted.py` what this node downloads.
 
 A blob travels in *parts*: part 0 lists the digests of the chunks, and part N is chunk N - 1. A peer *confirms* a blob
-by answering that it no longer needs it.
+by answering that it no longer needs it. `offered` is a peer's table scope and protocol features.
 """

@@ -1,7 +1,4 @@
-"""Run the blob tasks of every connection: serving, fetching and confirming (profile §24.3).
-
-`offered` is the peer's table scope and protocol features.
-"""
+"""Run the blob tasks of every connection: serving, fetching and confirming (profile §24.3)."""
 
 from __future__ import annotations
 
@@ -76,7 +73,6 @@ class BlobExchange:
         self._tasks.spawn(self._run_link(link, offered, pacer, peer_links))
 
     async def _run_link(self, link: Link, offered: PeerFilter, pacer: Pacer, peer_links: _Links) -> None:
-        """Serve a peer's blob requests until it disconnects, while fetching from it and asking what it has."""
         tasks = BackgroundTasks()
         fetching = Requester(link, pacer)
         confirming = Requester(link)
@@ -134,7 +130,6 @@ class BlobExchange:
     async def _mark_unavailable(self) -> bool:
         """Record which blobs no connected peer can supply. Return whether any are still wanted."""
         wanted = [each for each in await self._storage.read(wanted_blobs) if each.problem is not Problem.LOST]
-        # LOST, which means that no member has the blob, is considered only once its download has stalled.
         await self._mark_lost([each for each in wanted if each.problem])
         not_yet_marked = [each.blob for each in wanted if each.problem is not Problem.UNAVAILABLE]
         now = asyncio.get_running_loop().time()
@@ -159,7 +154,6 @@ class BlobExchange:
 
         When answering `asker`, its own report that everyone lacks the blob is ignored, because it may be outdated.
         """
-        # There is one fetcher per connected peer. A peer's `lack.sites` are its own peers that also lack the blob.
         lacks = [(each.peer, each.lacking[blob]) for each in self._fetchers if blob in each.lacking]
         if len(lacks) < len(self._fetchers):
             return Holding.NONE
@@ -185,7 +179,6 @@ class BlobExchange:
 
 
 def _record_lost(blobs: list[Blob], context: Context, tx: Tx) -> None:
-    """Mark blobs as lost, and record a notice unless they all were already."""
     if content.set_problem(tx, blobs, Problem.LOST):
         text = "no member has the content of a value in an open conflict, so only the other value can be chosen"
         context.record_notice(tx, CONFLICT_VALUE_LOST, None, text)
@@ -269,7 +262,6 @@ class BlobServer:
                 stream.abort()
 
     async def _answer_all(self, stream: SideStream) -> None:
-        """Answer requests until the stream ends, which raises TransportError. A malformed one closes the connection."""
         try:
             while True:
                 request = decode_request_untrusted(await streams.receive_untrusted(stream, REQUEST_BYTES))
@@ -281,7 +273,6 @@ class BlobServer:
             self._link.close(error.code, str(error))
 
     async def _holdings(self, request: Ask) -> bytes:
-        """Return one byte of flags per blob: whether this node serves or needs it, and who else lacks it."""
         stored = await self._storage.read(lambda tx: outgoing.holdings(tx, request.blobs, self._table_filter(tx)))
         return bytes(flags | self._who_lacks(blob) for blob, flags in zip(request.blobs, stored, strict=True))
 

@@ -64,7 +64,6 @@ class BlobFetcher:
         now = asyncio.get_running_loop().time()
         self._round_start = (self._storage.engine.context.blob_changes, now)
         self._stored_any = False
-        # A blob for which this peer sent wrong content is not requested from it for a while.
         self._distrusted = {blob: until for blob, until in self._distrusted.items() if until > now}
         wanted, self._reserved = await self._storage.read(_plan)
         candidates = [blob for blob in wanted if blob not in self._distrusted]
@@ -80,7 +79,6 @@ class BlobFetcher:
         return bool(wanted)
 
     async def _ask_availability(self, blobs: list[Blob]) -> list[Blob]:
-        """Ask the peer about blobs, update `available` and `lacking`, and return those that it can supply."""
         links = self._peer_links()  # read first, because the answer says nothing of a later connection
         served = []
         for blob, holding in zip(blobs, await self._requester.ask(blobs), strict=True):
@@ -156,6 +154,5 @@ class BlobFetcher:
 
 
 def _plan(tx: Tx) -> tuple[dict[Blob, Problem], frozenset[int]]:
-    """Return the wanted blobs with their problems, and the numbers of those for which room is reserved."""
     wanted = wanted_blobs(tx)
     return {each.blob: each.problem for each in wanted}, reserved_blobs(tx, wanted)

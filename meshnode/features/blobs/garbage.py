@@ -93,6 +93,5 @@ def _next_unused(tx: Tx, now_ms: int) -> int | None:
 
 
 def _unsigned_attachments(tx: Tx) -> set[Blob]:
-    """Return the attachments of the captured writes that wait to be signed."""
     rows = tx.execute("SELECT CAST(row AS BLOB) FROM meshnode_unsigned CROSS JOIN meshnode_base USING (table_no, key)")
     return {blob for (row,) in rows for blob in attachments_in(row)}

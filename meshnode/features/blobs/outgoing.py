@@ -49,8 +49,6 @@ def holdings(tx: Tx, blobs: Sequence[Blob], allowed: TableFilter) -> bytes:
 
 
 def _rows_lacking_content(tx: Tx) -> set[RowId]:
-    """Return the replicated rows that wait for content, or have an open conflict that does."""
-    # A table has no number until it is first stored, and so no rows.
     tables = {each.no for each in replicated_tables(tx) if each.registered and each.no is not None}
     rows = {(table_no, key) for table_no in tables for key in waiting_rows.keys(tx, table_no)}
     conflicts = {row: blobs for row, blobs in RowNeeds(tx).of_conflicts.items() if row[0] in tables}

@@ -57,7 +57,6 @@ def missing_parts(context: Context, tx: Tx, blob: Blob, reserved: Collection[int
 
 
 def _check_quota(tx: Tx, stored: StoredBlob, reserved_bytes: int = 0) -> None:
-    """Raise NoRoomError unless the quota has room for this blob, and for `reserved_bytes` of more urgent ones."""
     if not content.listed_digests(tx, stored.no):  # otherwise it counts as used already
         settings.check_quota(tx, stored.blob.size + reserved_bytes)
 
@@ -112,5 +111,4 @@ def record_failure(peer: bytes, blob: Blob, error: NoRoomError | MalformedError,
     if isinstance(error, MalformedError):
         context.record_notice(tx, WRONG_CONTENT, peer, f"{error}; it was discarded and is requested again")
     elif content.set_problem(tx, [blob], Problem.NO_ROOM):
-        # Reported only when the problem is new, not on every retry.
         context.record_notice(tx, NO_ROOM, None, str(error))

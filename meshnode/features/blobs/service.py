@@ -147,7 +147,6 @@ class AttachmentService:
 
 
 def _validated_blob(attachment: Attachment) -> Blob:
-    """Return an attachment's address. Raises UsageError if it is not valid."""
     if not isinstance(attachment, Attachment):
         raise UsageError(f"expected an Attachment, got {type(attachment).__name__}: see `Attachment.parse`")
     if Attachment.parse(str(attachment)) != attachment:

@@ -24,7 +24,6 @@ RUN_PER_PAUSE: Final = 3  # the transfer runs this many times as long as it paus
 
 
 async def send(stream: SideStream, data: bytes, pacer: Pacer | None = None) -> None:
-    """Send one message. A `pacer` may pause it between two pieces."""
     await stream.write(len(data).to_bytes(PREFIX_BYTES) + data[:_PIECE_BYTES])
     for start in range(_PIECE_BYTES, len(data), _PIECE_BYTES):
         if pacer is not None:
@@ -45,7 +44,6 @@ async def receive_untrusted(
 async def _read_exactly(
     stream: SideStream, count: int, deadline: asyncio.Timeout | None, pacer: Pacer | None = None
 ) -> bytes:
-    """Read `count` bytes, or raise TransportError. A `pacer` slows the reading so that row sync goes first."""
     pieces: list[bytes] = []
     loop = asyncio.get_running_loop()
     while count:
@@ -70,7 +68,6 @@ class Requester:
         self._stream: SideStream | None = None
 
     async def ask(self, blobs: Sequence[Blob]) -> list[Holding]:
-        """Return what the peer says about each blob."""
         await self.request(Ask(blobs))
         answer = await self.answer_untrusted(len(blobs))
         if len(answer) != len(blobs):

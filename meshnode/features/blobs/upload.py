@@ -54,7 +54,6 @@ class Upload:
             # This also runs after success. It only removes an upload that has not been given a hash.
             with suppress(MeshError):  # the next start cleans up instead
                 await self._storage.transact(lambda _context, tx: content.abandon_upload(tx, number))
-                # Each transaction deletes only a part, and returns whether it found any.
                 while await self._storage.transact(lambda _context, tx: garbage.remove_abandoned(tx)):
                     pass
 
@@ -113,7 +112,6 @@ async def _pieces(source: Stream) -> AsyncIterator[object]:
         while (piece := await asyncio.to_thread(next, pieces, end)) is not end:
             yield piece
     else:
-        # Plain bytes are one piece. `_chunks` rejects any other type.
         yield source
 
 

@@ -79,7 +79,6 @@ def _worth_waiting_for(tx: Tx, wanted: Sequence[StoredBlob]) -> list[StoredBlob]
 
 
 def only_for_conflicts(tx: Tx, blobs: Sequence[StoredBlob]) -> list[Blob]:
-    """Return those of the missing blobs that an open conflict needs, and no row does."""
     needs = RowNeeds(tx)
     return [each.blob for each in blobs if needs.includes(each) and not needs.is_row_value(each)]
 
@@ -172,7 +171,6 @@ class RowNeeds:
         )
 
     def is_row_value(self, stored: StoredBlob) -> bool:
-        """Return whether a missing blob is a row's current or waiting value."""
         return waiting_rows.wait_for(self._tx, stored.no) or any(
             stored.blob in self._blobs_of_values(row) for row in references.rows(self._tx, stored.no)
         )

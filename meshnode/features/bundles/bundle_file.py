@@ -126,8 +126,6 @@ class BundleReader:
 
 
 class BundleWriter:
-    """An `OutputFile` that starts with the bundle magic and keeps a digest for the seal."""
-
     def __init__(self, path: Path, *, force: bool, file: OutputFile | None = None) -> None:
         """Start a bundle in `file` if one is given, or else in a new file at `path`. `force` allows overwriting."""
         self.path = path
@@ -144,12 +142,10 @@ class BundleWriter:
         return self._digest.value()
 
     def write(self, data: bytes) -> None:
-        """Append bytes. Raises UsageError if the disk refuses them."""
         self._file.write(data)
         self._digest.update(data)
 
     def finish(self, seal: bytes) -> None:
-        """Append the seal, sync the file and give it its final name."""
         self.write(seal)
         self._file.commit()
 

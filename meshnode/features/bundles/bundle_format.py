@@ -82,8 +82,6 @@ class Bundle(Frame, frozen=True, tag="bundle"):
 
 
 class BundleRequests(Frame, frozen=True, tag="asks"):
-    """The writer's open requests to one site, as encoded request frames."""
-
     site: bytes
     requests: tuple[bytes, ...]
 
@@ -97,7 +95,6 @@ def encode_bundle_frame(part: Frame) -> bytes:
 
 
 def seal(key: SiteKey, mesh_id: bytes, digest: bytes) -> bytes:
-    """Sign the digest of a bundle's contents and return the encoded seal frame."""
     payload = cbor.encode({"digest": digest})
     return encode_bundle_frame(Seal(cose.seal(SEAL_TYPE, key.site, payload, external_aad=mesh_id, sign=key.sign)))
 
@@ -204,7 +201,6 @@ def check_seal_untrusted(data: bytes, head: Bundle, mesh_id: bytes, digest: byte
 
 
 def decode_part_untrusted(data: bytes) -> Part:
-    """Decode a frame between the header and the seal."""
     tag = _tag_in_untrusted(data)
     if tag in ("introduce", "watermarks"):
         control: Any = decode_control_untrusted(data)

@@ -38,7 +38,6 @@ class UnverifiedPart(NamedTuple):
 
 
 def is_content(frame: Introduce) -> bool:
-    """Return whether a frame carries blobs or wants, rather than records."""
     return frame.records[:1] in ((_WANTS,), (_PART,))
 
 
@@ -53,7 +52,6 @@ def blobs_for(context: Context, tx: Tx, sites: Sequence[bytes], offered: PeerFil
 
 
 def wants_frames(tx: Tx) -> list[Introduce]:
-    """Return the frames that list the blobs which this node wants."""
     blobs = [each.blob for each in wanted_blobs(tx)]
     starts = range(0, len(blobs), BLOBS_PER_QUESTION)
     return [Introduce((_WANTS, pack_addresses(blobs[at : at + BLOBS_PER_QUESTION]))) for at in starts]
@@ -72,7 +70,6 @@ def part_frames(tx: Tx, *, blob: Blob, number: int, offered: PeerFilter, now_ms:
 
 
 def wants_untrusted(frame: Introduce) -> list[Blob]:
-    """Return the blobs that a frame asks for. Raises ProtocolError."""
     return unpack_addresses_untrusted(frame.records[-1]) if frame.records[:1] == (_WANTS,) else []
 
 

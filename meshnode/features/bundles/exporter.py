@@ -66,8 +66,6 @@ _NO_AUTHOR = -1
 
 @dataclass(frozen=True, slots=True)
 class ExportPlan:
-    """The contents of a bundle, fixed when the export begins."""
-
     head: Bundle
     introduce: tuple[bytes, ...]  # the records that prove this device's membership
     asks: tuple[BundleRequests, ...]  # our history requests and probes, and the table definitions
@@ -118,11 +116,9 @@ def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Ex
         start = start_for_all(context, tx, others) if to is None else start_for(context, tx, to)
         recipients = others if to is None else [to]
         offered = PeerFilter(peers.scope_of(tx, to) if to is not None else PeerFilter().scope, FEATURES)
-        # Sending a bundle advances this site's counter in the vector clock.
         vector_clock = frontier.read(tx)
         clock = frontier.tick(vector_clock, own_site)
         frontier.write_local(tx, vector_clock, own_site)
-        # Acknowledge the latest bundle imported from each recipient.
         received = {each: received_positions(context, tx, each) for each in recipients[:FRONTIER_SITES]}
         to_no = ANY if to is None else context.sites.number(tx, to)
         answers = _answered_request_ids(context, tx, recipients)
@@ -165,7 +161,6 @@ def _introduction(context: Context, tx: Tx) -> tuple[bytes, ...]:
 
 
 def _open_requests(context: Context, tx: Tx, recipients: Sequence[bytes]) -> tuple[BundleRequests, ...]:
-    """Return this node's unanswered history requests, as one frame per recipient that has any."""
     asked = [
         BundleRequests(each, inbound.requests(tx, stream_of(context, tx, each, BUNDLE_PATH))) for each in recipients
     ]
@@ -174,7 +169,6 @@ def _open_requests(context: Context, tx: Tx, recipients: Sequence[bytes]) -> tup
 
 def _probes(context: Context, tx: Tx, recipients: Sequence[bytes]) -> tuple[BundleRequests, ...]:
     """Return the rollback probes. A recipient whose request this bundle answers gets all its own events anyway."""
-    # A probe is the clock of one of the recipient's events. If the recipient lacks it, its store was set back.
     probed = (each for each in recipients if not _answered_request_ids(context, tx, [each]))
     starts = {each: start_for(context, tx, each) for each in probed}
     cursors = {peer: (start.cursor, start.record_cursor) for peer, start in starts.items()}
@@ -195,7 +189,6 @@ def _with_schema_records(
         frames.append(BundleRequests(SCHEMA_SITE, tuple(offer.data)))
         positions = positions[len(done) :]
         size += len(encode_frame(frames[-1]))
-        # An importer rejects a bundle that exceeds either limit.
         if len(frames) > FRONTIER_SITES or size > BUNDLE_SCHEMA_BYTES:
             context.record_notice(tx, "schema-limit", None, "a bundle has no room for all table definitions")
             return tuple(frames[:-1])
@@ -203,7 +196,6 @@ def _with_schema_records(
 
 
 def _answered_request_ids(context: Context, tx: Tx, recipients: Sequence[bytes]) -> tuple[bytes, ...]:
-    """Return the ids of the recipients' history requests that this bundle answers."""
     found = [resend_queue.answers(tx, stream_of(context, tx, each, BUNDLE_PATH)) for each in recipients]
     return tuple(dict.fromkeys(request_id for each in found for request_id in each))
 
@@ -245,14 +237,12 @@ class BundleFrames:
         return b"".join(map(encode_bundle_frame, self._watermarks()))
 
     def _record_frame(self, tx: Tx) -> bytes:
-        """Return the next frame of membership records and advance their cursor. Empty if this page has none to send."""
         offer = offers.records_after(tx, self.record_cursor, offers.RecordFilter(self.plan.unsendable))
         self.record_cursor, self._records_done = offer.scanned_to, offer.exhausted
         self.records += len(offer.data)
         return self._encode_numbered(Records(self.plan.epoch, self.no + 1, offer.data)) if offer.data else b""
 
     def _event_frame(self, tx: Tx) -> bytes:
-        """Return the next batch of events, or no bytes if this part of the log has none for the recipient."""
         plan = self.plan
         allowed = TableFilter.read(tx, plan.offered, self.wall_ms())
         offer = offers.events_after(tx, self.cursor, plan.omitted_author, allowed, plan.last, self.batch)
@@ -300,6 +290,5 @@ def finish(context: Context, frames: BundleFrames, file_digest: bytes) -> bytes:
             frames.record_cursor,
             plan.answers,
         )
-        # Kept so that the recipient's acknowledgement can move the start of the next bundle.
         bundles.add(tx, written)
         return seal(context.key, context.mesh_id, file_digest)

@@ -62,7 +62,6 @@ class BundleImporter:
         introduction: tuple[bytes, ...] = ()
         asks: list[BundleRequests] = []
         size = 0
-        # `FRONTIER_SITES`, the most devices that a mesh can have, bounds the number of request frames.
         for data in self._parts:
             part = self._decoded(data)
             # So that older readers skip them, blobs travel as `introduce` frames, and table definitions as requests to
@@ -85,7 +84,6 @@ class BundleImporter:
         raise self.fault("its frames are out of order")
 
     def _note_content(self, frame: Introduce) -> None:
-        """Note that the bundle has blob frames, and collect the blobs that its writer asks for in this one."""
         self.has_content = True
         try:
             self.wants += content.wants_untrusted(frame)
@@ -123,7 +121,6 @@ class BundleImporter:
         return part, frame, () if is_imported else verify_frame(self.context, frame)
 
     def count_repeated(self, frame: ReceivedFrame) -> None:
-        """Count a frame that an earlier import of this bundle committed."""
         self.repeated += 1
         if isinstance(frame.content, BatchFrame):
             self.total.verdicts["duplicate"] += len(frame.content.events)
@@ -176,7 +173,6 @@ class ContentImport:
         self._missing: set[tuple[Blob, int]] = set()
 
     async def step(self) -> bool:
-        """Handle the next part. Return whether more may remain."""
         try:
             part = await asyncio.to_thread(next, self._parts, None)
         except ProtocolError as error:

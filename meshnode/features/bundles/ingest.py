@@ -55,8 +55,6 @@ _COVERING = frozenset({FEATURE_COVERING})
 
 
 class ImportStart(msgspec.Struct, frozen=True):
-    """Where a bundle's frames continue from this node's state."""
-
     next: int  # earlier frames are already committed
     gap: bool  # the bundle builds on missing events, which have now been requested
     membership_changed: bool  # by the writer's introduction
@@ -82,7 +80,6 @@ class IngestOutcome(msgspec.Struct):
 
 
 def check_head_untrusted(head: Bundle, mesh_id: bytes, own: bytes) -> None:
-    """Raise BundleError if the bundle is not meant for this node."""
     if head.tag != mesh_tag(mesh_id):
         raise BundleError(f"this bundle belongs to another mesh ({head.tag.hex()}); nothing was imported")
     if head.site == own:
@@ -110,7 +107,6 @@ def begin_untrusted(
         scope = parse_scope_untrusted(head.scope)
         peers.save_bundle_header(tx, PeerRow(head.site, head.name, head.software, context.env.wall_ms(), 0), scope)
         stream = stream_of(context, tx, head.site, BUNDLE_PATH)
-        # `holds` says how far the writer has imported each site's bundles, and so acknowledges ours.
         apply_report(context, tx, stream, head.holds.get(context.site))
         if not record_requests(tx, stream, requests_to_us):
             context.record_notice(tx, "request-limit", head.site, "the peer's bundle has too many open requests")
@@ -193,7 +189,6 @@ def commit_frame(
 def _commit(
     context: Context, tx: Tx, stream: Stream, frame: ReceivedFrame, checked: Sequence[VerificationResult]
 ) -> IngestOutcome:
-    """Apply a frame's content. The outcome is not `settled` if any item was rejected and must be sent again."""
     outcome, content = IngestOutcome(), frame.content
     if isinstance(content, BatchFrame):
         first, newest = context.next_position, event_log.newest(tx, stream.no)
@@ -258,7 +253,6 @@ def apply_watermarks_untrusted(context: Context, peer: bytes, reported: Sequence
     def work(tx: Tx) -> bool:
         stream = stream_of(context, tx, peer, BUNDLE_PATH)
         before = peer_watermarks.of_peer(tx, peer)
-        # The first three fields name the group: one author's events in one table.
         watermarks = {each[:3]: PeerWatermark(Hlc(each.physical, each.logical), now_ms) for each in claims}
         advanced = {
             group: mark for group, mark in watermarks.items() if group not in before or mark.hlc > before[group].hlc

@@ -78,12 +78,10 @@ def start_for(context: Context, tx: Tx, peer: bytes) -> BundleStart:
 
 
 def _reaches(written: bundles.ExportedBundle, start: BundleStart) -> bool:
-    """Return whether an earlier bundle began before `start`, and covered everything up to it."""
     return written.cursor >= start.cursor > written.start and written.record_cursor >= start.record_cursor
 
 
 def start_for_all(context: Context, tx: Tx, peers: Iterable[bytes]) -> BundleStart:
-    """Return a start position from which one bundle serves all of these peers."""
     starts = [start_for(context, tx, peer) for peer in peers]
     first = min(starts, key=lambda each: each.cursor, default=GENESIS)
     if not first.cursor:
@@ -133,7 +131,6 @@ def apply_report(context: Context, tx: Tx, stream: Stream, reported: Inbound | N
             request_lost_events(context, tx, stream)
     elif (reported.next - 1, reported.digest) == (written.last_no, written.digest):
         bundles.mark_received(tx, stream, written)
-        # Stop repeating the clocks that this bundle carried to let the peer detect its own restore.
         acknowledge(tx, stream.peer, written.cursor)
 
 
@@ -192,7 +189,6 @@ def frames_for(context: Context, tx: Tx, cursors: Mapping[bytes, tuple[int, int]
         clocks = [*(each.clock for each in _load(tx, peer)), *_lost_clocks(context, tx, peer, *acknowledged)]
         if clocks:
             entries.append(b"".join(clocks[-_KEPT:]))
-    # Probes have no frame of their own. They travel as requests under a reserved site id.
     return (BundleRequests(PROBE_SITE, tuple(entries[:REQUESTS_PER_PEER])),) if entries else ()
 
 
@@ -213,7 +209,6 @@ def _lost_clocks(context: Context, tx: Tx, peer: bytes, cursor: int, record_curs
 
 def detect_rollback_untrusted(context: Context, tx: Tx, asks: Iterable[BundleRequests]) -> bool:
     """Return whether a bundle's probes name an event of this site that this store has never had."""
-    # Probes travel as requests to the pseudo site PROBE_SITE. Each clock ends with its author's site id.
     entries = next((each.requests for each in asks if each.site == PROBE_SITE), ())
     if any(len(each) % CLOCK_BYTES or len(each) > _KEPT * CLOCK_BYTES for each in entries):
         raise ProtocolError(f"a list of probes must consist of at most {_KEPT} clocks of {CLOCK_BYTES} bytes")

@@ -66,7 +66,6 @@ class BundleService:
     async def import_events(self, file: str | Path, *, spool_key: bytes | None = None) -> AsyncIterator[IntakeView]:
         opened = await asyncio.to_thread(open_input, Path(file))
         try:
-            # With a `spool_key`, the file is the encrypted temporary copy of a pipe.
             reader = BundleReader(Path(file), opened if spool_key is None else read_spool(opened, spool_key))
             async with aclosing(self.read(reader)) as views:
                 async for view in views:
@@ -75,7 +74,6 @@ class BundleService:
             await asyncio.to_thread(opened.close)
 
     async def plan(self, to: Member | None) -> exporter.ExportPlan:
-        """Fix the contents of a bundle for one member, or for any."""
         await self._update_definitions()  # sign the current table definitions, so that the bundle has them
         name, site = self._mesh.own_name, None if to is None else to.site
         return await self._runtime.storage.write(
@@ -88,7 +86,6 @@ class BundleService:
         """Write a planned bundle. The caller closes the writer."""
         await asyncio.to_thread(writer.write, plan.header())
         frames, throttle = exporter.BundleFrames(plan, wall_ms), _Throttle()
-        # A blob has one more part than chunks: the list of their digests.
         for blob, number in ((each, part) for each in plan.blobs for part in range(each.chunks + 1)):
             read = partial(content.part_frames, blob=blob, number=number, offered=plan.offered, now_ms=wall_ms())
             await asyncio.to_thread(writer.write, await self._runtime.storage.read(read))
@@ -128,7 +125,6 @@ class BundleService:
         yield importer.view(done=True)
 
     async def _begin_import(self, importer: BundleImporter) -> None:
-        """Commit the membership records and requests that precede the numbered frames, and find where to resume."""
         records, requests, opened = await asyncio.to_thread(importer.preamble)
         head = importer.head
         importer.epoch = opened.epoch
@@ -142,9 +138,7 @@ class BundleService:
 
     async def _import_frame(self, importer: BundleImporter, read: Read) -> None:
         """Commit a frame or the final watermarks. A frame from an earlier import is only counted."""
-        # `frame` is None for the watermarks. `checked` has the results of verifying its events.
         part, frame, checked = read
-        # `settle` is false once a frame had a rejected item. The cursor then stays, so that the peer sends it again.
         peer, epoch, settle = importer.head.site, importer.epoch, importer.total.settled
         # Table definitions go after the membership records that admit their signers, and before the events.
         if not isinstance(part, Records):
@@ -167,7 +161,6 @@ class BundleService:
             importer.count_repeated(frame)
 
     async def _import_schema_records(self, importer: BundleImporter) -> None:
-        """Store the preamble's schema records, after the records that admit their signers and before any event."""
         peer = importer.head.site
         while importer.schema_records:
             job = partial(ingest.commit_schema_records, peer=peer, records=importer.schema_records.pop(0))
@@ -197,10 +190,7 @@ class BundleService:
             raise NotFoundError(text) from error
 
     async def _notify_peers(self, *, membership_changed: bool, own_events_returned: bool = False) -> None:
-        """Tell the open connections about imported data, so that they pass it on.
-
-        `own_events_returned` means that the bundle answered a request for this device's own events, as after a restore.
-        """
+        """Tell the open connections about imported data, so that they pass it on."""
         if own_events_returned:
             self._runtime.peers.own_events_returned()
         if membership_changed:
@@ -227,7 +217,6 @@ class _Prefetcher:
         self._reading = asyncio.ensure_future(asyncio.to_thread(self._importer.read))
 
     async def next(self) -> Read | None:
-        """Return the next frame, or None at the end of the bundle."""
         read = await shielded(self._reading)  # cancelling would not stop the thread
         if read is not None:
             self._begin()
@@ -235,12 +224,9 @@ class _Prefetcher:
 
 
 class _Throttle(msgspec.Struct):
-    """Limits the rate of progress reports."""
-
     last: float = 0.0
 
     def restart_if_due(self) -> bool:
-        """Start the next interval if a progress report is due, and return whether it was."""
         now = asyncio.get_running_loop().time()
         due = now - self.last >= PROGRESS_INTERVAL_S
         self.last = now if due else self.last
@@ -250,7 +236,6 @@ class _Throttle(msgspec.Struct):
 def _export_view(
     writer: BundleWriter, to: Member | None, frames: exporter.BundleFrames, *, done: bool = False
 ) -> ExportView:
-    """Describe an export's progress. `to` is None in a bundle for any member."""
     plan = frames.plan
     return ExportView(
         file=str(writer.path),

@@ -31,8 +31,6 @@ from meshnode.net.transport.topology import distances, ring_neighbours
 
 
 class _Occupancy(msgspec.Struct, frozen=True):
-    """The current links and attempts, which determine whether another target may be dialed."""
-
     sites: frozenset[bytes]  # connected or being dialed
     nearest: frozenset[bytes]  # this node's ring neighbours among them
     static_addresses: frozenset[DialAddress]  # being dialed as static peers
@@ -112,7 +110,6 @@ class DialPlan:
         target = self._targets.get(site)
         if target is not None:
             target.worked = tuple(addresses)
-            # Do not wait for an attempt at the old addresses to time out.
             target.supersede_attempt()
             self._reset_backoff(target, self._first_due(site, now), yields=self._yields(site))
 
@@ -124,7 +121,6 @@ class DialPlan:
         announced = tuple(dict.fromkeys(addresses))[:ADDRESSES_PER_SITE]
         has_changed = boot != target.boot or not set(announced) <= {*target.seen, *target.worked, *target.fixed}
         target.seen, target.boot = announced, boot
-        # The running attempt lacks an announced address, so do not wait for it to time out.
         if target.attempt is not None and not set(announced) <= set(target.attempt.addresses):
             target.supersede_attempt()
         if has_changed:
@@ -138,7 +134,6 @@ class DialPlan:
 
     def network_changed(self, now: float) -> None:
         for target in self._targets.values():
-            # Do not wait for an attempt from before the change to time out.
             target.supersede_attempt()
             target.is_own_address = False  # the address may be another device's in this network
             self._reset_backoff(target, now + self._random() * self._policy.base_s)
@@ -197,10 +192,7 @@ class DialPlan:
     def unlinked(
         self, site: bytes, now: float, code: CloseCode | None = None, why: str = "", *, ours: bool = False
     ) -> None:
-        """Schedule a redial after a site's last link ended: soon after a loss, later after a refusal.
-
-        `code` and `why` give the reason for closing, and `ours` means that this node closed it.
-        """
+        """Schedule a redial after a site's last link ended: soon after a loss, later after a refusal."""
         since = self._linked.pop(site, now)
         self._unresponsive.discard(site)
         for target in self._targets_of(site):
@@ -219,7 +211,6 @@ class DialPlan:
         member = self._targets.get(site)
         if member is not None and not isinstance(address, Tunnel):  # a tunnel is dialed only while it is open
             member.worked = tuple(dict.fromkeys((address, *member.worked)))[:ADDRESSES_PER_SITE]
-            # Forget that another site once answered at this address.
             member.elsewhere.pop(address, None)
         attempted = self._targets.get(attempt.target)
         if attempted is not None:
@@ -307,7 +298,6 @@ class DialPlan:
         return attempts
 
     def next_due(self) -> float | None:
-        """Return the time at which the next attempt is due, or None if none can start."""
         if self._active_attempts() >= self._policy.at_once:
             return None
         occupancy = self._occupancy()
@@ -319,7 +309,6 @@ class DialPlan:
 
     def _likely_online(self, name: bytes | DialAddress, target: DialTarget) -> bool:
         """Return whether the target is announced, static or recently connected, rather than only remembered."""
-        # `_unresponsive` has the sites that still have a connection, but have stopped answering on it.
         return bool(target.seen or target.fixed) or name in self._unresponsive
 
     def _occupancy(self) -> _Occupancy:
@@ -367,10 +356,8 @@ class DialPlan:
         site = self._site_at(name)
         if target.is_own_address or target.dialing or (site in self._linked and site not in self._unresponsive):
             return False
-        # A member and a static peer may share an address, and only one of them is dialed at a time.
         if not target.addresses() or occupancy.would_dial_twice(target):
             return False
-        # Links are scarce if there are more members than `max_links`.
         return not occupancy.links_are_scarce or self._has_slot(site, occupancy)
 
     def _site_at(self, name: bytes | DialAddress) -> bytes | None:
@@ -396,7 +383,6 @@ class DialPlan:
 
     @property
     def owners(self) -> dict[DialAddress, bytes]:
-        """The site that answered at each static address."""
         return dict(self._site_of)
 
     def reasons(self, now: float) -> dict[bytes | DialAddress, DialReason]:
@@ -430,7 +416,6 @@ class DialPlan:
             return DialState.OWN
         if not target.addresses():
             return DialState.NO_ADDRESS
-        # Its address belongs to both a member and a static peer, and the other one is being dialed.
         if occupancy.would_dial_twice(target):
             return DialState.DOUBLED
         # The only remaining obstacle is `max_links`.

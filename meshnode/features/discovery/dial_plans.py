@@ -92,7 +92,6 @@ class DialPlans:
 
     @property
     def owners(self) -> dict[DialAddress, bytes]:
-        """The site that answered at each static address."""
         return self.quic.owners | self._iroh.owners
 
     def set_stored_addresses(self, site: bytes, texts: Iterable[str]) -> None:
@@ -212,7 +211,6 @@ class Dialer:
                 await ChangeNotifier.wait(self._changed, None if due is None else max(0.0, due - self._now()))
 
     async def _run_attempt(self, attempt: Attempt) -> None:
-        """Run one attempt, and report its result to the plan and the callbacks."""
         try:
             address, site = await self._race(attempt)
         except MeshError as error:
@@ -227,7 +225,6 @@ class Dialer:
             self.wake()
 
     async def _race(self, attempt: Attempt) -> tuple[DialAddress, bytes]:
-        """Return the first address that connects and its site, or raise the most informative error."""
         errors: list[TransportError] = []
 
         async def dial(address: DialAddress, on_proven: Callable[[], None]) -> tuple[DialAddress, bytes] | None:
@@ -267,5 +264,4 @@ def _most_informative(errors: list[TransportError]) -> TransportError:
     """Return the most informative error, preferring a refusal to an unanswered dial."""
     if not errors:
         return TransportError("there is no address to dial")
-    # A refusal has a close code. DONE is an ordinary close, not a refusal.
     return next((error for error in errors if error.code not in (None, CloseCode.DONE)), errors[0])

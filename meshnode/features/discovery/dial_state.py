@@ -122,9 +122,7 @@ class DialTarget(msgspec.Struct):
         return tuple(dict.fromkeys(ordered))[:ADDRESSES_PER_SITE]
 
     def wrong_identities(self) -> tuple[tuple[DialAddress, bytes], ...]:
-        """Return the current addresses at which a different site last answered, each with that site."""
         return tuple((address, self.elsewhere[address]) for address in self.addresses() if address in self.elsewhere)
 
     def record_wrong_identity(self, address: DialAddress, site: bytes) -> None:
-        """Record that a different site answered at an address, and drop entries for addresses no longer dialed."""
         self.elsewhere = {**dict(self.wrong_identities()), address: site}

@@ -33,8 +33,6 @@ logger = logging.getLogger("meshnode.network")
 
 
 class DirectorySession(Protocol):
-    """The part of a session driver that the directory uses."""
-
     def send_iroh_records(self, frame: IrohRecords) -> None: ...
 
 
@@ -73,7 +71,6 @@ class IrohDirectory:
         self._own_address = self.last_own_address
 
     def publish(self, address: IrohAddress | None) -> None:
-        """Set this device's address, or None if it does not use iroh."""
         if address != self._own_address:
             self._own_address = address
             self._sign_own()
@@ -112,13 +109,11 @@ class IrohDirectory:
             await asyncio.sleep(_PAUSE_S)
 
     async def flush(self) -> None:
-        """Try to store the queued records before the node goes offline."""
         with suppress(TimeoutError, MeshError):
             async with asyncio.timeout(_FLUSH_S):
                 await self._round()
 
     async def _round(self) -> None:
-        """Verify received addresses, drop those of former members, and pass on and save what has changed."""
         for peer in self._peers.values():
             self._verify_untrusted(peer)
         if self._own_address != self.last_own_address and not self._reissued:
@@ -165,12 +160,10 @@ class IrohDirectory:
         return open_iroh_record_untrusted(data, self._mesh_id, self._key_of)
 
     def _key_of(self, site: bytes) -> bytes | None:
-        """Return a member's public key, or None if it is unknown or retired."""
         membership = self._storage.engine.context.membership
         return membership.key_of(site) if membership.retired(site) is None else None
 
     def _accept(self, record: IrohRecord) -> None:
-        """Keep a verified record if it is its site's newest, and queue it to be saved."""
         known = self._records.get(record.site)
         if known is None or record.issued > known.issued:
             self._records[record.site] = record
@@ -179,7 +172,6 @@ class IrohDirectory:
                 self._on_address(record.site, record.address)
 
     def _send(self, session: DirectorySession) -> None:
-        """Send a peer the records that are newer than those it is known to have."""
         issued_by_site = self._peers[session].issued_by_site
         newer = [record for site, record in self._records.items() if record.issued > issued_by_site.get(site, -1)]
         issued_by_site.update((record.site, record.issued) for record in newer)

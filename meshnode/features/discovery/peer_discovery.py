@@ -78,7 +78,6 @@ class PeerDiscovery:
     def start(
         self, transports: Transports, members: Iterable[bytes], remembered: Mapping[bytes, Iterable[str]]
     ) -> None:
-        """Start dialing and monitoring links, and announce the endpoint's port if mDNS is enabled."""
         self._transports = transports
         self._prober = LivenessProber(
             transports.link_to, on_silent=self.plans.mark_unresponsive, on_answer=self.plans.mark_responsive
@@ -95,7 +94,6 @@ class PeerDiscovery:
 
     async def stop(self) -> None:
         await cancel_and_wait(*self._tasks)
-        # Without tasks, discovery was never started.
         if self._tasks:
             await self._prober.stop()
         if self._discovery is not None:
@@ -103,16 +101,13 @@ class PeerDiscovery:
 
     @property
     def state(self) -> str:
-        """`on`, `off`, or why discovery is limited."""
         return state_of(self._discovery)
 
     @property
     def selection(self) -> Selection:
-        """The interfaces in use, and the reasons for skipping the others."""
         return select_interfaces(self._config) if self._discovery is None else self._discovery.selection
 
     async def look(self, seconds: float) -> DiscoverySnapshot:
-        """Query the network, wait `seconds`, and return the announcements and dial states."""
         if self._discovery is not None:
             self._discovery.refresh()
         await asyncio.sleep(seconds)
@@ -130,7 +125,6 @@ class PeerDiscovery:
             self._discovery.update(self._service)
 
     async def follow(self, config: Config) -> None:
-        """Apply new settings for static peers, the link limit, interfaces and mDNS."""
         self._config = config
         self._interfaces.forget()
         self._guard.follow(wifi_policy_of(config))
@@ -156,7 +150,6 @@ class PeerDiscovery:
             self._discovery.recheck()
 
     def unlinked(self, site: bytes, code: CloseCode | None, why: str, *, ours: bool) -> None:
-        """Record that a site's last link ended. `ours` is True if this node closed it."""
         self.plans.unlinked(site, code, why, ours=ours)
         if self._discovery is not None:
             # The peer may have moved, so ask for its current address.
@@ -165,7 +158,6 @@ class PeerDiscovery:
     # --- discovery
 
     def _discover(self) -> None:
-        """Start mDNS if it is enabled, and there is a QUIC port to announce."""
         if self._config.mdns_enabled and self._transports.quic is not None:
             self._discovery = self._build_discovery(self._transports.port)
             self._discovery.start()
@@ -192,7 +184,6 @@ class PeerDiscovery:
         )
 
     def _on_sighting(self, sighting: DiscoveredSite) -> None:
-        """Give a member's announced addresses to the dialer, and probe its connection if that may be dead."""
         if not sighting.verified:
             return
         addresses = [Address(host, sighting.port) for host in sighting.addresses]
@@ -217,7 +208,6 @@ class PeerDiscovery:
             notified.set()
 
         monitor = NetlinkMonitor(on_change)
-        # The list of interfaces may be cached only while the kernel reports changes.
         self._interfaces.trusted = monitor.listening
         try:
             before = self._snapshot(())
@@ -289,7 +279,6 @@ class LivenessProber:
         self._probes: dict[bytes, asyncio.Task[None]] = {}
 
     def probe(self, site: bytes) -> None:
-        """Probe the link to a site, unless a probe is already running."""
         if site not in self._probes and self._link_to(site) is not None:
             task = asyncio.get_running_loop().create_task(self._ping_until_answered(site))
             self._probes[site] = task

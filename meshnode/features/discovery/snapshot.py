@@ -46,7 +46,6 @@ NO_MESH_KEYS = MeshKeys(NO_MESH, b"", lambda _site: None)
 
 
 def state_of(discovery: Discovery | None) -> str:
-    """Return `on`, `off`, or the reason why discovery is limited."""
     if discovery is None:
         return OFF
     state = discovery.state

@@ -108,7 +108,6 @@ class EncryptedInput:
         return 0
 
     def read(self, size: int) -> bytes:
-        """Return `size` bytes, or fewer at the end."""
         while len(self._pending) < size and not self._ended:
             sealed = self._drive.call(self._file.read, CHUNK_BYTES + _OVERHEAD_BYTES)
             try:

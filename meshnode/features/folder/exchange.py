@@ -49,7 +49,6 @@ from meshnode.wire.blob_frames import pack_addresses
 from meshnode.wire.frames import REQUEST_ID_BYTES, Introduce, encode_frame
 from meshnode.wire.stream_state import BUNDLE_PATH
 
-# Each bundle repeats all that is unacknowledged, so a large one is replaced less often.
 REWRITE_BYTES_PER_S: Final = 16 * KIB
 MAX_PAUSE_S: Final = 600.0
 _PREFIX: Final = struct.Struct(">?Q")  # whether to reply, and the last sequence number that the writer read
@@ -60,10 +59,7 @@ _LENGTH_BYTES: Final = 4
 
 
 class PeerExchange:
-    """Both channels with one peer. Call `scan` before `receive` and `send`.
-
-    Files in `_failed` could not be imported or written, and are skipped until `retry`.
-    """
+    """Both channels with one peer. Call `scan` before `receive` and `send`."""
 
     def __init__(
         self, runtime: Runtime, bundles: BundleService, own_name: str, peer: Member, outbox: Channel, inbox: Channel
@@ -83,7 +79,6 @@ class PeerExchange:
         return any([self.inbox.scan(), self.outbox.scan()])
 
     def retry(self) -> None:
-        """Try the files again that could not be read or written in full."""
         self._failed.clear()
         self.inbox.forget_damage()
 
@@ -123,12 +118,10 @@ class PeerExchange:
         for name, blob in absent.items():  # last, so that rows sync if one does not fit
             if name not in self._failed and not await write_blob(self._runtime.storage, self.outbox, blob):
                 self._failed.add(name)
-        # Once every missing blob is written, clear the status flag that `_check_blobs` has set.
         if absent and self._failed.isdisjoint(absent):
             await self._save(lacks_blobs=False)
 
     async def _is_ready(self, name: str) -> bool:
-        """Return whether a file from the peer has fully arrived, is authentic, and has not failed to import."""
         return name not in self._failed and await in_thread(partial(self.inbox.is_intact, name))
 
     async def _read_bundle(self, number: int) -> None:
@@ -143,7 +136,6 @@ class PeerExchange:
             return
         # Allow an immediate reply.
         self._next_write = 0.0
-        # `gap` says that the bundle builds on events that have not arrived.
         await self._save(
             read=number,
             read_by_peer=min(read_by_peer, _MAX_NUMBER),
@@ -158,7 +150,6 @@ class PeerExchange:
         # Blobs can stay unconfirmed on both sides. If each reply asked about them again, the replies would never end.
         is_mere_reply = state.owes_reply and state.summary == due.summary
         async with self.outbox.create(bundle_name(number)) as file:
-            # The prefix says whether we want a reply, and which of the peer's bundles we have read.
             file.write(_PREFIX.pack(due.needs_reply or (bool(due.blobs) and not is_mere_reply), state.read))
             plan = await self._bundles.plan(self._peer)
             # A bundle without a numbered frame cannot be acknowledged, and the next would start at the beginning.
@@ -202,7 +193,6 @@ class PeerExchange:
 
 
 def _is_outdated(state: FolderState, due: Outstanding) -> bool:
-    """Return whether the latest bundle must be replaced."""
     return (
         state.owes_reply
         or not due.is_written  # the bundle lacks some unacknowledged events or records
@@ -238,7 +228,6 @@ async def read_blob(storage: Storage, channel: Channel, blob: Blob, peer: bytes)
         await storage.transact(partial(parts.record_failure, peer, blob, error), peer)
         return False
     await storage.transact(partial(_record_holder, peer=peer, blob=blob))
-    # Apply the events that were waiting for this content.
     while storage.engine.context.pending.waiting_rows:
         await storage.transact(deferred_merges.step)
     return True
@@ -270,9 +259,7 @@ def read_outstanding(tx: Tx, peer: bytes, own_name: str, now_ms: int) -> Outstan
     site_no, scope = SiteNumbers().find(tx, peer), peers.scope_of(tx, peer)
     # A peer that has no site number yet gets -1, which matches nothing.
     stream = Stream(peer, site_no or -1, BUNDLE_PATH)
-    # Our requests that the peer has yet to answer, and its requests that we have yet to answer.
     requests, answers = sorted(inbound.requests(tx, stream)), sorted(resend_queue.answers(tx, stream))
-    # The blobs that the peer has not confirmed, and then those that this device lacks.
     blobs = [each.stored.blob for each in unconfirmed(tx, site_no, PeerFilter(scope, FEATURES), now_ms)]
     wants = sorted(pack_addresses([each.blob]) for each in wanted_blobs(tx))
     scopes = [list(each.patterns) for each in (scope, policies.read(tx).scope)]
@@ -285,7 +272,6 @@ def read_outstanding(tx: Tx, peer: bytes, own_name: str, now_ms: int) -> Outstan
 
 
 async def write_retirement(runtime: Runtime, channel: Channel) -> None:
-    """Write the records that retire this device, unless the channel has them."""
     if await in_thread(partial(channel.is_intact, RETIREMENT_NAME)):
         return
     proof = await runtime.storage.transact(lambda context, tx: load_retirement_proof(context, tx, context.site))

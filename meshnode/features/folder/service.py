@@ -196,11 +196,9 @@ class FolderSync:
                     await in_thread(partial(exchange.outbox.remove, *exchange.outbox.files))
 
     def _is_active(self, site: bytes) -> bool:
-        """Return whether both this device and `site` are still members."""
         return not self._is_retired(site) and not self._is_retired(self._mesh.settings.key.site)
 
     def _is_retired(self, site: bytes) -> bool:
-        """Return whether `site` is retired or is not a known member."""
         membership = self._runtime.storage.engine.context.membership
         return membership.key_of(site) is None or membership.retired(site) is not None
 

@@ -50,7 +50,6 @@ def cells_before_delete(context: Context, tx: Tx, conflicts: Sequence[Conflict])
 
 
 def _tables(context: Context, tx: Tx) -> Iterator[tuple[TableEntry, ReplicatedTable]]:
-    """Yield the settings and SQL definition of each table that is usable on this device."""
     for entry in context.tables.known(tx):
         if (table := context.destination(tx, entry)) is not None:
             yield entry, table

@@ -58,7 +58,6 @@ def check_content_present(context: Context, tx: Tx) -> None:
 
 
 def _lacks_content(context: Context, tx: Tx, table_no: int, key: bytes) -> bool:
-    """Return whether a row or its open conflicts refer to a large value or attachment that is not stored here."""
     references = map(reference_in, _carried_cells(context, tx, table_no, key))
     return any(each is not None and not content.has(tx, blob_of(each)) for each in references)
 
@@ -92,7 +91,6 @@ def check_no_foreign_rows(context: Context, tx: Tx) -> None:
 
 
 def remove_foreign_rows(context: Context, tx: Tx) -> None:
-    """Remove the other origins' rows, and tell subscribers."""
     for entry, table, key_bytes, key in _foreign_rows(context, tx):
         if remove_row(context, tx, entry, table, key_bytes, key):
             gone = changes.RowEffect(changes.PURGED, key_bytes, {}, [], context.site, *context.clock, gone=True)

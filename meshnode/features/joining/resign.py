@@ -128,7 +128,6 @@ class _TableWinners:
     def __init__(self, context: Context, tx: Tx, entry: TableEntry) -> None:
         self._tx = tx
         self._no = context.tables.number(tx, entry)
-        # `_table` and `_rows` are None if the table is missing or unusable.
         self._table = context.destination(tx, entry)
         self._rows = self._table and Rematerializer(context, tx, entry, self._table)
 
@@ -195,10 +194,7 @@ class _TableWinners:
 
 
 def sign_winners(context: Context, tx: Tx, advance: Callable[[int], None]) -> None:
-    """Append the collected winners to the empty log as this site's events, in order and at their original times.
-
-    `advance` receives the number of events signed in each batch.
-    """
+    """Append the collected winners to the empty log as this site's events, in order and at their original times."""
     site_no, last = context.sites.number(tx, context.site), ZERO
     groups: dict[int, watermarks.Group] = {}
     for page in pages(tx):
@@ -265,7 +261,6 @@ def _sign(context: Context, tx: Tx, winner: Winner, hlc: Hlc) -> Event:
 def _replace_rank(tx: Tx, winner: Winner, event: Event) -> None:
     """Point the row's state at the new event. A cell whose value was lost before the merge is forgotten."""
     state = row_states.get(tx, winner.table_no, winner.key_bytes)
-    # A row has no state if its events are held for a missing table.
     if state is None:
         return
     old, new = winner.rank, event.rank

@@ -34,8 +34,6 @@ Handshake = Callable[[SiteKey, Config, str], Awaitable[tuple[JoinedMesh, str]]]
 
 
 class _Confirmed(NamedTuple):
-    """What the caller of `join` or `pair` has agreed to."""
-
     merge: bool
     leave_members: bool
     leave_content: bool
@@ -115,7 +113,6 @@ class JoinService:
         return self._progress.status
 
     async def _ask(self, comparison: CodeComparison) -> bool:
-        """Show the pairing digits in the join status, and wait for the user's reply through `pair_answer`."""
         self._answer = asyncio.get_running_loop().create_future()
         self._progress.status = JoinStatus(phase="confirm", code=comparison.code, name=comparison.name)
         return await self._answer
@@ -173,7 +170,6 @@ class JoinService:
         if (names := [each.name for each in others if each.current]) and not confirmed.leave_members:
             raise UsageError(f"{leaving_text(names)} To confirm, pass --leave-members (`leave_members=True`)")
         if not confirmed.leave_members:
-            # Rows whose key names another device as their origin cannot be signed here, and would stay behind.
             await storage.transact(left_behind.check_no_foreign_rows)
         if not confirmed.leave_content:
             await storage.transact(left_behind.check_content_present)
@@ -192,7 +188,6 @@ class JoinService:
         runtime, backups = self._runtime, list[str]()
 
         def move() -> DatabaseFile:
-            # Tables whose ids SQLite assigns are read from their file again, and matched with the new mesh's rows.
             rematched = adopted.tables_with_ids(self._adoption.sessions)
             backups.append(
                 merge_home(runtime.home, key, mesh, rematched, self._progress, leave_content=confirmed.leave_content)

@@ -74,7 +74,6 @@ def switch_mesh(context: Context, tx: Tx, mesh: JoinedMesh, rematched: Collectio
     _keep_conflict_values(context, tx)
     deleted_rows.restore_incomplete(context, tx)
     progress.begin("reading", tx.execute("SELECT count(*) FROM meshnode_log").fetchone()[0])
-    # Signatures are bound to a mesh. Set aside the writes that still decide a row, and the schema, to sign them again.
     total = resign.collect(context, tx, progress.advance)
     schema = resign.own_schema(context, tx)
     _forget_mesh(context, tx)
@@ -128,7 +127,6 @@ def _forget_mesh(context: Context, tx: Tx) -> None:
 
 
 def _enter_mesh(context: Context, tx: Tx, mesh: JoinedMesh) -> None:
-    """Store the new mesh's identity, and rebuild the membership from the records that pairing delivered."""
     meta.write(tx, meta.MESH_ID, mesh.mesh_id)
     meta.write(tx, meta.FOUNDER, mesh.founder)
     meta.write(tx, RESUMED, 1)  # the site may have been in this mesh before, and written to it
@@ -165,11 +163,7 @@ def merge_home(
     *,
     leave_content: bool,
 ) -> str:
-    """Move the home to `mesh`. Return the path of the backup, or "" if the home had no rows and no other members.
-
-    `rematched` are the numbers of the adopted tables whose rows are read from their file again. `leave_content` allows
-    the move although large values or attachments have not arrived.
-    """
+    """Move the home to `mesh`. Return the path of the backup, or "" if the home had no rows and no other members."""
     file, backup_file = database_of(home, key), ""
     with closing(file.writer()) as database:
         # The manifest names the mesh, so `begin_merge` deletes it. This engine must not write it again.
@@ -185,6 +179,5 @@ def merge_home(
         try:
             context.transact(lambda tx: switch_mesh(context, tx, mesh, rematched, progress))
         finally:
-            # Sets the old mesh's recovery key aside, but only if the switch has committed.
             home_files.finish_merge(home, key)
     return backup_file

@@ -57,7 +57,6 @@ def decide(context: Context, tx: Tx, named: str, *, approve: bool) -> CandidateV
 
 
 def _find_candidate(invites: list[StoredInvite], named: str) -> tuple[StoredInvite, CandidateView]:
-    """Return the candidate with this id or name. Raises NotFoundError, or UsageError if several devices match."""
     waiting = [(invite, who) for invite in invites if (who := candidate_of(invite))]
     # Match ids first: a joiner chooses its name, and must not be able to shadow another's id.
     found = [(invite, who) for invite, who in waiting if named in (who.short, who.site)]

@@ -92,7 +92,6 @@ def parse_invite_untrusted(text: str) -> Invite:
 
 
 def _decode_checked(encoded: str) -> bytes:
-    """Decode the base32 text, and return it without its checksum. Raises InviteError if it was mistyped."""
     try:
         data = base64.b32decode(encoded.upper() + "=" * (-len(encoded) % 8))
     except (binascii.Error, ValueError) as error:
@@ -111,7 +110,6 @@ def _base32(data: bytes) -> str:
 
 
 def _invite_of(fields: dict[object, object]) -> Invite:
-    """Validate the decoded fields and build the invite, dropping addresses beyond the limit. Raises InviteError."""
     damaged = InviteError("this invite is damaged: ask for a new one")
     if fields.keys() != (_FIELDS if fields["v"] == VERSION else _FIELDS | {"iroh"}):
         raise damaged

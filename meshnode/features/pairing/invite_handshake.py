@@ -221,10 +221,7 @@ async def run_joiner(
 
 
 def _error_for_close(error: LinkClosedError, on_asked: Callable[[], None]) -> PairingError:
-    """Return the error for a connection that closed during pairing. UnansweredError means that a retry may work.
-
-    Calls `on_asked` if the inviter is still waiting for its user's approval.
-    """
+    """Return the error for a connection that closed during pairing. UnansweredError means that a retry may work."""
     if error.code is CloseCode.NOT_AUTHENTICATED and str(error) == WAITING:
         on_asked()
         return UnansweredError(

@@ -80,7 +80,6 @@ async def join(
 
 
 async def _join(home: Home, invite: Invite, name: str, timeout_s: float, tell: ProgressCallback) -> JoinView:
-    """Write the site key, pair with the inviter, and initialize the home, which must be locked."""
     seed = secrets.token_bytes(SEED_BYTES)
     may_ask = home.passphrase.may_ask  # a prompt must stay on the thread that has the terminal
     key = home.write_site_key(seed) if may_ask else await run_in_thread_shielded(lambda: home.write_site_key(seed))
@@ -158,12 +157,9 @@ def _handshake(link: Link, invite: Invite, key: SiteKey, name: str, on_asked: Ca
 
 
 class InviterSearch:
-    """Finds the inviter by the invite's addresses and by mDNS (profile §10)."""
-
     def __init__(self, invite: Invite, key: SiteKey, config: Config) -> None:
         self._invite = invite
         self._config = config
-        # A joiner only dials, so it refuses every incoming connection.
         self._transports = Transports(
             EndpointIdentity.create(invite.mesh_id, key, wall_ms()),
             EndpointConfig(),
@@ -191,7 +187,6 @@ class InviterSearch:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Open the transports and browse mDNS. Incoming connections are refused."""
         try:
             if self._uses_quic:
                 await self._transports.listen_quic("", 0)
@@ -208,7 +203,6 @@ class InviterSearch:
             link = await race(self._addresses, lambda address, _: self._try_dial(address), stagger_s=0)
             if link is not None:
                 return link
-            # Retry after ROUND_S, or as soon as mDNS finds an address.
             await self._found.wait(change, ROUND_S)
 
     async def _try_dial(self, address: DialAddress) -> Link | None:
@@ -226,7 +220,6 @@ class InviterSearch:
 
     def _on_this_machine(self) -> bool:
         """Return whether the invite has only loopback addresses, so that the network need not be searched."""
-        # Iroh addresses are not considered. `parse_host` returns None for a host name.
         hosts = [parse_host(address.host) for address in self._addresses if isinstance(address, Address)]
         return bool(hosts) and all(host is not None and ip_address(host).is_loopback for host in hosts)
 
@@ -237,7 +230,6 @@ class InviterSearch:
             self._found.notify()
 
     def unreachable(self) -> str:
-        """Return an error message with the outcome for each address."""
         tried = "; ".join(self._failures.get(address, f"{address.label}: no answer") for address in self._addresses)
         hint = "is `meshnode up` running there" + ("?" if self._uses_iroh else ", on the same network?")
         if not self._uses_iroh:

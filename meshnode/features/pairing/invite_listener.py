@@ -29,11 +29,9 @@ class InviteListener:
         self._unknown = UnknownInvites(wall_ms)
 
     def open_until(self, tx: Tx) -> int:
-        """Return the time until which the stored invites must be served, or 0 if there are none."""
         return invite_store.answered_until(tx) or 0
 
     def accept(self, link: Link) -> Awaitable[bytes | None]:
-        """Attach to the link and return the pending handshake."""
         parties = PairingParties(
             mesh_id=self._settings.mesh_id,
             inviter=self._settings.key.site,
@@ -52,13 +50,11 @@ class PairingJobs:
         self._storage = storage
 
     async def refusal(self, invite_id: bytes, public_key: bytes) -> CloseCode | None:
-        """Return the close code if the joiner may not use this invite, otherwise None."""
         return await self._storage.transact(
             lambda context, tx: invite_validation.invite_rejection_reason(context, tx, invite_id, public_key), JOINERS
         )
 
     async def settle(self, invite_id: bytes, proof: Proof, name: str) -> InviterReply | PendingApproval | CloseCode:
-        """Check the proof, consume the invite and vouch for the joiner, in one transaction."""
         return await self._storage.transact(
             lambda context, tx: invite_validation.redeem_invite(context, tx, invite_id, proof, name), JOINERS
         )
@@ -77,14 +73,11 @@ class PairingJobs:
         return False
 
     async def nearby_rejection_reason(self, public_key: bytes) -> CloseCode | None:
-        """Return the close code if this site cannot be admitted even with approval, otherwise None."""
         return await self._storage.transact(
             lambda context, _tx: invite_validation.cannot_admit_reason(context, public_key), JOINERS
         )
 
     async def grant_access(self, public_key: bytes, name: str) -> tuple[bytes, ...] | CloseCode:
-        """Vouch for a nearby site. Return its initial records, or the close code if it cannot be admitted."""
-
         def vouch(context: Context, tx: Tx) -> tuple[bytes, ...] | CloseCode:
             rejection = invite_validation.cannot_admit_reason(context, public_key)
             if rejection is not None:

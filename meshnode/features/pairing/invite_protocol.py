@@ -42,8 +42,6 @@ class ProofReceived(msgspec.Struct, frozen=True):
 
 
 class Joined(msgspec.Struct, frozen=True):
-    """The result of joining: the initial content of the new member's store."""
-
     records: tuple[bytes, ...]
     membership: Membership
     inviter_name: str
@@ -71,9 +69,7 @@ class Inviter:
         self._invite_id = b""
 
     def receive_untrusted(self, cbor: bytes) -> InviterStep:
-        """Process a frame from the joiner. Raises ProtocolError if it is out of order."""
         frame = decode_pairing_untrusted(cbor)
-        # HELLO and PAIR name the frame that is expected. In NAMED and CLAIMED, the caller consults the store.
         if self._state is _InviterState.HELLO and isinstance(frame, PairHello):
             self._state = _InviterState.NAMED
             self._joiner_nonce, self._invite_id = frame.nonce, frame.invite
@@ -122,15 +118,12 @@ class Joiner:
         self._state = _JoinerState.START
 
     def hello(self) -> bytes:
-        """Return `pair-hello`, which identifies the invite."""
         assert self._state is _JoinerState.START
         self._state = _JoinerState.OPEN
         return encode_frame(PairHello(invite=self._invite.invite_id, nonce=self._nonce))
 
     def receive_untrusted(self, cbor: bytes, now_ms: int) -> bytes | Joined:
-        """Process a frame and return the reply or the result. Raises ProtocolError or PairingError."""
         frame = decode_pairing_untrusted(cbor)
-        # OPEN and PAIRED name the frame that is expected next.
         if self._state is _JoinerState.OPEN and isinstance(frame, PairOpen):
             self._state = _JoinerState.PAIRED
             return self._pair(frame.nonce)
@@ -161,7 +154,6 @@ def verify_admission_untrusted(
     """Evaluate the records. Raises PairingError unless they make this device a member that can write now."""
     membership = evaluate_records_untrusted(records, mesh_id=mesh_id, founder_key=founder)
     own = membership.by_site.get(own_site)
-    # A member with a `cutoff` is retired.
     if own is None or own.cutoff is not None:
         raise PairingError("the inviter's records do not make this device a member: get an invite from another device")
     if beyond_skew(own.vouched_at.physical, now_ms):

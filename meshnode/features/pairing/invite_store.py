@@ -28,7 +28,6 @@ class StoredInvite:
     role: str
 
     def alive(self, now_ms: int) -> bool:
-        # Withdrawing or denying an invite uses up its tries.
         return now_ms <= self.expires_ms and self.tries < limits.INVITE_TRIES
 
     def is_valid_for(self, public_key: bytes, now_ms: int) -> bool:
@@ -37,7 +36,6 @@ class StoredInvite:
         return self.alive(now_ms) and not taken_by_another
 
     def open(self, now_ms: int) -> bool:
-        """Return whether the invite is alive and unused."""
         return self.alive(now_ms) and self.consumed_by is None
 
     @property
@@ -73,7 +71,6 @@ def withdraw(tx: Tx, invite_id: bytes) -> None:
 
 
 def list_open(tx: Tx, now_ms: int) -> list[StoredInvite]:
-    """Return the open invites, soonest expiry first."""
     return [invite for invite in _read_all(tx) if invite.open(now_ms)]
 
 
@@ -90,7 +87,6 @@ def request_approval(tx: Tx, invite_id: bytes, public_key: bytes, name: str, now
 
 
 def awaiting_approval(tx: Tx, now_ms: int) -> list[StoredInvite]:
-    """Return the invites with a pending candidate, oldest request first."""
     waiting = (invite for invite in _read_all(tx) if invite.awaits_approval(now_ms))
     return sorted(waiting, key=lambda invite: (invite.candidate_ms, invite.invite_id))
 

@@ -131,7 +131,6 @@ def redeem_invite(
 
 
 def consume(context: Context, tx: Tx, invite_id: bytes, public_key: bytes, name: str) -> None:
-    """Consume the invite and vouch for the joiner, in the caller's transaction."""
     invite = invite_store.get(tx, invite_id)
     assert invite is not None
     invite_store.consume(tx, invite_id, public_key)
@@ -152,7 +151,6 @@ def admit(context: Context, tx: Tx, public_key: bytes, name: str, how: str, role
 
 
 def cannot_admit_reason(context: Context, public_key: bytes) -> CloseCode | None:
-    """Return why this device cannot vouch for this key, or None."""
     site = site_id_of(public_key)
     if context.membership.retired(site) is not None:
         return CloseCode.RETIRED
@@ -169,7 +167,6 @@ def may_admit(context: Context) -> bool:
 
 
 def no_authority_message(context: Context) -> str:
-    """Explain why this device cannot add members, and name the devices that can."""
     if context.membership.retired(context.site) is not None:
         return RETIRED_HERE
     able = [site_label(context.membership, each.site) for each in authorities(context.membership)]
@@ -178,7 +175,6 @@ def no_authority_message(context: Context) -> str:
 
 
 def records_for(context: Context, tx: Tx, public_key: bytes) -> tuple[bytes, ...]:
-    """Return a new member's initial records, as many as fit in one frame."""
     # The joiner may not support void records (profile §16), so those follow on the first sync connection.
     unsendable = context.membership.unsendable(context.env.wall_ms(), knows_voids=False)
     others = (data for data in all_records(tx) if blake3_256(data) not in unsendable)

@@ -57,13 +57,11 @@ class Nearby:
     @classmethod
     @asynccontextmanager
     async def looking(cls, config: Config) -> AsyncIterator[Nearby]:
-        """Browse mDNS within the context, if it is enabled."""
         nearby = cls(config)
         async with nearby._discovery.running(enabled=config.mdns_enabled):
             yield nearby
 
     def _on_sighting(self, sighting: DiscoveredSite) -> None:
-        """List a device while it announces a pairing port."""
         if sighting.nearby:
             self._seen[sighting.site] = sighting
         else:
@@ -75,7 +73,6 @@ class Nearby:
 
     @property
     def problem(self) -> str:
-        """The reason why discovery may miss devices, if any."""
         return self._disabled_reason or self._discovery.state.reason
 
     def devices(self) -> list[NearbyDeviceView]:
@@ -106,7 +103,6 @@ class Nearby:
         return ids or [each for each in self._seen.values() if each.name.casefold() == named.casefold()]
 
     def _not_found_message(self, named: str) -> str:
-        """Word the error, with the devices that are open or, if there are none, any problem with browsing."""
         open_now = ", ".join(repr(each.name) for each in self.devices())
         seen = f" (open: {open_now})" if open_now else f" ({self.problem})" if self.problem else ""
         return (
@@ -116,7 +112,6 @@ class Nearby:
 
 
 async def nearby_devices(config: Config, seconds: float) -> tuple[list[NearbyDeviceView], str]:
-    """Browse for `seconds`. Return the open devices, and any reason why some may be missing."""
     async with Nearby.looking(config) as nearby:
         await asyncio.sleep(seconds)
         return nearby.devices(), nearby.problem
@@ -149,7 +144,6 @@ async def pair_nearby(
 async def pair_as_guest(
     config: Config, key: SiteKey, name: str, where: str, ask: Confirm, timeout_s: float
 ) -> tuple[JoinedMesh, str]:
-    """Find the host and run the handshake. Return its mesh and its name."""
     require_enabled(config)
     addresses, expected = await _resolve(config, where, timeout_s)
     endpoint = await Endpoint.create(
@@ -182,10 +176,7 @@ async def _resolve(config: Config, where: str, timeout_s: float) -> tuple[list[A
 
 
 async def _reach(endpoint: Endpoint, addresses: Sequence[Address], expected: bytes | None, each_s: float) -> Link:
-    """Dial the addresses in turn, because the host accepts one guest at a time.
-
-    `expected` is the host's site id, if known, and `each_s` is the timeout per address. Raises PairingError.
-    """
+    """Dial the addresses in turn, because the host accepts one guest at a time."""
     failures: list[str] = []
     for address in addresses:
         try:

@@ -219,14 +219,12 @@ async def _wait_for_welcome(
 
 
 def _host_message(error: LinkClosedError) -> str:
-    """Translate the guest's close reason into a message for the host's user."""
     if str(error) == DECLINED:
         return "declined at the other device"
     return "the digits were not confirmed in time" if str(error) == TOO_LATE else "the other device disconnected"
 
 
 def _guest_message(error: LinkClosedError) -> str:
-    """Translate the host's close reason into a message for the guest's user."""
     if error.code is CloseCode.RETIRED:
         return "this device was retired from the mesh and cannot rejoin with its old key: start with a new home"
     lost = f"the connection to the other device was lost ({error}): reopen pairing there and try again"

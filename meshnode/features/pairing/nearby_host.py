@@ -97,7 +97,6 @@ class PairingMode:
             await self._network.joined()  # the guest may have become a member before the cancellation
 
     def _on_link(self, link: Link) -> None:
-        """Start the handshake with a guest, unless another one has already reached the comparison of digits."""
         if self._is_claimed or self.view.state != "open":
             link.close(CloseCode.LIMIT, BUSY)
             return
@@ -144,7 +143,6 @@ class PairingMode:
             await self._close_endpoint("joined" if result.joined else "closed", result.reason)
 
     async def _ask(self, link: Link, comparison: CodeComparison) -> bool:
-        """Show the code, stop announcing, and wait for the user to call `answer`."""
         who = CandidateView(
             site=site_text(link.site), short=short_text(link.site), name=comparison.name, since_ms=wall_ms()
         )
@@ -173,7 +171,6 @@ class PairingMode:
         endpoint, self._endpoint = self._endpoint, None
         if endpoint is None:
             return
-        # Port 0 withdraws the announcement.
         self._network.announce_nearby(0)
         self._update_view(state=state, reason=reason, code="")
         self._closing = asyncio.get_running_loop().create_task(endpoint.close())

@@ -59,7 +59,6 @@ class Host:
         self.guest_name = ""
 
     def receive_untrusted(self, cbor: bytes) -> GuestIdentified | CodeComparison | GuestConfirmed:
-        """Process a frame from the guest. Raises ProtocolError if it is out of order."""
         frame = decode_nearby_untrusted(cbor)
         if self._state is _HostState.HELLO and isinstance(frame, NearHello):
             self._state = _HostState.NAMED
@@ -112,7 +111,6 @@ class Welcome:
     port: int
 
     def at(self, host: bytes, address: str) -> JoinedMesh:
-        """Return the data needed to initialize the guest's home."""
         return JoinedMesh(self.mesh_id, self.founder, host, self.records, (address,))
 
 
@@ -142,7 +140,6 @@ class Guest:
         return encode_frame(NearYes())
 
     def receive_untrusted(self, cbor: bytes, now_ms: int) -> bytes | CodeComparison | Welcome:
-        """Process a frame and return the reply, the code or the welcome. Raises ProtocolError or PairingError."""
         frame = decode_nearby_untrusted(cbor)
         if self._state is _GuestState.OPEN and isinstance(frame, NearOpen):
             self._state = _GuestState.REVEAL

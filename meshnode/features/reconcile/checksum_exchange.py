@@ -96,7 +96,6 @@ class ChecksumExchange:
         return RowComparison(pending="the node went offline") if running.cancelled() else running.result()
 
     def on_frame_untrusted(self, driver: SessionDriver, frame: ChecksumsRequest | ChecksumsResponse) -> None:
-        """Handle a peer's frame. A request replaces one that is still queued."""
         peer = self._peers.setdefault(driver, _Peer())
         if isinstance(frame, ChecksumsRequest):
             peer.request = frame
@@ -109,7 +108,6 @@ class ChecksumExchange:
                 answer.set_result(frame)
 
     def ended(self, driver: SessionDriver) -> None:
-        """Forget a closed connection, and answer the requests that await it with None."""
         peer = self._peers.pop(driver, _Peer())
         for answer in peer.awaited.values():
             if not answer.done():
@@ -124,7 +122,6 @@ class ChecksumExchange:
     async def _own_checksums(self, driver: SessionDriver, request: ChecksumsRequest) -> ChecksumsResponse:
         """Bring the adopted files up to date, and return our checksums. They are `settled` if no change is pending."""
         peer_scope, home = driver.offered.scope, self._runtime.home.path
-        # `flush` returns the files that it could not bring up to date.
         stale_paths = await self._runtime.files.flush()
         await self._recompute_checksums(driver, request.rescan)
         is_rewriting = self._storage.engine.context.pending.is_rewriting
@@ -157,7 +154,6 @@ class ChecksumExchange:
     # --- Answering
 
     async def _answer(self, driver: SessionDriver, peer: _Peer) -> None:
-        """Answer the peer's latest request for checksums, until none is left."""
         loop = asyncio.get_running_loop()
         try:
             while (request := peer.request) is not None and not driver.link.closed:
@@ -178,8 +174,6 @@ class ChecksumExchange:
     # --- Asking
 
     async def _run_round(self, driver: SessionDriver, peer: _Peer) -> RowComparison:
-        """Ask the peer for its checksums, compute ours, and act on the tables that differ."""
-        # The tables whose stored checksums both sides must first recompute from the rows.
         rescan = tuple(name for name, (_, step) in peer.steps.items() if step is _Step.RESCAN)
         request = ChecksumsRequest(secrets.token_bytes(ID_BYTES), rescan)
         answer = peer.awaited[request.id] = asyncio.get_running_loop().create_future()
@@ -240,7 +234,6 @@ class ChecksumExchange:
         return RowComparison(pending, tuple(lasting), tuple(intended), changing, tuple(undecided))
 
     async def _try_next_remedy(self, driver: SessionDriver, peer: _Peer, table: _Name, *, is_repairable: bool) -> None:
-        """Try the next remedy for a differing table: recompute its checksums, then resend its rows, then give up."""
         found = peer.differences[table]
         last_difference, last_step = peer.steps.get(table, (None, None))
         if not is_repairable:
@@ -261,7 +254,6 @@ class ChecksumExchange:
         driver.send_requests(
             await self._storage.write(lambda engine: outstanding_requests(engine.context, driver.peer, PATH))
         )
-        # Wake the sender for our half of the exchange.
         driver.log_grew()
 
 
@@ -270,7 +262,6 @@ def _correct(table_no: int, error: row_checksums.Checksums, _context: Context, t
 
 
 def _describe(found: ChecksumDifference, ours: TableChecksums, theirs: TableChecksums) -> str:
-    """Tell the user the likely cause of a difference that could not be repaired, and what to run."""
     table = table_text(ours.schema, ours.name)
     # The stores may be equal while the adopted files leave out different rows.
     if not found.in_store:
@@ -286,8 +277,6 @@ def _describe(found: ChecksumDifference, ours: TableChecksums, theirs: TableChec
 
 
 class Comparable(NamedTuple):
-    """The checksums of a table that two devices can compare."""
-
     rows: int
     columns: tuple[int, ...]
     hidden: int
@@ -302,7 +291,6 @@ class ChecksumDifference(NamedTuple):
 
     @property
     def in_store(self) -> bool:
-        """Whether the stores differ, and not only the rows that the files hide."""
         return bool(self.rows or self.columns)
 
 
@@ -311,7 +299,6 @@ def compared_tables(tx: Tx, offered: Scope) -> list[tuple[TableEntry, Replicated
     replicated, columns = ReplicatedTables(tx, offered), 0
     tables: list[tuple[TableEntry, ReplicatedTable]] = []
     for entry, table in queries.registered_tables(tx):
-        # A string in place of a table is the reason why it cannot be used.
         if not isinstance(table, str) and replicated.is_fully_replicated(entry):
             columns += len(table.columns)
             if columns > COMPARED_COLUMNS or len(tables) == COMPARED_TABLES:
@@ -324,7 +311,6 @@ def summarize(tx: Tx, offered: Scope, stale_files: Collection[int]) -> tuple[Tab
     """Return the checksums of the compared tables. `stale_files` has the numbers of the files that are not current."""
     tables = compared_tables(tx, offered)
     file_of = dict(tx.execute("SELECT table_no, file_no FROM meshnode_file_tables").fetchall())
-    # A table is erased if `forget` or `evict --all` has removed current values, so it may differ on purpose.
     not_erased = {table.no: entry for entry, table in tables if not _is_erased(tx, entry)}
     file_shapes = {
         file.no: _file_shape(tx, file, [not_erased.get(no) for no in file_of if file_of[no] == file.no])
@@ -351,7 +337,6 @@ def summarize(tx: Tx, offered: Scope, stale_files: Collection[int]) -> tuple[Tab
 
 
 def comparable(own: TableChecksums, other: TableChecksums) -> Comparable:
-    """Return one device's checksums of the parts that the other device defines alike."""
     shapes = {shape for shape, _ in other.columns}
     columns = tuple(value for shape, value in sorted(dict(own.columns).items()) if shape in shapes)
     # `hidden` is the checksum of the rows that a device's adopted file hides, so it counts only if both have one.
@@ -404,7 +389,6 @@ def _file_shape(tx: Tx, file: AdoptedFile, tables: Sequence[TableEntry | None]) 
 
 
 def _hidden_checksum(tx: Tx, table_no: int) -> int:
-    """XOR the hashed keys of a table's hidden rows."""
     checksum = 0
     # A file's conflict is `active` while its row is hidden or invalid.
     sql = (

@@ -52,7 +52,6 @@ class DifferingRow(msgspec.Struct):
     theirs: list[EventName] = []  # events that only the other side has
 
     def add_finding(self, kind: DifferenceKind, what: str) -> None:
-        """Record a finding. The most severe one describes the row."""
         if kind > self.kind or not self.what:
             self.kind, self.what = kind, what
 
@@ -85,7 +84,6 @@ def classify_differences(search: RangeSearch, agreement: Agreement) -> Divergenc
 
 
 def _add_event(row: DifferingRow, name: EventName, code: int, *, ours: bool) -> DifferenceKind:
-    """Note an event that only one side has. `code` is the other side's reason for lacking it."""
     (row.ours if ours else row.theirs).append(name)
     where = "here" if ours else "there"
     if name.state == comparison.DAMAGED:
@@ -147,7 +145,6 @@ def _explain_row(ours: RowName | None, theirs: RowName | None, codes: Iterable[i
 
 
 def schema_note(own: TableDescriptor, theirs: TableDescriptor) -> str:
-    """Describe how two table definitions differ, or return "" if they match."""
     # An empty key means that the side has no such table.
     if not own.key and not theirs.key:
         return "no table on either side"

@@ -62,14 +62,10 @@ class ComparisonCoordinator:
         self._free_at: dict[bytes, float] = {}  # by peer, when it may be answered again
 
     def start(self, open_drivers: Callable[[], Sequence[SessionDriver]]) -> None:
-        """Start the background work. `open_drivers` returns the current connections."""
         self._deleted_rows.start(open_drivers)
 
     def open(self, driver: SessionDriver, only: tuple[str, str] | None, on_items: OnItems) -> ComparisonInitiator:
-        """Start a comparison. Raises UsageError if one with this peer is running or the peer lacks the feature.
-
-        `only` limits it to one (schema, table). `on_items` receives the progress of the local scan.
-        """
+        """Start a comparison. Raises UsageError if one with this peer is running or the peer lacks the feature."""
         if not driver.session.compares:
             raise UsageError("the other device does not support `verify`: upgrade meshnode there")
         if driver.peer in self._initiators:
@@ -85,7 +81,6 @@ class ComparisonCoordinator:
             del self._initiators[initiator.driver.peer]
 
     async def compare_rows(self, driver: SessionDriver) -> RowComparison:
-        """Compare checksums with a peer once, and take the next step in repairing a difference."""
         try:
             # First fetch the deleted rows that conflicts need. True means that this changed something or is unfinished.
             if await self._deleted_rows.fetch(driver):
@@ -95,11 +90,9 @@ class ComparisonCoordinator:
         return await self._checksums.compare(driver)
 
     async def unasked_rows(self) -> list[DeletedRow]:
-        """Return the deleted rows whose values a conflict needs, and for which no member has answered yet."""
         return await self._storage.read(lambda tx: DeletedRows(tx).unasked())
 
     def on_frame_untrusted(self, driver: SessionDriver, frame: CompareFrame) -> None:
-        """Route a comparison frame. A ProtocolError closes the connection."""
         initiator = self._initiators.get(driver.peer)
         responder = self._responders.get(driver.peer)
         if isinstance(frame, ChecksumsRequest | ChecksumsResponse):
@@ -137,7 +130,6 @@ class ComparisonCoordinator:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def _start_responder(self, driver: SessionDriver, frame: Compare) -> None:
-        """Start answering a comparison that a peer has opened, or tell it that this node is busy."""
         if driver.peer in self._responders or len(self._tasks) >= COMPARISONS_SERVED:
             driver.send_comparison(CompareEnd(frame.id, "busy with other comparisons: try again later"))
             return
@@ -149,7 +141,6 @@ class ComparisonCoordinator:
         task.add_done_callback(self._tasks.discard)
 
     async def _serve(self, responder: ComparisonResponder) -> None:
-        """Answer one comparison once the peer's rate limit allows it, and tell the peer why it ended."""
         peer, loop = responder.driver.peer, asyncio.get_running_loop()
         reason = "timed out waiting for the next request"
         try:
@@ -193,7 +184,6 @@ class ComparisonResponder:
         self._requests: asyncio.Queue[CompareRequest] = asyncio.Queue(1)
 
     def on_frame_untrusted(self, frame: CompareFrame) -> None:
-        """Accept the next request. Only one may be outstanding."""
         if not isinstance(frame, CompareRequest) or self._requests.full():
             raise ProtocolError("expected one comparison request at a time")
         self._requests.put_nowait(frame)
@@ -214,7 +204,6 @@ class ComparisonResponder:
         pairs = list(match_tables(their_tables, advertised.tables).values())
         agreement = agree(
             (self._opening.nonce, nonce),
-            # Our clock replaces the peer's if that is too far in the future.
             (within_skew(self._opening.hlc, advertised.hlc), advertised.hlc),
             [pairs[each] for each in first.of],
             thinned=self._opening.thinned or advertised.thinned,  # either side may lack superseded events

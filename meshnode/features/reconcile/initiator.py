@@ -59,13 +59,11 @@ class ComparisonInitiator:
         self._answer.set_result(frame)
 
     def fail(self, why: str) -> None:
-        """Fail the pending request and any later ones."""
         self._has_ended = True
         if self._answer is not None and not self._answer.done():
             self._answer.set_exception(TransportError(why))
 
     def end(self) -> None:
-        """Cancel the scan and tell the peer that the comparison is over."""
         self._scan_task.is_cancelled = True
         if not self._has_ended:
             self._has_ended = True
@@ -91,7 +89,6 @@ class ComparisonInitiator:
             accepted_indexes = [at for at in accepted_indexes if peer_names[at] in own_names]
         all_pairs = list(match_tables(advertised.tables, their_tables).values())
         pairs = [all_pairs[each] for each in accepted_indexes]
-        # Both sides derive the same terms of comparison. `thinned` says that one may have dropped superseded events.
         agreement = agree(
             (nonce, response.nonce),
             (advertised.hlc, within_skew(response.hlc, advertised.hlc)),
@@ -140,7 +137,6 @@ class ComparisonInitiator:
 
     @property
     def _response_timeout_s(self) -> float:
-        """The timeout for one response, limited by the remaining budget for all of them."""
         return max(min(COMPARE_IDLE_S, self._budget_s), 0.0)
 
     async def _exchange(self, frame: CompareFrame, seconds: float) -> Compare | CompareResponse:
@@ -164,6 +160,5 @@ class ComparisonInitiator:
                 self._budget_s -= loop.time() - started
 
     def _protocol_failure(self, how: str) -> TransportError:
-        """Close the connection, and return the error for the caller to raise."""
         self.driver.link.close(CloseCode.PROTOCOL_ERROR, f"a comparison: {how}")
         return TransportError(f"the other side broke the comparison protocol: {how}")

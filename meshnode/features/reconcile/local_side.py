@@ -72,19 +72,16 @@ class LocalSide:
         return _names_that_fit(lookup, [self._locations.get(each) for each in arguments])
 
     def positions(self, items: Sequence[bytes]) -> list[int]:
-        """Return the log positions of these event items, skipping those that were not listed."""
         locations = [self._locations.get(each) for each in items]
         return [each.position for each in locations if each is not None and each.set == comparison.EVENTS]
 
     def _list_items(self, tx: Tx, ranges: Sequence[Range]) -> tuple[bytes, ...]:
-        """Return the concatenated items of each range, and cache their locations for the queries that follow."""
         lists = self._scan.items(tx, ranges)
         for found in lists:
             self._cache_locations(found)
         return tuple(b"".join(found) for found in lists)
 
     def _cache_locations(self, found: dict[bytes, ItemLocation]) -> None:
-        """Remember where these items are stored, first emptying the cache if it would exceed its limit."""
         if len(self._locations) + len(found) > PLACES:
             self._locations.clear()
         self._locations.update(found)
@@ -146,7 +143,6 @@ class ItemLookup:
         self._requests = [read_request(body) for _, _, body in history_requests.requests(tx)]
 
     def name(self, location: ItemLocation) -> Name | None:
-        """Identify the item at a location, or return None if it is gone."""
         if location.set == comparison.EVENTS:
             return self._event_name(location)
         table = self._table(location.table)
@@ -170,7 +166,6 @@ class ItemLookup:
             clock = (from_sql(physical), from_sql(logical))
             return EventName(comparison.EVENTS, location.table, site, *clock, event_id, b"", None, comparison.DAMAGED)
         state = 0 if self._delivery.has(location.position, site_no, table_no) else comparison.PENDING
-        # An event without columns is a delete.
         columns = None if event.columns is None else tuple(event.columns)
         key = event.key_bytes
         return EventName(comparison.EVENTS, location.table, event.site, *event.hlc, event.event_id, key, columns, state)
@@ -189,13 +184,11 @@ class ItemLookup:
         )
 
     def _table(self, table: int) -> ComparedTable | None:
-        """Return a cached reader for an agreed table, or None if its rows cannot be compared."""
         if table not in self._tables:
             self._tables[table] = open_table(self._tx, self._agreement, table)
         return self._tables[table]
 
     def explain_missing_untrusted(self, name: Name) -> int:
-        """Return the reason code for lacking an item that the peer identified."""
         if name.table >= len(self._entries) or not self._is_replicated[name.table]:
             return comparison.POLICY
         if len(name.key) > EVENT_BYTES:  # no valid event has such a key
@@ -205,11 +198,9 @@ class ItemLookup:
         return self._explain_missing_event(name)
 
     def _explain_missing_row(self, name: RowName) -> int:
-        """Return the reason why this side's scan lacks the peer's version of a row."""
         entry, table = self._entries[name.table], self._table(name.table)
         if table is None:
             return comparison.SCHEMA
-        # `entry.no` is None if this device has never stored anything for the table.
         if entry.no is not None and held.is_forgotten(self._tx, entry.no, name.key):
             return comparison.HORIZON
         # The row's events are here, but wait for the content of a large value.
@@ -221,12 +212,10 @@ class ItemLookup:
         return comparison.WAITED_FOR if changed_since_scan else comparison.UNEXPLAINED
 
     def _explain_missing_event(self, name: EventName) -> int:
-        """Return the code of the first reason that explains why this side's scan lacks one of the peer's events."""
         tx, entry = self._tx, self._entries[name.table]
         # A receipt is what remains of an event whose row was erased with `forget`.
         if held.has_receipt(tx, name.id) or name.hlc < entry.horizon:
             return comparison.HORIZON
-        # The author is unknown here, or was not allowed to write at that time.
         if self._membership.key_of(name.site) is None or self._membership.judge(name.site, name.hlc) is not None:
             return comparison.POLICY
         logged_reason = self._reason_if_logged(name)
@@ -244,7 +233,6 @@ class ItemLookup:
     def _is_waited_for(self, name: EventName, entry: TableEntry) -> bool:
         """Return whether the event is expected: it was rejected here and will be resent, or a request covers it."""
         site_no = self._sites.find(self._tx, name.site)
-        # An author or table that was never stored here has no number, and so no rejected events.
         if site_no is not None and entry.no is not None:
             group = watermarks.load(self._tx, site_no, entry.no)
             if group is not None and name.hlc in group.rejected:
@@ -265,7 +253,6 @@ class ItemLookup:
         """Return whether the event's key fits the local table. Without a table, the event would be held."""
         if name.table not in self._replicated_tables:
             entry = self._entries[name.table]
-            # A string in place of a table is the reason why it cannot be used.
             found = open_replicated_table(self._tx, entry) if entry.registered else ""
             self._replicated_tables[name.table] = None if isinstance(found, str) else found
         replicated_table = self._replicated_tables[name.table]
@@ -280,7 +267,6 @@ class ItemLookup:
 
     def _is_superseded(self, name: EventName, entry: TableEntry) -> bool:
         """Return whether later events have overwritten all of this event (`merge.covering_set`)."""
-        # A table without a number was never stored here.
         if entry.no is None:
             return False
         found = row_states.load(self._tx, entry.no, [name.key]).get(name.key)

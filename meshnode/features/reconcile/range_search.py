@@ -33,8 +33,6 @@ class Query(NamedTuple):
 
 
 class SearchStep(NamedTuple):
-    """One query for the local side and one for the peer."""
-
     own: Query
     theirs: Query
 
@@ -66,7 +64,6 @@ class RangeSearch:
         self._to_split: deque[Range] = deque()  # differing ranges to subdivide
         self._to_list: deque[tuple[Range, int]] = deque()  # small ranges to list, with the expected size in bytes
         self._listed = 0
-        # Items to identify, to explain and to resend. Each pair has ours, then the peer's.
         self._unnamed: tuple[deque[bytes], deque[bytes]] = (deque(), deque())
         self._unexplained: tuple[deque[bytes], deque[bytes]] = (deque(), deque())
         self._to_resend: tuple[list[bytes], list[bytes]] = ([], [])
@@ -75,7 +72,6 @@ class RangeSearch:
     # --- Queries.
 
     def step(self) -> SearchStep | None:
-        """Return the next queries, or None if the search is complete."""
         self._asked = self._next_step()
         self.steps += self._asked is not None
         return self._asked
@@ -97,7 +93,6 @@ class RangeSearch:
                 *(Query(comparison.NAMES, tuple(islice(each, COMPARED_RANGES))) for each in self._unnamed)
             )
         if any(self._unexplained):
-            # Each is asked why it does not have what the other named.
             ours, theirs = self._unexplained
             return SearchStep(
                 Query(comparison.WHY, _names_that_fit(self.theirs, theirs)),
@@ -108,7 +103,6 @@ class RangeSearch:
         return None
 
     def request_resend(self, ours: Iterable[bytes], theirs: Iterable[bytes]) -> None:
-        """Schedule events that only one side has to be resent to the other."""
         self._to_resend[0].extend(ours)
         self._to_resend[1].extend(theirs)
 
@@ -142,7 +136,6 @@ class RangeSearch:
                     del queued[: len(query.of)]
 
     def _compare_tables(self, own: tuple[TableTotals, ...], theirs: tuple[TableTotals, ...]) -> None:
-        """Queue the whole range of each set (events, rows, frozen rows) whose totals differ in any table."""
         self._tables, self.own_totals, self.their_totals = None, own, theirs
         differing = {
             set_no
@@ -169,7 +162,6 @@ class RangeSearch:
                     self._to_split.append(child)
 
     def _compare_items(self, own: tuple[bytes, ...], theirs: tuple[bytes, ...]) -> None:
-        """Compare both sides' lists of each range, and keep the items that only one has."""
         for ours, response in zip(own, theirs, strict=False):
             self._to_list.popleft()
             here, there = _split_items(ours), _split_items(response)
@@ -213,7 +205,6 @@ def _prefix_that_fits(sized: Iterable[tuple[T, int]]) -> tuple[T, ...]:
 
 
 def _names_that_fit(side: OneSidedItems, items: Iterable[bytes]) -> tuple[Name, ...]:
-    """Return the names of as many of these items as fit in one frame."""
     names = (side.names[item] for item in items)
     return _prefix_that_fits((name, name_bytes(name)) for name in names if name is not None)
 

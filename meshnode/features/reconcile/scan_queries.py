@@ -54,27 +54,21 @@ class ComparedRow(NamedTuple):
 
     @property
     def lowest(self) -> Rank:
-        """The row's lowest rank, or a rank of zeros if it has no clocks. `groups` is in ascending order."""
         ranks = [rank for rank in (self.groups[0][0] if self.groups else None, self.tombstone) if rank is not None]
         return min(ranks, default=bytes(RANK_BYTES))
 
     @property
     def highest(self) -> Rank:
-        """The row's highest rank, or a rank of zeros if it has no clocks. `groups` is in ascending order."""
         ranks = [rank for rank in (self.groups[-1][0] if self.groups else None, self.tombstone) if rank is not None]
         return max(ranks, default=bytes(RANK_BYTES))
 
     @property
     def state(self) -> int:
-        """The row's state code (`wire.comparison`)."""
         return self.shown if isinstance(self.shown, int) else SHOWN
 
 
 class ComparedTable:
-    """Reads the rows of one table, restricted to the given columns."""
-
     def __init__(self, tx: Tx, replicated_table: ReplicatedTable, columns: Sequence[str]) -> None:
-        """Prepare the two ways to read rows' values: by a list of keys, and by a range scan."""
         self._tx = tx
         self.replicated_table = replicated_table
         self._columns = columns
@@ -93,7 +87,6 @@ class ComparedTable:
         self._decode_key = _key_reader(replicated_table)
 
     def page(self, after: bytes) -> list[ComparedRow]:
-        """Return the page of rows after a key, in key-bytes order."""
         return self._read("key > ? ORDER BY key LIMIT ?", after, PAGE)
 
     def between(self, first: bytes, end: bytes | None) -> list[ComparedRow]:
@@ -103,12 +96,10 @@ class ComparedTable:
         return self._read("key >= ? AND key < ? ORDER BY key LIMIT ?", first, end, PAGE)
 
     def row(self, key: bytes) -> ComparedRow | None:
-        """Return the row with this key, or None."""
         found = self._read("key = ?", key)
         return found[0] if found else None
 
     def _read(self, where: str, *bounds: object) -> list[ComparedRow]:
-        """Read the row states that match an SQL condition, and add each row's values from the table itself."""
         sql = f"SELECT key, state, reason FROM meshnode_rows WHERE table_no = ? AND {where}"  # noqa: S608
         found = self._tx.execute(sql, (self.replicated_table.no, *bounds)).fetchall()
         shown = self._values([self._decode_key(key) for key, _, _ in found])
@@ -191,7 +182,6 @@ def encode_rows(table: int, rows: Sequence[ComparedRow]) -> list[bytes]:
 
 
 def encode_clocks(row: ComparedRow) -> bytes:
-    """Encode a row's clocks without its values."""
     return _encode((row.tombstone, row.groups))
 
 

@@ -79,7 +79,6 @@ class _Sums:
         return Total(self.sizes[table], self.tables[table].to_bytes(ITEM_BYTES, "big"))
 
     def tree(self) -> RangeTree:
-        """Build the tree of totals. An empty set takes a shortcut that computes no sums."""
         return RangeTree(self.leaves, self.counts) if any(self.sizes) else RangeTree.empty()
 
 
@@ -98,7 +97,6 @@ class _SliceIndex:
         return begins
 
     def slices(self, wanted: bytearray) -> list[int]:
-        """Return the slices that contain items of the marked leaves."""
         found = {bisect_right(self.starts, at) - 1 for at, leaf in enumerate(self.leaves) if wanted[leaf]}
         return sorted(found)
 
@@ -128,7 +126,6 @@ class SnapshotScan:
         return self._totals
 
     def children(self, wanted: Range) -> bytes:
-        """Return the packed totals of a range's children."""
         return self._trees[wanted.set].children(wanted)
 
     def items(self, tx: Tx, wanted: Sequence[Range]) -> list[dict[bytes, ItemLocation]]:
@@ -152,7 +149,6 @@ class SnapshotScan:
         return lists
 
     def _items_in_leaves(self, tx: Tx, marks: dict[int, bytearray]) -> Iterator[tuple[bytes, ItemLocation]]:
-        """Yield the events and rows in the marked leaves. `marks` has one flag per leaf for each set."""
         if any(marks[EVENTS]):
             yield from self._events_in(tx, marks[EVENTS])
         # ROWS and FROZEN share one index, so search it once and then filter by each row's own set.
@@ -164,7 +160,6 @@ class SnapshotScan:
     # --- events
 
     def _read_events(self, tx: Tx, event_filter: EventFilter, sums: _Sums, on_progress: OnProgress) -> None:
-        """Hash each selected event into its table's totals, and remember where each slice of the log starts."""
         key = self.agreement.key
         cursor = scan_queries.scan_log(tx, 1, self._last_position)
         while page := cursor.fetchmany(SLICE):
@@ -193,7 +188,6 @@ class SnapshotScan:
     # --- rows
 
     def _read_rows(self, tx: Tx, table: int, sums: Sequence[_Sums], on_progress: OnProgress) -> None:
-        """Hash a table's rows into the totals of their sets, and remember where each slice starts."""
         source = open_table(tx, self.agreement, table)
         if source is None:  # only this table's events are compared
             return
@@ -235,7 +229,6 @@ class SnapshotScan:
                     yield item, ItemLocation(set_no, table, key=row.key)
 
     def _end_of(self, slice_no: int) -> bytes | None:
-        """Return the first key of the next slice, or None at the end of the table."""
         if slice_no + 1 >= len(self._slice_keys):
             return None
         table, _ = self._slice_keys[slice_no]
@@ -277,7 +270,6 @@ class EventFilter:
         return table
 
     def select(self, page: Sequence[LoggedRow]) -> tuple[Sequence[LoggedRow], list[int]]:
-        """Return a page's selected events and the table of each."""
         single_table = self._single_table(page)
         if single_table is not None:
             return page, [single_table] * len(page)
@@ -327,7 +319,6 @@ def open_table(tx: Tx, agreement: Agreement, table: int) -> ComparedTable | None
     if not agreed.rows:
         return None
     replicated_table = open_replicated_table(tx, TableNumbers().entry(tx, agreed.schema, agreed.name))
-    # A string is the reason why the table is unusable.
     if isinstance(replicated_table, str) or any(name not in replicated_table.columns for name in agreed.columns):
         return None
     return ComparedTable(tx, replicated_table, agreed.columns)

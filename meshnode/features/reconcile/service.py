@@ -113,7 +113,6 @@ class Verification:
         raise AssertionError("the last try returns or raises")
 
     async def _wait_for_reconnect(self) -> bool:
-        """Wait briefly for a new connection to the peer, and return whether there is one."""
         loop = asyncio.get_running_loop()
         end = loop.time() + RELINK_S
         while self._network.driver_to(self._site) is None and loop.time() < end:
@@ -122,7 +121,6 @@ class Verification:
         return self._network.driver_to(self._site) is not None
 
     async def _compare_once(self, *, repair: bool) -> tuple[VerifyReport, tuple[int, int]]:
-        """Return the report, and the number of events resent by this side and by the peer."""
         driver = self._network.driver_to(self._site)
         if driver is None:
             raise UsageError(
@@ -157,7 +155,6 @@ class _Progress:
         self._next = 0.0
 
     def read(self, items: int) -> None:
-        """Add `items` to the count of those scanned, and report it at most once per PROGRESS_S."""
         self.items += items
         now = time.monotonic()
         if now >= self._next:
@@ -243,7 +240,6 @@ def _report(site: bytes, name: str, outcome: Outcome, found: Divergence) -> Veri
 def _table_view(
     own: TableDescriptor, theirs: TableDescriptor, here: TableTotals, there: TableTotals
 ) -> ComparedTableView:
-    """Summarize one table's counts on both sides, with a note if its definition or its horizon differs."""
     note, kind = schema_note(own, theirs), ""
     if note and (own.key or theirs.key):  # without a key on either side, both lack the table, and so agree
         kind = DifferenceKind.SCHEMA.text
@@ -281,7 +277,6 @@ def _describe_horizons(own: Hlc, theirs: Hlc) -> str:
 
 
 def _row_view(row: DifferingRow, table_names: Sequence[str]) -> ComparedRowView:
-    """Describe a differing row, with the first few of the events that only one side has."""
     events = [("here", event) for event in row.ours] + [("there", event) for event in row.theirs]
     return ComparedRowView(
         table=table_names[row.table],
@@ -304,7 +299,6 @@ def _row_view(row: DifferingRow, table_names: Sequence[str]) -> ComparedRowView:
 
 
 def _decode_key(key_bytes: bytes) -> Values | None:
-    """Decode untrusted key bytes, or return None if they are invalid."""
     try:
         key = cbor.decode_untrusted(key_bytes)
     except CodecError:

@@ -108,7 +108,6 @@ def _tables_that_fit(descriptors: Sequence[TableDescriptor]) -> tuple[TableDescr
     """Truncate to one frame, preferring tables that exist in SQL."""
     kept: list[TableDescriptor] = []
     size = columns = 0
-    # A descriptor without a key is of a table that is missing or unusable here.
     for each in sorted(descriptors, key=lambda table: not table.key):
         names = (each.schema, each.name, *(column.name for column in each.columns))
         size += sum(len(name.encode()) for name in names) + _TABLE_OVERHEAD + _COLUMN_OVERHEAD * len(each.columns)

@@ -19,7 +19,6 @@ class HistoryRecovery:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether an answer is outstanding and the timeout has not expired."""
         return bool(self._asked) and self._now_s() < self._until
 
     def on_claim(self, peer: bytes) -> None:
@@ -32,7 +31,6 @@ class HistoryRecovery:
             self.wait_for(peer)
 
     def wait_for(self, *peers: bytes) -> None:
-        """Wait for these peers and restart the timeout."""
         self._asked.update(peers)
         self._until = self._now_s() + RECOVERY_S
 
@@ -41,5 +39,4 @@ class HistoryRecovery:
         self._asked.clear()
 
     def on_disconnect(self, peer: bytes) -> None:
-        """Stop waiting for a peer that disconnected."""
         self._asked.discard(peer)

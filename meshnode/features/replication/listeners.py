@@ -54,7 +54,6 @@ def publish_address(endpoint: IrohEndpoint | None, directory: IrohDirectory) -> 
 
 
 async def follow_address(endpoint: IrohEndpoint, directory: IrohDirectory) -> None:
-    """Publish the endpoint's address whenever it changes, until cancelled."""
     while True:
         await asyncio.sleep(ADDRESS_POLL_S)
         publish_address(endpoint, directory)

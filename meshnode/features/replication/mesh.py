@@ -48,11 +48,9 @@ class Mesh:
         self._last_states: Mapping[bytes, PeerState] = {}
 
     def attach(self, network: Network) -> None:
-        """Go online through a network that has been started."""
         self.network = self._runtime.peers = network
 
     def detach(self) -> Network | None:
-        """Go offline, and return the network for the caller to stop."""
         self._last_states = {site: replace(state, linked=False) for site, state in self.peer_states.items()}
         network, self.network = self.network, None
         self._runtime.peers = Offline()
@@ -70,7 +68,6 @@ class Mesh:
         return f"a file from {authors} in the sync folder is incomplete or has not been imported" if authors else ""
 
     def require_network(self) -> Network:
-        """Return the network, or raise UsageError if the node is offline."""
         if self.network is None:
             require_enabled(self.config)  # raises a more specific error if a setting is the cause
             raise UsageError("the node is offline: call set_online(True) first")
@@ -94,7 +91,6 @@ class Mesh:
         return self.settings.config.port if self._runtime.running else self._runtime.home.port
 
     def addresses(self) -> list[str]:
-        """Return the addresses at which other devices can reach this node."""
         from meshnode.home.interfaces import reachable_addresses  # most commands do not need it
 
         is_listening = self.network is None or self.port  # Hyperswarm alone has no port
@@ -110,10 +106,8 @@ class Mesh:
         return read_mesh(tx, self._runtime.membership(tx), own, states, wall_ms(), self.own_name)
 
     async def read(self, query: Callable[[MeshSnapshot], T]) -> T:
-        """Run a query over a snapshot, on the reader thread."""
         states = self.peer_states
         return await self._runtime.storage.read(lambda tx: query(self.snapshot(tx, states)))
 
     def others(self, tx: Tx, peer: str | None) -> list[Member]:
-        """Return the other members, or only the one with this name or site ID."""
         return sync_status.select_peers(tx, self._runtime.membership(tx), meta.read_bytes(tx, meta.SITE), peer)

@@ -147,7 +147,6 @@ class Network:
         self.comparisons.start(self.open_drivers)
 
     async def _listen(self) -> None:
-        """Bind the transports, publish the iroh address, and keep the notice about a taken port up to date."""
         iroh_port = await self._storage.read(peers.read_iroh_port)
         port_notice = await listen(self._transports, self.settings, iroh_port)
         if port_notice:
@@ -172,7 +171,6 @@ class Network:
         return publish_address(self._transports.iroh, self._iroh_directory)
 
     async def stop(self, code: CloseCode, reason: str) -> None:
-        """Close all connections, release the port and wait for running jobs."""
         await self._reports.flush()
         await self._iroh_directory.flush()
         for driver in list(self._drivers.values()):
@@ -204,7 +202,6 @@ class Network:
 
     @property
     def handshaking(self) -> int:
-        """The number of connections from peers that are not yet admitted."""
         return self._transports.authenticator.handshaking
 
     @property
@@ -223,7 +220,6 @@ class Network:
     # --- notifications from the node
 
     def log_grew(self) -> None:
-        """Offer newly committed events to all peers."""
         for driver in self.open_drivers():
             driver.log_grew()
 
@@ -239,11 +235,9 @@ class Network:
             driver.set_connected_sites(linked)
 
     def _connected_sites(self) -> list[bytes]:
-        """Return the peers that are connected and have sent their hello."""
         return [driver.peer for driver in self.open_drivers() if driver.session.hello is not None]
 
     def invite_opened(self, until_ms: int) -> None:
-        """Accept pairing connections until at least `until_ms`."""
         self._pairing_until = max(self._pairing_until, until_ms)
 
     @property
@@ -252,7 +246,6 @@ class Network:
         return frozenset(driver.peer for driver in self._drivers.values())
 
     async def follow(self, config: Config) -> None:
-        """Apply changed dialing and discovery settings."""
         await self.finder.follow(config)
 
     def driver_to(self, site: bytes) -> SessionDriver | None:
@@ -328,7 +321,6 @@ class Network:
         return Admission.MEMBER if known == public_key else Admission.REFUSED
 
     def _on_link(self, link: Link) -> None:
-        """Hand a new connection to pairing, tell a retired device so, or set up a sync session."""
         if link.alpn == ALPN_PAIRING:
             self._spawn(self._pair(link, self._pairing.accept(link)))
             return
@@ -397,16 +389,13 @@ class Network:
                     await asyncio.gather(*leaving)
 
     def _on_hello(self, driver: SessionDriver, peer_hello: PeerHello) -> None:
-        """Record a newly connected peer, and start exchanging progress reports, blobs and iroh addresses with it."""
         hello = peer_hello.hello
         # The peer's time may confirm that our HLC is ahead and needs repair.
         self._spawn(self._clock.on_hello(peer_hello))
         self._known_to.add(driver.peer)
         self._unknown_to.discard(driver.peer)
-        # On the LAN, the address that a peer dialed us from is one at which we can dial it later.
         if not driver.link.opened_by_us and driver.link.route is Route.LAN:
             self._save_inbound_address(driver)
-        # `newest` is the clock of the peer's own latest write.
         before = self._peer_states.get(driver.peer, PeerState())
         self._peer_states[driver.peer] = updated_peer_state(
             driver, replace(before, newest=hello.max_hlc.get(driver.peer))
@@ -424,19 +413,16 @@ class Network:
         self._wake_waiters(driver)
 
     def _path_changed(self, driver: SessionDriver) -> None:
-        """Handle a connection's switch to another network path. Only a LAN address is saved for later dials."""
         if driver.link.route is Route.LAN:
             self._save_inbound_address(driver)
         self._wake_waiters(driver)
 
     def _save_inbound_address(self, driver: SessionDriver) -> None:
-        """Remember the peer's source address, at which it can also be dialed."""
         address = parse_address(driver.link.remote_address)
         self.finder.plans.quic.record_inbound_address(driver.peer, address)
         self._save_address(driver.peer, address)
 
     def _on_commit(self, driver: SessionDriver, result: CommitResult) -> None:
-        """Act on a peer's committed frames: follow membership changes, and offer the new events to the other peers."""
         if result.own_events_returned:  # events that this node had lost, as after a restore
             self.own_events_returned()
         # The generation also reveals a membership change from another source that has not been acted on yet.
@@ -452,7 +438,6 @@ class Network:
         self._storage.changed.notify()
 
     def _on_session_end(self, driver: SessionDriver, ending: SessionEnd) -> None:
-        """Clean up after a closed connection, schedule a redial, and act on the peer's reason for closing."""
         self._update_peer_state(driver)
         self.comparisons.ended(driver)
         self._reports.disconnected(driver)
@@ -475,7 +460,6 @@ class Network:
         self._storage.changed.notify()
 
     def _on_closed_by_peer(self, peer: bytes, code: CloseCode | None) -> None:
-        """Act on the close codes by which a peer says something about this device."""
         if code is CloseCode.NOT_A_MEMBER:
             self._unknown_to.add(peer)  # the next connection presents our membership records
         elif code is CloseCode.TWIN:
@@ -487,14 +471,12 @@ class Network:
         """Record a peer's unproven claim that this device is retired, and reconnect to receive the proof."""
         is_first_claim = peer not in self.turned_away_by
         self.turned_away_by.add(peer)
-        # Reconnect only once per peer, and not at all if this device already has the proof.
         if self._membership.retired(self.settings.key.site) is None and is_first_claim:
             text = f"{short_text(peer)} says that this device was retired, but has not sent proof"
             self._spawn(self._record_retirement_claim(peer, text))
             self.finder.plans.redial(peer)
 
     async def _finish_session(self, driver: SessionDriver) -> None:
-        """Wait for a closed connection's store jobs, then record when the peer was last seen."""
         await driver.stopped()
         self._closing.discard(driver)
         if driver.session.hello is not None and not self._background.stopped:
@@ -536,13 +518,11 @@ class Network:
     # --- pairing
 
     async def _pair(self, link: Link, handshake: Awaitable[bytes | None]) -> None:
-        """Wait for a pairing handshake, which returns the admitted key or None, and follow up on a new member."""
         if await handshake is not None:
             log_event(logger, logging.INFO, LogEvent.MEMBER_JOINED, peer=short_text(link.site))
             await self.joined()
 
     async def joined(self) -> None:
-        """Accept a newly vouched member and send its records to the other peers."""
         await self.membership_changed()
         self.log_grew()
 
@@ -569,7 +549,6 @@ class Network:
         return link.site
 
     def _save_address(self, site: bytes, address: DialAddress) -> None:
-        """Store an address at which a member was reached, so that it can be dialed after a restart."""
         if not isinstance(address, Address):
             return  # the directory stores iroh addresses, and a tunnel does not last
         self._spawn(
@@ -579,7 +558,6 @@ class Network:
         )
 
     def _dial_failed(self, attempt: Attempt, reason: str) -> None:
-        """Log a failed dial, and keep the reason for `status` if it is known which member was meant."""
         site = attempt.expect_site
         address = attempt.addresses[0].label if attempt.addresses else ""
         log_event(
@@ -607,11 +585,9 @@ class Network:
     # --- notices
 
     async def record_notice(self, kind: str, peer: bytes | None, text: str) -> None:
-        """Store a notice about a peer, or about this node if `peer` is None."""
         await self._storage.transact(lambda context, tx: context.record_notice(tx, kind, peer, text), peer)
 
     def _notice(self, kind: str, site: bytes | None, text: str) -> None:
-        """Store a notice from the network."""
         if kind == "twin" and site == self.settings.key.site and self.publishing:
             self._stop_publishing(site)  # this node dialed a copy of itself
         self._spawn(self.record_notice(kind, site, text))

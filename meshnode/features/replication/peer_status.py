@@ -98,7 +98,6 @@ class MeshSnapshot(msgspec.Struct, frozen=True):
         return row.name if row else member.name if member else short_text(site)
 
     def others(self) -> list[Member]:
-        """Return the other members in site order."""
         return [member for member in self.membership.members() if member.site != self.own]
 
     def class_of(self, schema: str, table: str) -> TableClass:
@@ -120,7 +119,6 @@ class MeshSnapshot(msgspec.Struct, frozen=True):
 def read_mesh(
     tx: Tx, membership: Membership, own: bytes, peer_states: Mapping[bytes, PeerState], now_ms: int, own_name: str = ""
 ) -> MeshSnapshot:
-    """Read the state that all peer views share."""
     reported = {}
     for site in membership.by_site:
         # Prefer the watermarks that a peer has sent during this run to the stored ones.
@@ -168,7 +166,6 @@ def offered_to(tx: Tx, site: bytes, state: PeerState) -> PeerFilter:
 
 
 def peer_views(mesh: MeshSnapshot) -> list[PeerView]:
-    """Return a view of each other member, in site order."""
     addresses = peers.addresses(mesh.tx)
     return [
         _with_report(mesh, member.site, _peer_view(mesh, member, addresses.get(member.site, [])))
@@ -336,7 +333,6 @@ def wait_result(views: Sequence[PeerView], *, live_only: bool, unsure: Container
 
 
 def _behind_view(view: PeerView) -> BehindView:
-    """Explain to the user of `wait` why a member is not in sync yet."""
     reasons = [] if view.linked else ["not connected"]
     if view.via:
         reasons.append(f"last reported through {view.via}")
@@ -365,8 +361,6 @@ def _behind_view(view: PeerView) -> BehindView:
 
 
 class GroupDifference(NamedTuple):
-    """One group in which a peer and this node differ."""
-
     group: GroupName
     side: str  # whether the peer is BEHIND or AHEAD
     applied: Hlc | None
@@ -381,8 +375,6 @@ class GroupDifference(NamedTuple):
 
 
 class PeerGroups(msgspec.Struct, frozen=True):
-    """The groups in which a peer is behind or ahead of this node."""
-
     behind: int = 0
     ahead: int = 0
     told_ms: int | None = None  # time of its last watermark report
@@ -465,7 +457,6 @@ def _group_view(difference: GroupDifference, name_of: _Names) -> GroupView:
 
 
 def _lagging_view(lagging: StalledGroup, name_of: _Names, told_by: str = "") -> LaggingView:
-    """Describe a group that is behind here. `told_by` names the peer whose watermark shows that, if any."""
     site, schema, table = lagging.group
     has_no_events = lagging.applied == ZERO
     return LaggingView(

@@ -107,7 +107,6 @@ class ReplicationService:
         return await self._with_schema_report(await self._stored_result(live_only=live_only))
 
     async def _with_schema_report(self, result: WaitResult) -> WaitResult:
-        """Add the differences between this device's tables and the members' definitions to a result."""
         if self._runtime.closed:
             return result
         return await self._mesh.read(lambda mesh: self._add_schema_report(mesh, result))
@@ -120,7 +119,6 @@ class ReplicationService:
         return _with_files(await self._with_blobs(result), await self._unfinished_files())
 
     async def _with_blobs(self, result: WaitResult) -> WaitResult:
-        """Make a result incomplete if large values or attachments are still missing here."""
         return _with_reasons(result, await self._runtime.storage.read(unfinished_reason))
 
     async def has_caught_up(self, everyone: bool = False) -> bool:
@@ -133,7 +131,6 @@ class ReplicationService:
         views = [view for view in await self._mesh.read(peer_views) if not view.retired]
         streams = await self._runtime.storage.read(lambda tx: outbound_stream.streams(tx, "meshnode_inbound"))
         senders = {site_text(stream.peer) for stream in streams}  # a member whose sending is paused opens none
-        # `awaits_backlog`: the member has not finished sending. `ahead`: it is known to have more than this node.
         unfinished = [view for view in views if view.site in linked and linked[view.site].awaits_backlog]
         finished = [view for view in views if view.site in linked and view not in unfinished and not view.ahead]
         if everyone:
@@ -149,7 +146,6 @@ class ReplicationService:
         return any(stream.path == BUNDLE_PATH for stream in streams)
 
     def _folder_reason(self, views: Sequence[PeerView]) -> str:
-        """Return why the sync folder may still have changes from members that are not connected, or ""."""
         disconnected = [view for view in views if not (view.linked or view.retired)]
         return self._mesh.unread_files_reason({view.site: view.name or view.short for view in disconnected})
 
@@ -213,9 +209,7 @@ class ReplicationService:
             result, views = await self._check_delivery(live_only=live_only, only=only, require_contact=require_contact)
             if result.complete and not stale_files:  # for the events that arrived during the check
                 stale_files = await self._sync_files(min(deadline - loop.time(), FLUSH_S))
-            # Once all is delivered, this compares rows. It sets `is_final` if waiting longer cannot change the outcome.
             result = await row_check.add_to(_with_files(result, stale_files), views)
-            # An automatic merge writes new events, so check again if one was queued (None) or ran meanwhile.
             if result.complete and (merges_before is None or merges_before != await self._merge_count()):
                 result = _with_reasons(result, "concurrent edits are being merged")
                 row_check.is_final = False
@@ -241,10 +235,7 @@ class ReplicationService:
     async def _check_delivery(
         self, *, live_only: bool, only: bytes | None, require_contact: bool
     ) -> tuple[WaitResult, list[PeerView]]:
-        """Check once whether events and blobs are delivered both ways. Also return the members that were checked.
-
-        The arguments are those of `_until_complete`.
-        """
+        """Check once whether events and blobs are delivered both ways. Also return the members that were checked."""
         before = self._peer_states()
         views = [view for view in await self._mesh.read(peer_views) if only is None or view.site == site_text(only)]
         unsure = set()  # members that count as not in sync, whatever their acks say
@@ -273,12 +264,10 @@ def _scopes_of_recent_peers(tx: Tx, sites: set[bytes]) -> list[Scope]:
 
 
 def _with_files(result: WaitResult, files: dict[str, str]) -> WaitResult:
-    """Make a result incomplete if an adopted file is not current."""
     return _with_reasons(result, *(f"{path} is not current: {reason}" for path, reason in files.items()))
 
 
 def _with_reasons(result: WaitResult, *reasons: str) -> WaitResult:
-    """Make a result incomplete if any of the reasons is not empty."""
     reason = "; ".join(filter(None, [result.reason, *reasons]))
     return replace(result, complete=False, reason=reason) if any(reasons) else result
 

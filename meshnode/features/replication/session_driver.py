@@ -70,20 +70,16 @@ logger = logging.getLogger("meshnode.node")
 
 
 class SessionEnd(msgspec.Struct, frozen=True):
-    """How a link ended."""
-
     code: CloseCode | None
     reason: str
     local: bool  # this node closed it
 
     @property
     def name(self) -> str:
-        """The name of the close code, or `silent` if there was none."""
         return "silent" if self.code is None else self.code.name.lower().replace("_", "-")
 
     @property
     def by(self) -> str:
-        """The side that closed the link."""
         return "here" if self.local else "peer"
 
     @property
@@ -162,7 +158,6 @@ class SessionDriver:
         self._execute(self.session.open_to_non_member())
 
     def send_bye(self, code: CloseCode, reason: str) -> None:
-        """Send a `bye` frame and close the link."""
         self._execute(self.session.send_bye(code, reason))
         if not self.link.closed:
             self.link.close(code, reason)
@@ -172,14 +167,12 @@ class SessionDriver:
         self._execute(self.session.log_grew(self._now_ms()))
 
     def set_connected_sites(self, sites: Iterable[bytes]) -> None:
-        """Update the set of sites that this node is connected to."""
         self._execute(self.session.linked(sites, self._now_ms()))
 
     def hurry(self) -> None:
         self._execute(self.session.hurry(self._now_ms()))
 
     def send_requests(self, bodies: Iterable[bytes]) -> None:
-        """Send this node's outstanding requests."""
         self._execute(self.session.requests(bodies, self._now_ms()))
 
     def send_comparison(self, frame: CompareFrame) -> None:
@@ -210,8 +203,6 @@ class SessionDriver:
     # --- bytes in
 
     def _on_control_bytes(self, data: bytes) -> None:
-        """Feed bytes from the control stream to the session, and act on a change in the peer's backlog or links."""
-        # The members that the peer is connected to, and the number of events that it has yet to send.
         links_before, incoming_before = self.session.peer_links, self.session.incoming
         self._execute(self.session.control_untrusted(data, self._now_ms()))
         if self.session.incoming > incoming_before:
@@ -234,7 +225,6 @@ class SessionDriver:
             self.link.resume()
 
     def _on_closed(self, code: CloseCode | None, reason: str, local: bool) -> None:
-        """Stop the timers and the session, and report the end. `local` says that this side closed the link."""
         self._timer.cancel()
         if self._hello_timeout is not None:
             self._hello_timeout.cancel()
@@ -291,7 +281,6 @@ class SessionDriver:
         self._set_timer()
 
     def _dispatch_untrusted(self, frame: CompareFrame | Progress) -> None:
-        """Pass a progress or comparison frame to its handler, and close the link if it breaks the protocol."""
         try:
             if isinstance(frame, Progress):
                 self._hooks.on_progress(self, frame)
@@ -301,7 +290,6 @@ class SessionDriver:
             self.link.close(error.code, str(error))
 
     def _on_hello(self, effect: PeerHello) -> None:
-        """Record the tables and features that the peer asks for in its first frame, and notify the network."""
         self.offered = PeerFilter.of(effect.hello, effect.scope, effect.features)
         self.clock_offset_ms = effect.clock_offset_ms
         # Discovery compares this boot id with the announced one, to notice that the peer has restarted.
@@ -319,7 +307,6 @@ class SessionDriver:
     # --- writer jobs, all in this peer's lane
 
     async def _open(self) -> None:
-        """Load the stored stream state, send our hello, and start the timeout for the peer's."""
         await self._hooks.on_start(self)
         state = await self._storage.write(
             lambda engine: session_setup.open_link(engine.context, self.peer, PATH), self.peer
@@ -342,7 +329,6 @@ class SessionDriver:
         self.send_requests(requests)
 
     async def _commit(self, job: Commit, pending: dict[int, PendingResults]) -> None:
-        """Wait for the signature checks of received frames, store the frames, and let the session acknowledge them."""
         checked = await verified(pending)
         result = await self._storage.write(
             lambda engine: run_commit(engine.context, self.peer, job, checked), self.peer
@@ -364,7 +350,6 @@ class SessionDriver:
         await self._finish_outbound(self._submit_outbound(job))
 
     async def _finish_outbound(self, submitted: Awaitable[Reply]) -> None:
-        """Wait for a sending job, and give the session its result or the corruption that it found."""
         try:
             reply = await submitted
         except CorruptStateError as error:
@@ -403,7 +388,6 @@ class SessionDriver:
         def proves_its_membership(context: Context, tx: Tx) -> bool:
             return accept_introduction_untrusted(context, tx, records, site=peer, public_key=key)
 
-        # `admitted` means that the peer is already known to be a member.
         if self.link.admitted and await self._storage.transact(proves_our_retirement, peer):
             self._hooks.on_retirement_proof(self)
         elif self.link.admitted or await self._storage.transact(proves_its_membership, peer):
@@ -422,8 +406,6 @@ class SessionDriver:
             self._spawn(self._store_notices())
 
     async def _store_notices(self) -> None:
-        """Store the queued notices, pausing between writes, until none is left."""
-
         def store(notices: Mapping[str, tuple[int, str]], context: Context, _tx: Tx) -> None:
             for kind, (count, text) in notices.items():
                 context.notices.add(kind, self.peer, "", text, count)
@@ -443,8 +425,6 @@ class SessionDriver:
             self._spawn(self._store_watermarks())
 
     async def _store_watermarks(self) -> None:
-        """Store the watermarks that the peer has reported, pausing between writes, until there are no new ones."""
-
         def store(watermarks: Mapping[GroupName, PeerWatermark], first: bool, context: Context, tx: Tx) -> None:
             save_peer_watermarks_untrusted(context, tx, self.peer, watermarks, anew=first)
 
@@ -463,7 +443,6 @@ class SessionDriver:
             self.link.close(CloseCode.PROTOCOL_ERROR, f"no hello within {HANDSHAKE_S:g} s")
 
     def _set_timer(self) -> None:
-        """Schedule the session's next timeout, if it has one, converting its time to the event loop's clock."""
         due = self.session.next_timer()
         if due is not None and not self.link.closed:
             self._timer.set(asyncio.get_running_loop().time() + max(0.0, (due - self._now_ms()) / 1000))
@@ -495,7 +474,6 @@ class SessionDriver:
 
 
 def updated_peer_state(driver: SessionDriver, before: PeerState) -> PeerState:
-    """Return `before` updated from a connection, for `status` and `wait`. `PeerState` describes the fields."""
     has_hello = driver.session.hello is not None
     return replace(
         before,

@@ -35,10 +35,7 @@ PendingResults = Future[Sequence[VerificationResult]]
 def run_commit(
     context: Context, peer: bytes, job: Commit, checked: Mapping[int, Sequence[VerificationResult]] | None
 ) -> CommitResult | None:
-    """Apply received frames. Return None, with nothing committed, if they do not continue the stored stream.
-
-    `checked` has the signatures that were verified in advance, by frame number.
-    """
+    """Apply received frames. Return None, with nothing committed, if they do not continue the stored stream."""
     return inbox.receive(
         context,
         peer,
@@ -128,10 +125,8 @@ class VerifyAhead:
         }
 
     def _take_or_start(self, frame: ReceivedFrame, pending: dict[bytes, PendingResults]) -> PendingResults:
-        """Take a frame's verification out of `pending`, or start it now if it was not started ahead."""
         return pending.pop(frame.digest) if frame.digest in pending else self._verify(frame)
 
 
 async def verified(pending: dict[int, PendingResults]) -> dict[int, Sequence[VerificationResult]]:
-    """Wait for all verifications and return their results by frame number."""
     return {no: each.result() if each.done() else await asyncio.wrap_future(each) for no, each in pending.items()}

@@ -70,7 +70,6 @@ def sync_states(
 
 
 def frontier_views(tx: Tx, membership: Membership, own: bytes, wanted: Sequence[Member] | None) -> list[FrontierView]:
-    """Return the frontier counters of the `wanted` members, or of all sites."""
     slots = frontier.read(tx)
     names = {each.site: each.name for each in named_sites(tx, membership.members())}
     sites = sorted({own, *slots}) if wanted is None else [each.site for each in wanted]
@@ -96,7 +95,6 @@ def request_from_members(
     asked = []
     with context.transaction() as tx:
         entry = None if table is None else context.tables.named(tx, *table)
-        # A table without a number was never stored here.
         if entry is not None and entry.no is None:
             raise NotFoundError(f"unknown table {entry.text!r}; add it first")
         if entry is not None and not context.policy.takes(entry.schema, entry.name, entry.table_class):
@@ -124,7 +122,6 @@ def _request_view(member: NamedSite, request: Request, linked: bool) -> AskedVie
 def _sync_state_view(tx: Tx, member: Member, path: str, name: str, peer_state: PeerState, now_ms: int) -> SyncStateView:
     """Describe the streams to and from one member on one path. In-memory state applies only to connections (PATH)."""
     state = sync_state(tx, member.site, path, offered_to(tx, member.site, peer_state), now_ms, peer_state.links)
-    # `stopped` is the running node's reason why sending has stalled.
     if path == PATH and peer_state.stopped and peer_state.stopped not in state.faults:
         state.faults.append(peer_state.stopped)
     outbound = state.outbound

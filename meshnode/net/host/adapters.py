@@ -93,10 +93,7 @@ def local_interfaces(describe: DescribeDevice = linux_device) -> tuple[Interface
 
 
 def _without_address(known: set[str], named: Iterable[tuple[int, str]], describe: DescribeDevice) -> list[Interface]:
-    """Return network cards that lost their addresses by going down, so that diagnostics can still show them.
-
-    `named` has the index and name of every interface, and `known` the names of those with an address.
-    """
+    """Return network cards that lost their addresses by going down, so that diagnostics can still show them."""
     found = []
     for index, name in named:
         if name not in known and is_physical(name, device := describe(name, index)) and not device.up:
@@ -111,7 +108,6 @@ def _network(ip: ifaddr.IP) -> IPv4Interface | IPv6Interface:
 
 
 def selection(rules: Rules = NO_RULES) -> Selection:
-    """Select the interfaces for a node that listens on all addresses."""
     return select(local_interfaces(), rules)
 
 

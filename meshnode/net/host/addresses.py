@@ -52,7 +52,6 @@ def parse_address(text: str, default_port: int | None = None) -> Address:
 
 
 def _split(text: str) -> tuple[str, str | None]:
-    """Split an address into its host and its port, which is None if it is absent. Raises UsageError."""
     if text.startswith("["):
         host, bracket, rest = text[1:].partition("]")
         if not bracket or (rest and not rest.startswith(":")) or ":" not in host:
@@ -65,7 +64,6 @@ def _split(text: str) -> tuple[str, str | None]:
 
 
 def _host(host: str, text: str) -> str:
-    """Validate and normalize an IP address or host name. `text` is the whole address, for the error message."""
     parsed = parse_host(host)
     if parsed is not None:
         return parsed

@@ -57,7 +57,6 @@ class Interface:
 
     @property
     def link_local(self) -> str | None:
-        """Its first IPv6 link-local address, without a scope."""
         found = (address.ip for address in self.addresses if address.version == 6 and address.ip.is_link_local)
         return next((ip.compressed for ip in found), None)
 
@@ -72,7 +71,6 @@ class Interface:
 
 
 def is_physical(name: str, device: Device) -> bool:
-    """Return whether an interface is a network card, judging by its device or name."""
     return device.card or bool(_CARD_NAME.match(name))
 
 
@@ -98,8 +96,6 @@ def virtual_reason(name: str, device: Device = UNKNOWN) -> str:
 
 
 class Rules(msgspec.Struct, frozen=True):
-    """The configured interface names or glob patterns."""
-
     allow: tuple[str, ...] = ()  # empty allows every non-virtual interface
     deny: tuple[str, ...] = ()  # takes precedence over `allow`
 
@@ -149,7 +145,6 @@ class Selection(msgspec.Struct, frozen=True):
 
     def without(self, reasons: Mapping[str, str]) -> Selection:
         """Return a copy that also skips these interfaces, given as a mapping from name to reason."""
-        # `spare` is loopback, which takes over if nothing else remains.
         eligible = [interface for interface in (*self.used, *self.spare) if interface.name not in reasons]
         return _selection(eligible, (*self.skipped, *reasons.items()), self.every, self.unmatched)
 
@@ -163,7 +158,6 @@ def select(interfaces: Iterable[Interface], rules: Rules = NO_RULES) -> Selectio
 
 
 def _unmatched(every: Iterable[Interface], rules: Rules) -> tuple[tuple[str, str], ...]:
-    """Return each configured pattern that matches no interface, with the name of its setting."""
     names = [interface.name for interface in every]
     settings = ((ALLOW, rules.allow), (DENY, rules.deny))
     return tuple(
@@ -180,10 +174,7 @@ def _selection(
     every: tuple[Interface, ...],
     unmatched: tuple[tuple[str, str], ...],
 ) -> Selection:
-    """Build a selection that uses loopback only as a last resort, so that local nodes still find each other.
-
-    `skipped` has (name, reason) pairs, and `unmatched` the (setting, pattern) pairs that match no interface.
-    """
+    """Build a selection that uses loopback only as a last resort, so that local nodes still find each other."""
     used = tuple(interface for interface in eligible if not interface.loopback)
     loopback = tuple(interface for interface in eligible if interface.loopback)
     if used:

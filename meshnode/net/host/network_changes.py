@@ -53,7 +53,6 @@ class InterfaceCache(Generic[T]):
 
     def look(self) -> T:
         """Return the cached scan, or scan again. Errors are not cached."""
-        # `trusted` is set while the kernel reports changes.
         if self._found is not None and self.trusted and self._now() < self._until:
             return self._found
         self._found = None
@@ -85,7 +84,6 @@ class NetlinkMonitor:
 
     @property
     def listening(self) -> bool:
-        """Whether kernel notifications are available."""
         return self._sock is not None
 
     def close(self) -> None:

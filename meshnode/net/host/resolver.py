@@ -46,7 +46,6 @@ class HostResolver:
         return found[:ADDRESSES_PER_SITE]
 
     def _shared_lookup(self, host: str, port: int) -> asyncio.Future[list[AddressInfo]]:
-        """Return the future of the lookup in progress for this host and port, starting one if there is none."""
         name = (host, port)
         answer = self._pending.get(name)
         if answer is None:

@@ -69,7 +69,6 @@ class _StderrPipe:
         return self
 
     def __exit__(self, *_: object) -> None:
-        # There is no pipe on Windows.
         if self._read_fd is not None:
             os.close(self._read_fd)
             os.close(self.write_fd)
@@ -77,7 +76,6 @@ class _StderrPipe:
     def first_line_untrusted(self) -> str:
         """Return the first line, truncated and with control characters replaced."""
         output = b""
-        # Nothing is captured on Windows, where a read could block.
         if self._read_fd is not None:
             with suppress(BlockingIOError):
                 output = os.read(self._read_fd, _READ_BYTES)

@@ -33,8 +33,6 @@ async def _read_nothing(interfaces: Iterable[str]) -> dict[str, Network]:
 
 
 class BlockedInterfaces(msgspec.Struct, frozen=True):
-    """The interfaces on which discovery is disabled, with the reasons."""
-
     reasons: Mapping[str, str] = {}
     # True if an allowed interface moved to a blocked network. No mDNS goodbye may be sent then, because it would reveal
     # this node to that network.
@@ -67,10 +65,7 @@ class WifiGuard:
         self._cache_expires_at = float("-inf")
 
     async def look(self, interfaces: Sequence[Interface]) -> BlockedInterfaces:
-        """Return the blocked interfaces. Networks are cached until the interfaces change or WIFI_POLL_S passes.
-
-        The result's `moved` flag says that an interface became blocked because it joined another network.
-        """
+        """Return the blocked interfaces. Networks are cached until the interfaces change or WIFI_POLL_S passes."""
         if self._policy.everywhere:
             self._allowed.clear()
             return BlockedInterfaces()
@@ -80,7 +75,6 @@ class WifiGuard:
             self._cached_interfaces, self._cache_expires_at = external, self._now() + WIFI_POLL_S
         reasons = blocked_reasons(self._networks, self._policy)
         newly_blocked = reasons.keys() & self._allowed.keys()
-        # After a change of network, unlike a change of policy, even an mDNS goodbye would reveal this node.
         moved = any(self._allowed[name] != self._networks[name] for name in newly_blocked)
         self._allowed = {name: network for name, network in self._networks.items() if name not in reasons}
         return BlockedInterfaces(reasons, moved)

@@ -48,13 +48,11 @@ class WifiPolicy(msgspec.Struct, frozen=True):
 
 
 def blocked_reasons(networks: Mapping[str, Network], policy: WifiPolicy) -> dict[str, str]:
-    """Return the reason for each interface on which the policy disables discovery."""
     reasons = {name: _refusal(network, policy) for name, network in networks.items()}
     return {name: reason for name, reason in reasons.items() if reason is not None}
 
 
 def _refusal(network: Network, policy: WifiPolicy) -> str | None:
-    """Return why the policy forbids discovery on a network, or None if it is allowed."""
     if policy.everywhere:
         return None
     match network:

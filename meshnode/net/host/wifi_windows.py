@@ -74,7 +74,6 @@ def ethernet_adapters() -> set[str]:
 
 
 def _interface_type(index: int) -> int | None:
-    """Return the IANA type of an interface, or None if Windows does not report it."""
     if sys.platform == "win32":
         row = ctypes.create_string_buffer(_ROW_BYTES)
         struct.pack_into("<I", row, _INDEX_AT, index)

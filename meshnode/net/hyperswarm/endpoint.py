@@ -73,7 +73,6 @@ class HyperswarmEndpoint(Multiplexer):
             raise TransportError("no answer through the Hyperswarm tunnel") from None
 
     async def close(self, code: CloseCode = CloseCode.SHUTTING_DOWN, reason: str = "shutting down") -> None:
-        """Close every link with `code`, and wait until the forwarder has ended."""
         await super().close(code, reason)
         await self._background.stop()
 

@@ -144,7 +144,6 @@ class Forwarder:
             await _ended(process)
 
     async def _read_frames(self, stdout: asyncio.StreamReader) -> None:
-        """Handle frames until the process ends or reports an error. Raises TransportError then."""
         unread = b""
         while True:
             async with asyncio.timeout(_SILENCE_S):
@@ -174,7 +173,6 @@ class Forwarder:
         return data[start:]
 
     def _handle_state(self, state: _State) -> None:
-        """Record the forwarder's state, or raise TransportError to have it restarted."""
         if state.error:
             raise TransportError(f"the Node.js process failed ({state.error}), and will be restarted")
         if state.online:

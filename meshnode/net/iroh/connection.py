@@ -52,7 +52,6 @@ class IrohConnection:
         # Handshake progress: both sides are authenticated; the address is not spoofed; a real peer took part.
         self.usable = self.address_proven = self.answered = False
         self.sink: Sink | None = None
-        # `host` names the peer in notices, and handshakes are limited per `source`.
         self.remote_address = self.host = self.source = remote_address
         self.route = Route.RELAYED  # until iroh has selected a path
         self._config = config
@@ -151,7 +150,6 @@ class IrohConnection:
         self._send(self._events, data)
 
     def consumed(self, size: int) -> None:
-        """Record that the link has processed `size` bytes, so that reading can continue."""
         self._unconsumed -= size
         self._changed.notify()
 
@@ -178,7 +176,6 @@ class IrohConnection:
     # --- Receiving.
 
     async def _read_events_untrusted(self, raw: iroh.Connection) -> None:
-        """Accept the peer's one event stream, and pass its data to the link once the peer is authenticated."""
         stream = await raw.accept_uni()
         self._spawn(self._refuse_further_event_streams(raw))
         if await self._await_authentication():
@@ -189,7 +186,6 @@ class IrohConnection:
         self.close(CloseCode.PROTOCOL_ERROR, "the peer opened a second event stream")
 
     async def _accept_side_streams_untrusted(self, raw: iroh.Connection) -> None:
-        """Hand each further stream that the peer opens to the link, once the peer is authenticated."""
         while True:
             stream = await raw.accept_bi()
             if await self._await_authentication() and self.sink is not None and not self.closing:
@@ -244,7 +240,6 @@ class IrohConnection:
         self.abandon("the peer stopped answering")
 
     def _check_path(self) -> bool:
-        """Read the path that iroh has selected. Return whether it changed."""
         assert self._raw is not None
         before = self.remote_address
         for path in self._raw.paths():
@@ -256,7 +251,6 @@ class IrohConnection:
     # --- Tasks and shutdown.
 
     async def _run_handshake(self, handshake: Coroutine[None, None, None]) -> None:
-        """Run the handshake, and end the connection with a reason if it fails."""
         try:
             await handshake
         except TransportError as error:
@@ -268,7 +262,6 @@ class IrohConnection:
                 self.close(CloseCode.NOT_AUTHENTICATED, "the greeting is incomplete")
 
     async def _await_peer_close(self, raw: iroh.Connection) -> None:
-        """End this connection with the peer's close code once iroh reports it closed."""
         ending = close_info_untrusted(await raw.closed())
         self._peer_closed = True
         self._changed.notify()
@@ -338,7 +331,6 @@ class Liveness:
         return self.unanswered_s < self._config.idle_s
 
     async def ping(self, seconds: float) -> bool:
-        """Return whether the peer answers within `seconds`."""
         number, deadline = self._last_ping + 1, self._now() + seconds
         while self._last_pong < number and not self._stopped and (left := deadline - self._now()) > 0:
             self._send_ping()

@@ -54,7 +54,6 @@ class IrohEndpoint:
         self._background = BackgroundTasks()
 
     async def listen(self) -> None:
-        """Bind and start accepting. Raises TransportError."""
         await self.socket.open()
         if self.socket.relays:  # rebinding only serves to reach the relay sooner
             self._background.spawn(self._rebind_after_network_changes())
@@ -74,10 +73,7 @@ class IrohEndpoint:
         expect_site: bytes | None = None,
         on_proven: Callable[[], None] | None = None,
     ) -> Link:
-        """Connect and return the accepted link. Raises TransportError, with the close code if there was one.
-
-        `on_proven` is called once the peer is authenticated.
-        """
+        """Connect and return the accepted link. Raises TransportError, with the close code if there was one."""
         # Do not start a connection while the socket is being replaced.
         async with self._rebinding:
             if self._background.stopped:
@@ -93,12 +89,10 @@ class IrohEndpoint:
             raise TransportError(f"{address.label}: no answer within {seconds:g} s: {cause}") from None
 
     async def close(self, code: CloseCode = CloseCode.SHUTTING_DOWN, reason: str = "shutting down") -> None:
-        """Close every link with `code`, leave the relay and release the port."""
         await self._background.stop()
         await self._unbind(lambda connection: connection.close(code, reason))
 
     async def _unbind(self, end: Callable[[IrohConnection], None]) -> None:
-        """Call `end` on every connection, wait until all have finished, and close the socket."""
         await self.socket.stop_accepting()
         for connection in self._connections:
             end(connection)
@@ -127,7 +121,6 @@ class IrohEndpoint:
 
     async def _admit_untrusted(self, incoming: iroh.Incoming) -> None:
         """Start a handshake, within the limits of profile §7.5."""
-        # Handshakes are limited per `source`. It is `proven` if it cannot have been spoofed.
         remote, proven = await incoming.remote_addr(), await incoming.remote_addr_validated()
         if isinstance(remote, iroh.IncomingAddr.RELAY):
             source, proven = IrohAddress(remote.endpoint_id.to_bytes()).label, True  # the relay checks the id
@@ -148,9 +141,7 @@ class IrohEndpoint:
         await self._authenticate_untrusted(connection, await accepting.connect())
 
     async def _authenticate_untrusted(self, connection: IrohConnection, raw: iroh.Connection) -> None:
-        """Read the peer's greeting, verify its binding, and give the result to the authenticator."""
         control = await connection.open_control(raw)
-        # The greeting has the id of the peer's process, and the length of the binding that follows.
         instance, size = _GREETING.unpack(await control.read_exact(_GREETING.size))
         binding = await control.read_exact(min(size, RECORD_BYTES + 1))  # enough to detect an oversized one
         if connection.closing:
@@ -214,7 +205,6 @@ class IrohSocket:
     @property
     def address(self) -> IrohAddress:
         """The current address. Its relay is empty until iroh has chosen one."""
-        # While the socket is closed, only the id is known.
         if self._raw is None:
             return IrohAddress(self.id)
         own = self._raw.addr()
@@ -233,7 +223,6 @@ class IrohSocket:
                     await self._raw.online()
 
     async def connect(self, address: IrohAddress, alpn: str) -> iroh.Connection:
-        """Complete iroh's handshake with an endpoint. Raises TransportError."""
         if self._raw is None:
             raise TransportError("iroh is not listening")
         # Without a known relay, try ours: members usually share one.

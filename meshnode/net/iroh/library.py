@@ -102,7 +102,6 @@ def describe(error: iroh.IrohError) -> str:
 
 
 def stream_error(error: iroh.IrohError) -> TransportError:
-    """Translate the failure of a read or write."""
     message = error.message()
     if message.startswith("Reset("):
         return TransportError(STREAM_ABORTED)

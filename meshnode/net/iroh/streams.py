@@ -37,7 +37,6 @@ class SendQueue:
         self._changed.set()
 
     def finish(self) -> None:
-        """End the stream after the queued bytes."""
         self._finishing = True
         self._changed.set()
 
@@ -56,7 +55,6 @@ class SendQueue:
         await stream.stopped()
 
     async def run_lazily(self, open_stream: Callable[[], Awaitable[iroh.SendStream]]) -> None:
-        """Open the stream when there is something to send, then `run`."""
         await self._changed.wait()
         if self.pending:
             await self.run(await open_stream())
@@ -94,7 +92,6 @@ class IrohSideStream:
         return data
 
     async def write(self, data: bytes) -> None:
-        """Queue all of `data`, waiting whenever CHUNK_BYTES are already queued. Raises TransportError."""
         sent = 0
         while sent < len(data):
             if self._write_error is not None:
@@ -131,7 +128,6 @@ class IrohSideStream:
         self._reading = None
 
     def _close(self, *, abort: bool) -> None:
-        """Fail further reads and writes. Queued bytes are still sent, unless `abort` is set."""
         if self._closed:
             return
         self._closed = True
@@ -143,7 +139,6 @@ class IrohSideStream:
         self._spawn(self._release(abort=abort))
 
     async def _release(self, *, abort: bool) -> None:
-        """Stop both directions of iroh's stream, after sending the queued bytes unless `abort` is set."""
         # A pending call locks its half of the stream.
         await cancel_and_wait(self._reading, self._writing if abort else None)
         with suppress(iroh.IrohError):
@@ -156,7 +151,6 @@ class IrohSideStream:
         self._on_finished(self)
 
     async def _read_chunk(self) -> None:
-        """Read once from iroh into the buffer, and wake `read`. Data that arrives after a close is dropped."""
         try:
             data = await self._receive.read(CHUNK_BYTES)
         except iroh.IrohError as error:

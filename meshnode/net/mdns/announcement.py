@@ -13,8 +13,6 @@ from meshnode.model.record import ENDPOINT, EndpointAttestation, open_record_unt
 
 
 class Attested(msgspec.Struct, frozen=True):
-    """A verified endpoint attestation: its signer, port and boot id."""
-
     signer: bytes
     port: int
     boot: bytes

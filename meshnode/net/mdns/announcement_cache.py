@@ -54,11 +54,9 @@ class _Entry(msgspec.Struct, frozen=True):
 
     @property
     def is_accepted(self) -> bool:
-        """Whether it is accepted: either verified, or from a site whose key is unknown."""
         return self.status is AnnouncementStatus.VERIFIED or self.status in _UNVERIFIABLE
 
     def seen(self) -> SeenAnnouncement:
-        """Describe the entry for display. An unverifiable one has no reason of its own, so its status gives one."""
         claim = self.announcement
         reason = self.reason or _UNVERIFIABLE.get(self.status, "")
         return SeenAnnouncement(claim.instance, self.status, reason, claim.site, claim.tag, claim.port, claim.addresses)
@@ -87,7 +85,6 @@ class AnnouncementCache:
         return list(self._instances)
 
     def seen(self) -> list[SeenAnnouncement]:
-        """Return every announcement with its status, including rejected ones."""
         return [*(entry.seen() for entry in self._instances.values()), *self._rejected.values()]
 
     def contains(self, instance: str) -> bool:
@@ -96,10 +93,8 @@ class AnnouncementCache:
     def would_keep(self, announcement: Announcement) -> bool:
         """Return whether `add` would cache it, so that the caller can skip the expensive address lookup."""
         entry = self._verify(announcement)
-        # Rejected announcements have their own bounded list, for diagnostics.
         if not entry.is_accepted:
             return self.can_list_rejected(announcement.instance)
-        # None means that the cache is full, and that nothing may be evicted for this entry.
         return announcement.instance in self._instances or self._evictions_for(entry) is not None
 
     def can_list_rejected(self, instance: str) -> bool:
@@ -140,7 +135,6 @@ class AnnouncementCache:
         return self._changes(self._forget(instance))
 
     def recheck(self) -> list[DiscoveryEvent]:
-        """Verify every attestation again after a keyring change."""
         affected_sites = set(self._instances_by_site)
         for instance, before in list(self._instances.items()):
             entry = self._verify(before.announcement)
@@ -213,7 +207,6 @@ class AnnouncementCache:
         return {site}
 
     def _changes(self, affected_sites: Iterable[bytes]) -> list[DiscoveryEvent]:
-        """Return the changes to these sites since they were last reported."""
         changes: list[DiscoveryEvent] = []
         for site in sorted(affected_sites):
             before = self._reported.get(site)

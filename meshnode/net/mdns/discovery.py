@@ -46,8 +46,6 @@ DISCOVERY_NOTICE = "discovery"  # notice kind
 
 @dataclass(frozen=True, slots=True)
 class DiscoveryTiming:
-    """Intervals and timeouts, in seconds."""
-
     rescan_s: float = 5.0  # between interface scans
     sweep_s: float = 30.0  # between checks for instances that expired without a goodbye
     self_check_s: float = 5.0  # wait for our own announcement before reporting blocked multicast
@@ -61,8 +59,6 @@ class DiscoveryTiming:
 
 
 class DiscoveryState(msgspec.Struct, frozen=True):
-    """Whether discovery is working. `reason` describes any failure or limitation."""
-
     working: bool
     reason: str
 
@@ -133,7 +129,6 @@ class Discovery:
 
     @asynccontextmanager
     async def running(self, *, enabled: bool = True) -> AsyncIterator[None]:
-        """Run within the context, if `enabled`."""
         if enabled:
             self.start()
         try:
@@ -155,12 +150,10 @@ class Discovery:
         self._wakeup.set()
 
     def recheck(self) -> None:
-        """Verify the announcements again after a keyring change."""
         self._dispatch(self._cache.recheck())
 
     @property
     def state(self) -> DiscoveryState:
-        """The current state, including interfaces blocked by the Wi-Fi policy."""
         problem = (
             f"waiting for {self._awaited_tool}" if self._awaited_tool and self._problem == STARTING else self._problem
         )
@@ -183,7 +176,6 @@ class Discovery:
         """Why other machines cannot be discovered, or an empty string if they can."""
         state = self.state
         beyond_loopback = self._paths is not None and self._paths.beyond_loopback
-        # `_is_isolated` means that no network is up, or that this node does not receive its own announcement.
         is_cut_off = not state.working or not beyond_loopback or self._is_isolated
         return state.reason or ONLY_LOOPBACK if is_cut_off else ""
 
@@ -205,7 +197,6 @@ class Discovery:
     # --- supervision
 
     async def _run(self) -> None:
-        """Run one responder after another until cancelled, backing off after a failure."""
         while True:
             try:
                 await self._run_responder()
@@ -284,7 +275,6 @@ class Discovery:
                 self._browse_wanted |= not self._received_own  # repeat a failed check soon
 
     async def _scan_network(self) -> BlockedInterfaces:
-        """Update the selection, report a network change, and return the interfaces that the policy blocks."""
         before, found = self.selection, self._scan()
         blocked = BlockedInterfaces() if self._guard is None else await self._check_policy(self._guard, found)
         self.selection = found.without(blocked.reasons)
@@ -303,7 +293,6 @@ class Discovery:
             self._awaited_tool = ""
 
     def _report_self_check(self, responder: Responder, paths: Paths) -> None:
-        """Report whether multicast works, judging by whether this node has received its own announcement."""
         # If every interface is down, that is the problem to report. `denial` is macOS refusing local network access.
         if self._received_own or self.selection.unplugged:
             self._set_state(True, _reach_problem(paths, self.selection))
@@ -359,7 +348,6 @@ class Discovery:
             responder.forget(instance)
 
     async def _resolve(self, responder: Responder, instance: str) -> None:
-        """Query an instance's DNS records and store it, or forget it if no answer arrives in time."""
         resolved = await responder.resolve(instance, self._timing.resolve_s)
         if resolved is None:
             self._dispatch(self._cache.remove(instance))
@@ -412,7 +400,6 @@ class Discovery:
 
 
 def _reach_problem(paths: Paths, selection: Selection) -> str:
-    """Explain why multicast cannot leave this machine, or return an empty string."""
     if selection.unplugged:
         return NO_NETWORK
     if paths.beyond_loopback:

@@ -54,7 +54,6 @@ def multicast_paths(selection: Selection) -> Paths:
 
 
 def multicast_problems(interface: Interface) -> tuple[str, ...]:
-    """Return the reasons why an interface cannot multicast, or nothing if any of its addresses can."""
     paths = _probe_interfaces((interface,))
     return () if paths.hosts else paths.refused
 
@@ -66,11 +65,9 @@ def _why_no_interface(selection: Selection) -> str:
 
 
 def _probe_interfaces(interfaces: Sequence[Interface]) -> Paths:
-    """Try the multicast group on each interface, and return the addresses that work and why the others do not."""
     hosts: list[str] = []
     refused: list[str] = []
     names: set[str] = set()
-    # On macOS, zeroconf cannot use both IP versions at once.
     beyond_loopback, ipv4_only = False, _must_choose_ipv4(interfaces)
     for interface in interfaces[:MULTICAST_INTERFACES]:
         candidates = [host for host in _candidates(interface) if not (ipv4_only and ":" in host)]

@@ -51,7 +51,6 @@ class TimeBudget:
         return _refilled(known, HOST, now)
 
     def _drop_full_buckets(self, now: float) -> None:
-        """Drop full buckets, which are equivalent to new ones."""
         for host, bucket in list(self._hosts.items()):
             if _refilled(bucket, HOST, now).left_s >= BURST_S:
                 del self._hosts[host]
@@ -65,8 +64,6 @@ def _refilled(bucket: _Bucket, share: float, now: float) -> _Bucket:
 
 
 class RateLimitedProtocol(asyncio.DatagramProtocol):
-    """Wraps zeroconf's datagram protocol with a budget."""
-
     def __init__(
         self,
         reader: Any,

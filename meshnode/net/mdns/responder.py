@@ -30,8 +30,6 @@ CLOSE_S = 2.0  # timeout for sending the mDNS goodbye
 
 
 class AnnouncedService(msgspec.Struct, frozen=True):
-    """This node's announcement, with its device name and endpoint attestation record."""
-
     name: str
     site: bytes
     tag: bytes
@@ -78,7 +76,6 @@ class Responder:
 
     @property
     def own_instance(self) -> str | None:
-        """This node's instance name, or None before it is announced."""
         return None if self._info is None else self._info.name.lower()
 
     async def browse(self) -> None:
@@ -110,7 +107,6 @@ class Responder:
         )
 
     def _on_socket_error(self, error: Exception) -> None:
-        """Note the socket errors that matter: a reset, which needs a new responder, and a denial by macOS."""
         self.is_reset |= isinstance(error, ConnectionResetError) or getattr(error, "winerror", 0) == _PORT_UNREACHABLE
         if isinstance(error, OSError) and is_local_network_denial(error):
             self.denial = describe_socket_error(error)
@@ -135,7 +131,6 @@ class Responder:
         await sent
 
     async def change(self, service: AnnouncedService, addresses: tuple[str, ...]) -> None:
-        """Announce another port, attestation or set of addresses under the same name."""
         if self._info is None:
             await self.announce(service, addresses)
             return
@@ -198,7 +193,6 @@ class Responder:
         Otherwise zeroconf keeps up to 10,000 records, lists them as known answers in every query, replays them to each
         new browser and schedules their refresh.
         """
-        # `_probing_label` is this node's own name, while it is being registered.
         if self._probing_label is not None and instance.startswith(self._probing_label):
             return  # zeroconf needs these records to detect a name conflict
         cache = self._zeroconf.zeroconf.cache
@@ -215,7 +209,6 @@ class Responder:
                 self._browser.query_scheduler.cancel_ptr_refresh(known)
 
     async def resolve(self, instance: str, timeout_s: float) -> ResolvedInstance | None:
-        """Query an instance's missing records. Return None on timeout."""
         with suppress(zeroconf.Error):
             info = AsyncServiceInfo(SERVICE_TYPE, instance)
             multicast = zeroconf.DNSQuestionType.QM

@@ -36,7 +36,6 @@ _PACE = 1.25  # congestion windows per round trip
 
 
 def is_side_stream(stream_id: int) -> bool:
-    """Return whether a stream is bidirectional and not the control stream."""
     return stream_id != 0 and not stream_id & 2  # that bit marks a unidirectional stream (RFC 9000 §2.1)
 
 
@@ -94,7 +93,6 @@ class StreamSlots(Limit):
         """Ignore aioquic, which frees a slot while the stream's data may still be unread."""
 
     def release(self) -> None:
-        """Let the peer open one more stream."""
         self._granted += 1
 
 
@@ -171,7 +169,6 @@ class MutualConnection(QuicConnection):
         return self._streams[stream_id]
 
     def may_open(self, stream_id: int) -> bool:
-        """Return whether the peer's limit allows this bidirectional stream."""
         # The limit counts streams of one type, and the low two bits of an id are its type.
         return stream_id // 4 < self._remote_max_streams_bidi
 

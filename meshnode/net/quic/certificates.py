@@ -48,7 +48,6 @@ class EndpointIdentity:
 
 
 def self_signed(tls_key: TlsKey, binding: bytes | None, *, serial: int | None = None) -> x509.Certificate:
-    """Return a self-signed certificate with the binding as a non-critical extension."""
     builder = (
         x509.CertificateBuilder()
         .subject_name(_NAME)

@@ -91,7 +91,6 @@ class Connection:
         self._driver.receive_untrusted(data, address)
 
     def process(self) -> None:
-        """Process pending events, then transmit."""
         self._process_events_untrusted()
         if self.ending is None and self.quic.ending is not None:
             self._end_from_event(self.quic.ending)  # without waiting for aioquic's closing period
@@ -115,7 +114,6 @@ class Connection:
         self._release()
 
     def use(self, sink: Sink) -> None:
-        """Mark the connection as mutually authenticated and deliver its streams to `sink`."""
         self.sink = sink
         self.usable = True
         self.keepalive.start()
@@ -140,12 +138,10 @@ class Connection:
 
     @property
     def source(self) -> str:
-        """The peer's IP address."""
         return self.address[0]
 
     @property
     def answered(self) -> bool:
-        """Whether any packet could be decrypted."""
         return self.quic.decrypted_something
 
     @property
@@ -153,18 +149,15 @@ class Connection:
         return self.keepalive.unanswered_s
 
     async def ping(self, seconds: float) -> bool:
-        """Return whether the peer acknowledges a QUIC PING within `seconds`."""
         return await self.keepalive.ping(seconds)
 
     async def open_stream(self) -> SideStream:
-        """Open a side stream, waiting for a free slot."""
         if self.opened_by_us:
             self._write(_CONTROL, b"")  # a later stream implicitly opens this one for the peer
         return await self._side_streams.open()
 
     @property
     def closing(self) -> bool:
-        """Whether this side has stopped reading and sending."""
         return self.ending is not None or self._deferred_close is not None or self.quic.closing_locally
 
     def close(self, code: CloseCode, reason: str) -> None:
@@ -197,7 +190,6 @@ class Connection:
         self._write(self._own_events, data)
 
     def consumed(self, size: int) -> None:
-        """Return `size` bytes of flow-control credit to the peer."""
         if self.quic.receive_window.consume(size):  # true once enough is freed to send a window update
             self._wake()
 
@@ -212,7 +204,6 @@ class Connection:
     # --- Event processing.
 
     def _process_events_untrusted(self) -> None:
-        """Handle aioquic's queued events, and then hand the collected stream data to the link in one call."""
         while (event := self.quic.next_event()) is not None:
             self._handle_untrusted(event)
         # A datagram that only looked like the start of a handshake must not hold a connection until the timeout.
@@ -263,7 +254,6 @@ class Connection:
                 self._release()
 
     def _stream_data_untrusted(self, event: events.StreamDataReceived) -> None:
-        """Collect data of the control or event stream, which the link gets once all events are handled."""
         if event.stream_id not in (_CONTROL, self._peer_events):
             self.close(CloseCode.PROTOCOL_ERROR, f"stream {event.stream_id} is neither the control nor an event stream")
         elif not self._handshaken:
@@ -272,7 +262,6 @@ class Connection:
             self._received_by_stream.setdefault(event.stream_id, []).append(event.data)
 
     def _side_stream_event_untrusted(self, event: StreamEvent) -> None:
-        """Pass an event to its side stream, and queue the stream for the link if the peer has just opened it."""
         if not self._handshaken:
             self.close(CloseCode.NOT_AUTHENTICATED, "stream data before the handshake")
         elif (opened := self._side_streams.handle_untrusted(event)) is not None:
@@ -302,14 +291,12 @@ class Connection:
     # --- Shutdown.
 
     def _send_deferred_close(self) -> None:
-        """Send the close that was put off until the handshake was confirmed, if there is one."""
         if self._deferred_close is not None and self.quic.ending is None:
             code, reason = self._deferred_close
             self.quic.close(error_code=int(code), reason_phrase=reason)
             self._wake()
 
     def _end_from_event(self, event: events.ConnectionTerminated) -> None:
-        """End the connection, translating aioquic's close event into a code and a reason."""
         code, reason, local = None, event.reason_phrase, self.quic.closing_locally
         is_quic_error = event.frame_type is not None  # only a transport-level close names a frame type
         if not is_quic_error:
@@ -335,6 +322,5 @@ class Connection:
         self._owner.authenticator.ended(self, ending)
 
     def _release(self) -> None:
-        """Cancel the connection's timer, and have the endpoint stop routing datagrams to it."""
         self._driver.stop()
         self._owner.release(self)

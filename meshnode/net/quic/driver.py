@@ -49,7 +49,6 @@ class Driver:
         try:
             self._quic.receive_datagram(data, address, now=self._loop.time())
         except Exception:
-            # A parser error that aioquic lets escape must not stop the listener.
             log_event(logger, logging.DEBUG, LogEvent.DATAGRAM_UNREADABLE, trace=True)
             self._quic.close(
                 error_code=QuicErrorCode.PROTOCOL_VIOLATION,
@@ -58,7 +57,6 @@ class Driver:
             )
 
     def transmit(self) -> None:
-        """Send what is due and set the timer."""
         if self._stopped:
             return
         try:
@@ -146,7 +144,6 @@ class Keepalive:
         return 0.0 if since is None else self._loop.time() - since
 
     async def ping(self, seconds: float) -> bool:
-        """Return whether the peer acknowledges a PING within `seconds`."""
         number = self._send_ping()
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):

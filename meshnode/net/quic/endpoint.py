@@ -78,7 +78,6 @@ class Endpoint(Multiplexer):
         return self._socket.port
 
     def rerouted(self) -> None:
-        """Reset source addresses and path state after the local addresses changed."""
         self._socket.rerouted()
         for connection in self._connections:
             connection.rerouted()
@@ -122,7 +121,6 @@ class Endpoint(Multiplexer):
         return link
 
     async def close(self, code: CloseCode = CloseCode.SHUTTING_DOWN, reason: str = "shutting down") -> None:
-        """Close every link with `code` and release the port."""
         await super().close(code, reason)
         self._socket.close()
 
@@ -132,7 +130,6 @@ class Endpoint(Multiplexer):
     async def _dial_one(
         self, address: Address, alpn: str, expect_site: bytes | None, seconds: float, on_proven: Callable[[], None]
     ) -> Link:
-        """Connect to one resolved address, and name the likely cause of a timeout."""
         self._socket.send_errors.pop(address, None)  # a timeout must not cite an earlier attempt's error
         try:
             return await self._connect(address, alpn, expect_site, seconds, on_proven)

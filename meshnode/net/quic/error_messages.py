@@ -32,7 +32,6 @@ _ALERTS: Final[Mapping[int, str]] = {
 
 
 def describe_quic_error(error: int) -> str:
-    """Describe a QUIC error code, always including its number."""
     if _TLS <= error < 2 * _TLS:
         description, kind = _ALERTS.get(error - _TLS), f"TLS alert {error - _TLS}"
     else:

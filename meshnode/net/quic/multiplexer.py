@@ -76,14 +76,12 @@ class Multiplexer(ABC):
     def _transmit(self, flight: Sequence[Datagram]) -> None: ...
 
     def links(self) -> list[Link]:
-        """Return the live links, one per site."""
         return self.authenticator.links.live()
 
     def link_to(self, site: bytes) -> Link | None:
         return self.authenticator.links.link_to(site)
 
     async def close(self, code: CloseCode = CloseCode.SHUTTING_DOWN, reason: str = "shutting down") -> None:
-        """Close every link with `code`."""
         if self._closed:
             return
         # Stop first, or closing a live link would activate its standby.
@@ -116,7 +114,6 @@ class Multiplexer(ABC):
         self._by_id.pop(connection_id, None)
 
     def on_handshake_untrusted(self, connection: Connection, certificates: list[x509.Certificate], alpn: str) -> None:
-        """Verify the peer's certificate after the TLS handshake, and report the result to the authenticator."""
         try:
             peer = authenticate_untrusted(certificates, self.identity.mesh_id)
         except TransportError as error:
@@ -125,7 +122,6 @@ class Multiplexer(ABC):
             self.authenticator.on_authenticated(connection, peer, alpn, self.identity.spki)
 
     def release(self, connection: Connection) -> None:
-        """Stop routing datagrams to a connection that has finished closing."""
         for connection_id in list(connection.connection_ids):
             self.remove_connection_id(connection, connection_id)
         self._connections.pop(connection, None)
@@ -134,7 +130,6 @@ class Multiplexer(ABC):
     # --- Datagrams.
 
     def _received_untrusted(self, batch: list[Datagram]) -> None:
-        """Route datagrams to their connections, dropping those that have none, and then run one turn."""
         self.counts.datagrams_received += len(batch)
         self.counts.bytes_received += sum(len(data) for data, _ in batch)
         for data, address in batch:
@@ -145,7 +140,6 @@ class Multiplexer(ABC):
         self._process_scheduled()
 
     def _process_scheduled(self) -> None:
-        """Process and transmit for each connection that had activity in this wake-up."""
         self._in_turn = True
         try:
             while self._scheduled:

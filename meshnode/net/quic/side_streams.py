@@ -42,7 +42,6 @@ class QuicSideStream:
         self._closed = False
 
     async def read(self, most: int) -> bytes:
-        """Return up to `most` bytes, or `b""` at the end, and advance the peer's send window past them."""
         while not self._unread:
             if self._read_error is not None:
                 raise self._read_error
@@ -73,7 +72,6 @@ class QuicSideStream:
             self._unsent = memoryview(b"")
 
     def write_eof(self) -> None:
-        """End the outgoing direction, unless it has already ended or failed. Later writes raise TransportError."""
         if self._write_error is None:
             self._write_error = TransportError(STREAM_CLOSED)
             self._quic.send_stream_data(self._id, b"", end_stream=True)
@@ -81,7 +79,6 @@ class QuicSideStream:
             self._wake()
 
     def close(self) -> None:
-        """End the outgoing direction, discard unread data, and ask the peer to stop sending. Idempotent."""
         if self._closed:
             return
         self._closed = True
@@ -126,7 +123,6 @@ class QuicSideStream:
 
     def refill(self) -> None:
         """Fill the send buffer. Waking the writer for this would cost a second transmission for every ack."""
-        # `_unsent` is the rest of the data that a `write` call is waiting to hand over.
         room = _UNACKNOWLEDGED_BYTES - self._quic.unacknowledged(self._id) if self._unsent else 0
         if room > 0 and self._write_error is None:
             self._quic.send_stream_data(self._id, self._unsent[:room])  # type: ignore[arg-type]  # copies any buffer
@@ -153,7 +149,6 @@ class SideStreams:
         self._ending: CloseInfo | None = None
 
     async def open(self) -> QuicSideStream:
-        """Open a stream once the peer's stream limit allows it."""
         await self._changed.until(lambda: self._ending is not None or self._quic.may_open(self._next_id))
         if self._ending is not None:
             raise closed_error(self._ending)
@@ -173,18 +168,15 @@ class SideStreams:
         return opened
 
     def progressed(self) -> None:
-        """Refill the send buffers, and free the slots of finished streams."""
         self._changed.notify()
         for stream_id, stream in list(self._streams.items()):
             stream.refill()
             if stream.finished:
                 del self._streams[stream_id]
                 if stream_id & 1 != self._own_parity:  # the peer opened it
-                    # Let the peer open another.
                     self._quic.stream_slots.release()
 
     def ended(self, ending: CloseInfo) -> None:
-        """Fail all pending calls."""
         self._ending = ending
         self._changed.notify()
         for stream in self._streams.values():

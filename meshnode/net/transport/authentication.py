@@ -100,7 +100,6 @@ class Authenticator:
 
     @property
     def handshaking(self) -> int:
-        """The number of unadmitted connections."""
         return len(self._unadmitted)
 
     def is_at_handshake_limit(self, source: str) -> bool:
@@ -112,14 +111,12 @@ class Authenticator:
         return len(self._unadmitted) >= most and self._counts_by_host()[source] >= most
 
     def _counts_by_host(self) -> Counter[str]:
-        """Count the unadmitted connections of each address that is known not to be spoofed."""
         return Counter(pending.source for pending in self._unadmitted if pending.address_proven)
 
     def stop(self) -> None:
         self.links.stop()
 
     def track_incoming(self, connection: Connection) -> None:
-        """Track an incoming handshake, dropping another one if the limit is reached."""
         if len(self._unadmitted) >= self.config.handshakes:
             self._notices.post("handshakes", "", f"more than {self.config.handshakes} concurrent handshakes")
             by_host = self._counts_by_host()
@@ -145,10 +142,7 @@ class Authenticator:
         self._refuse(connection, None, error.code or CloseCode.NOT_AUTHENTICATED, str(error))
 
     def on_authenticated(self, connection: Connection, peer: AuthenticatedPeer, alpn: str, own_spki: bytes) -> None:
-        """Decide on a peer. Accept an incoming connection now, and an outgoing one when the peer confirms it.
-
-        `own_spki` identifies this side's transport key, and is passed on to the link.
-        """
+        """Decide on a peer. Accept an incoming connection now, and an outgoing one when the peer confirms it."""
         dial = self._dials.get(connection)  # None for an incoming connection
         if dial is not None and dial.expect_site not in (None, peer.site):
             self._refuse(connection, peer, CloseCode.NOT_AUTHENTICATED, "another site answers at that address")
@@ -249,7 +243,6 @@ class Authenticator:
             self._hand_over(link)
 
     def _register_member_link(self, link: Link) -> None:
-        """Lift the time limit for non-members from a link, and let it become the site's live one."""
         self._cancel_deadline(link.connection)
         self._unadmitted.pop(link.connection, None)
         self.on_member(link)
@@ -290,7 +283,6 @@ class Authenticator:
             self._refuse(connection, peer, CloseCode.TWIN, "another running process uses this device's identity")
 
     def _refuse(self, connection: Connection, peer: AuthenticatedPeer | None, code: CloseCode, reason: str) -> None:
-        """Close a connection, post a notice and fail its dial. `peer` is None if it did not authenticate."""
         connection.close(code, reason)
         self._post_refused(connection, peer, code, reason)
         self._fail_dial(connection, code, reason, None if peer is None else peer.site)
@@ -305,7 +297,6 @@ class Authenticator:
         self._notices.post(kind, where if peer is None else peer.site, f"{who}: {reason}")
 
     def _fail_dial(self, connection: Connection, code: CloseCode, reason: str, site: bytes | None = None) -> None:
-        """Make the dial that waits for this connection raise. An incoming connection has none."""
         dial = self._dials.get(connection)
         if dial is not None and not dial.opened.done():
             dial.opened.set_exception(TransportError(f"{connection.remote_address}: {reason}", code, site))

@@ -13,17 +13,13 @@ from meshnode.net.transport.interface import AuthenticatedPeer
 
 
 def spki_digest(public_key: ed25519.Ed25519PublicKey | ec.EllipticCurvePublicKey) -> bytes:
-    """Return the public key digest used in a transport binding."""
     return blake3_256(public_key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo))
 
 
 def authenticate_binding_untrusted(
     binding: bytes, mesh_id: bytes, transport: str, spki: bytes, instance: bytes
 ) -> AuthenticatedPeer:
-    """Return the site that bound the key `spki`, or raise TransportError with code `not-authenticated`.
-
-    `instance` identifies the peer's process, and is only copied into the result.
-    """
+    """Return the site that bound the key `spki`, or raise TransportError with code `not-authenticated`."""
     if len(binding) > RECORD_BYTES:
         raise refusal(f"the transport binding is too large: {len(binding)} bytes")
     try:
@@ -38,5 +34,4 @@ def authenticate_binding_untrusted(
 
 
 def refusal(reason: str) -> TransportError:
-    """Return the error for a peer that did not prove its site."""
     return TransportError(reason, CloseCode.NOT_AUTHENTICATED)

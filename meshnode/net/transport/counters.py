@@ -17,7 +17,6 @@ class EndpointCounts:
         self.handshakes = Counts()
 
     def handshake(self, outcome: str, *, opened_by_us: bool) -> None:
-        """Count a finished handshake as `accepted` or by its failure reason."""
         self.handshakes.add("outgoing" if opened_by_us else "incoming", outcome)
 
 

@@ -133,13 +133,11 @@ class Link:
     # --- Called by the node.
 
     def send_control(self, data: bytes) -> None:
-        """Queue bytes on the control stream. Does nothing if the link is closed."""
         if self.ending is None:
             self.bytes_sent += len(data)
             self.connection.send_control(data)
 
     def send_events(self, data: bytes) -> None:
-        """Queue bytes on the outgoing event stream. Does nothing if the link is closed."""
         if self.ending is None:
             self.bytes_sent += len(data)
             self.connection.send_events(data)
@@ -151,7 +149,6 @@ class Link:
             raise closed_error(self.ending)
 
     async def ping(self, seconds: float) -> bool:
-        """Return whether the peer answers a ping within `seconds`."""
         return self.ending is None and await self.connection.ping(seconds)
 
     @property
@@ -159,11 +156,9 @@ class Link:
         return self.connection.unanswered_s
 
     def pause(self) -> None:
-        """Stop granting flow-control credit to the peer."""
         self._paused = True
 
     def resume(self) -> None:
-        """Resume granting credit, including for bytes received while paused."""
         self._paused = False
         size, self._paused_bytes = self._paused_bytes, 0
         if size and self.ending is None:
@@ -252,7 +247,6 @@ class Link:
         self._sent.notify()
 
     def moved(self) -> None:
-        """Notify the node that `remote_address` changed."""
         try:
             self.on_moved()
         except Exception:

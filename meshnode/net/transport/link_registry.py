@@ -29,8 +29,6 @@ _MIN_PING_S = 0.25  # minimum PING timeout, since acks may be queued locally aft
 
 
 class Keep(Enum):
-    """The choice between an older live link and a newly authenticated one."""
-
     NEWER = "newer"  # one end dialed both: the older one is dead or about to be
     AS_ACCEPTED = "as-accepted"  # we dialed both concurrently, so the acceptor decides which is newer
     OLDER_IF_ALIVE = "older-if-alive"  # each side dialed one, and the smaller site id dialed the older
@@ -76,7 +74,6 @@ class LinkRegistry:
         return self._live.get(site)
 
     def allow(self, most: int) -> None:
-        """Set the limit on live links and close those above it."""
         self._limit = most
         for site in excess_links(self._own_site, self._live, most):
             self._evict(site, "the connection limit (max_links) was lowered")
@@ -110,13 +107,11 @@ class LinkRegistry:
         self._spawn(self._resolve_duplicate(older, link, keep))
 
     def boot_known(self, link: Link) -> None:
-        """Wake the duplicate-identity check that is waiting for this peer's boot id."""
         event = self._boot_waiters.get(link)
         if event is not None:
             event.set()
 
     def ended(self, link: Link) -> None:
-        """Remove a closed link and reconsider the site's standby links."""
         waiting = self._standby.get(link.site, [])
         if link in waiting:
             waiting.remove(link)
@@ -125,13 +120,11 @@ class LinkRegistry:
             self._reconsider_standby(link.site)
 
     def _reconsider_standby(self, site: bytes) -> None:
-        """Reconsider a site's standby links after its live link changed."""
         for waiting in self._standby.pop(site, []):
             if not self._stopped and not waiting.closed:
                 self.enter(waiting)
 
     def _make_live(self, link: Link) -> None:
-        """Make this its site's live link and give it to the node, unless the link limit leaves no room for it."""
         if not self._make_room(link):
             return
         self._live[link.site] = link

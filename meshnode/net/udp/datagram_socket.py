@@ -57,7 +57,6 @@ def open_socket(host: str, port: int) -> socket.socket:
 
 
 def _bind(family: socket.AddressFamily, host: str, port: int) -> socket.socket:
-    """Return a bound, non-blocking socket. Only `::` is dual-stack. Larger buffers are requested but optional."""
     sock = socket.socket(family, socket.SOCK_DGRAM)
     try:
         sock.setblocking(False)
@@ -99,7 +98,6 @@ def address_text(address: Address) -> str:
     host = address[0].removeprefix(_MAPPED)
     if ":" not in host:
         return f"{host}:{address[1]}"
-    # An IPv6 address is (host, port, flow label, scope id), and its host may already end in the scope.
     scope = f"%{address[3]}" if len(address) == 4 and address[3] and "%" not in host else ""
     return f"[{host}{scope}]:{address[1]}"
 
@@ -131,7 +129,6 @@ class DatagramSocket:
         with suppress(OSError, AttributeError):
             if ipaddress.ip_address(self._sock.getsockname()[0]).is_unspecified:
                 self._sources = SourceAddresses(self._sock)  # to reply from the dialed address, where supported
-        # Enable GRO where the kernel has it, so that one read can return several datagrams.
         self._segmentation.listen(self._sock)
         self._stop_reading = watch_readable(self._sock, self._drain)
 
@@ -162,7 +159,6 @@ class DatagramSocket:
             self.send_errors[address] = error.with_traceback(None)  # to explain a dial that times out
 
     def send_all(self, flight: Sequence[Datagram]) -> None:
-        """Send datagrams in as few system calls as possible."""
         for burst in bursts(flight):
             # A larger first datagram may be an MTU probe, whose rejection must not count as a failure of GSO.
             is_uniform = len(burst) > 1 and len(burst[0][0]) == len(burst[1][0])
@@ -175,21 +171,18 @@ class DatagramSocket:
         if sys.platform == "win32" or not self._segmentation.sends or self._closed:
             return False
         address = burst[0][1]
-        # On a wildcard socket, `pin` makes the datagrams come from the local address that the peer dialed.
         ancillary = [segment_size(burst), *(self._sources.pin(address) if self._sources is not None else ())]
         try:
             self._sock.sendmsg([data for data, _ in burst], ancillary, 0, address)
         except BlockingIOError:  # there may be room for some of them
             return False
         except OSError as error:
-            # A permanent error turns GSO off, and so do several in a row. `sent` resets that count.
             self._segmentation.failed(error.errno)
             return False
         self._segmentation.sent()
         return True
 
     def rerouted(self) -> None:
-        """Reset segmentation and source addresses after the local addresses changed."""
         self._segmentation.rerouted()
         if self._sources is not None:
             self._sources.forget()
@@ -202,7 +195,6 @@ class DatagramSocket:
         self._sock.close()
 
     def _drain(self) -> None:
-        """Read the waiting datagrams, up to a limit, and pass them on as one batch."""
         batch: list[Datagram] = []
         # Ancillary data gives a datagram's local address, and the segment size if GRO has joined several.
         has_ancillary = self._sources is not None or self._segmentation.receives
@@ -223,7 +215,6 @@ class DatagramSocket:
         batch.append(self._sock.recvfrom(_DATAGRAM_BYTES))
 
     def _read_with_ancillary_untrusted(self, batch: list[Datagram]) -> None:
-        """Append the datagrams of one read, which GRO may have joined, and record their destination address."""
         if sys.platform != "win32":  # it has no recvmsg, and neither packet info nor GRO to read with it
             data, ancillary, flags, address = self._sock.recvmsg(_DATAGRAM_BYTES, _ANCILLARY_BYTES)
             if self._sources is not None:
@@ -266,7 +257,6 @@ class _Watcher:
         self._interrupted.close()
 
     def _run(self) -> None:
-        """Wait until the socket is readable, have the event loop read it, and wait for that before polling again."""
         with suppress(RuntimeError):  # the loop was closed
             while not self._stopped:
                 select.select([self._sock, self._interrupted], [], [])
@@ -274,7 +264,6 @@ class _Watcher:
                 self._handled.acquire()
 
     def _handle(self) -> None:
-        """Run the callback on the event loop, and then let the thread wait for the socket again."""
         try:
             if not self._stopped:
                 self._on_readable()
@@ -296,7 +285,6 @@ class SourceAddresses:
         self._packet_info: dict[Address, bytes] = {}  # by peer, the packet info that selects our source address
 
     def note(self, address: Address, ancillary: Iterable[tuple[int, int, bytes]]) -> None:
-        # Of the ancillary items, only the packet info (IP_PKTINFO or IPV6_PKTINFO) holds that address.
         for level, kind, info in ancillary:
             if level == self._level and kind == self._kind:
                 self._remember(address, info)
@@ -324,7 +312,6 @@ class SourceAddresses:
         self._packet_info.clear()
 
     def _remember(self, address: Address, info: bytes) -> None:
-        """Record the local address at which a peer reached this socket. At the limit, drop the oldest entry."""
         pin = _outgoing_packet_info(info)
         if self._packet_info.get(address) == pin:
             return
@@ -421,7 +408,6 @@ def bursts(flight: Sequence[Datagram]) -> Iterator[Sequence[Datagram]]:
 
 
 def segment_size(burst: Sequence[Datagram]) -> Ancillary:
-    """Return the ancillary data that sets a burst's segment size."""
     return (_SOL_UDP, _UDP_SEGMENT, struct.pack("=H", len(burst[0][0])))
 
 
