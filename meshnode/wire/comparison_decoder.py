@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from meshnode.codec.digest import DIGEST_BYTES
-from meshnode.errors import CloseCode, ProtocolError
+from meshnode.errors import ProtocolError
 from meshnode.limits import (
     BATCH_EVENTS,
     COMPARED_COLUMNS,
@@ -25,31 +25,29 @@ from meshnode.limits import (
 )
 from meshnode.model.hlc import RANK_BYTES
 from meshnode.model.site import SITE_BYTES
-from meshnode.wire import comparison, field_decoder, frames, range_tree
+from meshnode.wire import comparison, frames, range_tree
 from meshnode.wire.comparison import ITEM_BYTES, SHAPE_BYTES
-from meshnode.wire.field_decoder import FieldReader
+from meshnode.wire.field_decoder import (
+    FieldReader,
+    array,
+    boolean,
+    byte_string,
+    hlc,
+    optional,
+    struct,
+    text,
+    u64,
+    unsigned,
+)
 
-_ID: Final = field_decoder.byte_string(comparison.ID_BYTES)
-_ITEM: Final = field_decoder.byte_string(ITEM_BYTES)
-_SHAPE: Final = field_decoder.byte_string(SHAPE_BYTES)
-_NAME: Final = field_decoder.text(NAME_BYTES, 1)
-_SITE: Final = field_decoder.byte_string(SITE_BYTES)
-_EVENT_ID: Final = field_decoder.byte_string(DIGEST_BYTES)
-_TABLE_NO: Final = field_decoder.unsigned(0, COMPARED_TABLES - 1)
-_ROW_SET: Final = field_decoder.unsigned(comparison.ROWS, comparison.FROZEN)
-
-
-def _bounded_array(read_item: FieldReader, most: int) -> FieldReader:
-    """Return a reader for an array of up to `most` entries."""
-    read_array = field_decoder.array(read_item)
-
-    def read(value: Any) -> tuple[Any, ...]:
-        if type(value) is list and len(value) > most:
-            raise ProtocolError(f"more than {most} entries", CloseCode.LIMIT)
-        items: tuple[Any, ...] = read_array(value)
-        return items
-
-    return read
+_ID: Final = byte_string(comparison.ID_BYTES)
+_ITEM: Final = byte_string(ITEM_BYTES)
+_SHAPE: Final = byte_string(SHAPE_BYTES)
+_NAME: Final = text(NAME_BYTES, 1)
+_SITE: Final = byte_string(SITE_BYTES)
+_EVENT_ID: Final = byte_string(DIGEST_BYTES)
+_TABLE_NO: Final = unsigned(0, COMPARED_TABLES - 1)
+_ROW_SET: Final = unsigned(comparison.ROWS, comparison.FROZEN)
 
 
 def _entry(kind: Callable[..., Any], *reads: FieldReader) -> FieldReader:
@@ -72,44 +70,30 @@ def _bytes_up_to(most: int, unit: int = 1) -> FieldReader:
     return read
 
 
+_BYTES: Final = _bytes_up_to(EVENT_BYTES)
 _COLUMN: Final = _entry(comparison.ColumnDescriptor, _NAME, _SHAPE)
 _TABLE: Final = _entry(
-    comparison.TableDescriptor,
-    _NAME,
-    _NAME,
-    field_decoder.u64,
-    field_decoder.u64,
-    field_decoder.byte_string(0, SHAPE_BYTES),
-    _bounded_array(_COLUMN, COMPARED_COLUMNS),
+    comparison.TableDescriptor, _NAME, _NAME, u64, u64, byte_string(0, SHAPE_BYTES), array(_COLUMN, COMPARED_COLUMNS)
 )
 _RANGE: Final = _entry(
     comparison.Range,
-    field_decoder.unsigned(0, comparison.FROZEN),
-    field_decoder.unsigned(0, range_tree.DEPTH),
-    field_decoder.unsigned(0, range_tree.LEAVES - 1),
+    unsigned(0, comparison.FROZEN),
+    unsigned(0, range_tree.DEPTH),
+    unsigned(0, range_tree.LEAVES - 1),
 )
 _EVENT: Final = _entry(
     comparison.EventName,
-    field_decoder.unsigned(comparison.EVENTS, comparison.EVENTS),
+    unsigned(comparison.EVENTS, comparison.EVENTS),
     _TABLE_NO,
     _SITE,
-    field_decoder.u64,
-    field_decoder.u64,
+    u64,
+    u64,
     _EVENT_ID,
-    _bytes_up_to(EVENT_BYTES),
-    field_decoder.optional(_bounded_array(_NAME, PAYLOAD_COLUMNS)),
-    field_decoder.unsigned(0, comparison.DAMAGED),
+    _BYTES,
+    optional(array(_NAME, PAYLOAD_COLUMNS)),
+    unsigned(0, comparison.DAMAGED),
 )
-_ROW: Final = _entry(
-    comparison.RowName,
-    _ROW_SET,
-    _TABLE_NO,
-    _bytes_up_to(EVENT_BYTES),
-    field_decoder.hlc,
-    field_decoder.hlc,
-    _ITEM,
-    field_decoder.unsigned(0, comparison.MISSING),
-)
+_ROW: Final = _entry(comparison.RowName, _ROW_SET, _TABLE_NO, _BYTES, hlc, hlc, _ITEM, unsigned(0, comparison.MISSING))
 
 
 def _name(value: Any) -> comparison.Name:
@@ -134,28 +118,23 @@ def _inner_range(value: Any) -> comparison.Range:
     return wanted
 
 
-_TOTAL: Final = _entry(comparison.Total, field_decoder.u64, _ITEM)
-_TOTALS: Final = _entry(
-    comparison.TableTotals,
-    _entry(lambda *each: each, *[_TOTAL] * len(comparison.SETS)),
-    field_decoder.u64,
-    field_decoder.u64,
-)
+_TOTAL: Final = _entry(comparison.Total, u64, _ITEM)
+_TOTALS: Final = _entry(comparison.TableTotals, _entry(lambda *each: each, *[_TOTAL] * len(comparison.SETS)), u64, u64)
 _REQUESTS: Final[Mapping[str, FieldReader]] = {
-    comparison.TABLES: _bounded_array(_TABLE_NO, COMPARED_TABLES),
-    comparison.RANGES: _bounded_array(_inner_range, COMPARED_RANGES),
-    comparison.ITEMS: _bounded_array(_range, COMPARED_RANGES),
-    comparison.NAMES: _bounded_array(_ITEM, COMPARED_RANGES),
-    comparison.WHY: _bounded_array(_name, COMPARED_RANGES),
-    comparison.AGAIN: _bounded_array(_ITEM, COMPARED_RANGES),
+    comparison.TABLES: array(_TABLE_NO, COMPARED_TABLES),
+    comparison.RANGES: array(_inner_range, COMPARED_RANGES),
+    comparison.ITEMS: array(_range, COMPARED_RANGES),
+    comparison.NAMES: array(_ITEM, COMPARED_RANGES),
+    comparison.WHY: array(_name, COMPARED_RANGES),
+    comparison.AGAIN: array(_ITEM, COMPARED_RANGES),
 }
 _RESPONSES: Final[Mapping[str, FieldReader]] = {
-    comparison.TABLES: _bounded_array(_TOTALS, COMPARED_TABLES),
-    comparison.RANGES: _bounded_array(field_decoder.byte_string(range_tree.CHILDREN_BYTES), COMPARED_RANGES),
-    comparison.ITEMS: _bounded_array(_bytes_up_to(COMPARED_ITEMS * ITEM_BYTES, ITEM_BYTES), COMPARED_RANGES),
-    comparison.NAMES: _bounded_array(field_decoder.optional(_name), COMPARED_RANGES),
-    comparison.WHY: _bounded_array(field_decoder.unsigned(0, comparison.WAITED_FOR), COMPARED_RANGES),
-    comparison.AGAIN: _bounded_array(field_decoder.u64, 1),
+    comparison.TABLES: array(_TOTALS, COMPARED_TABLES),
+    comparison.RANGES: array(byte_string(range_tree.CHILDREN_BYTES), COMPARED_RANGES),
+    comparison.ITEMS: array(_bytes_up_to(COMPARED_ITEMS * ITEM_BYTES, ITEM_BYTES), COMPARED_RANGES),
+    comparison.NAMES: array(optional(_name), COMPARED_RANGES),
+    comparison.WHY: array(unsigned(0, comparison.WAITED_FOR), COMPARED_RANGES),
+    comparison.AGAIN: array(u64, 1),
 }
 
 
@@ -170,10 +149,7 @@ def _compare(value: dict[str, Any]) -> frames.Compare:
 
 def _exchange(kind: type[Any], of: Mapping[str, FieldReader]) -> FieldReader:
     """Return a reader for a request or response, whose field `what` selects the reader for its field `of`."""
-    readers = {
-        what: field_decoder.struct(kind, {"id": _ID, "no": field_decoder.u64, "what": _NAME, "of": read})
-        for what, read in of.items()
-    }
+    readers = {what: struct(kind, {"id": _ID, "no": u64, "what": _NAME, "of": read}) for what, read in of.items()}
 
     def read(value: dict[str, Any]) -> Any:
         what = value.get("what")
@@ -184,14 +160,14 @@ def _exchange(kind: type[Any], of: Mapping[str, FieldReader]) -> FieldReader:
     return read
 
 
-_COMPARE: Final = field_decoder.struct(
+_COMPARE: Final = struct(
     frames.Compare,
     {
         "id": _ID,
-        "nonce": field_decoder.byte_string(comparison.NONCE_BYTES),
-        "hlc": field_decoder.hlc,
-        "thinned": field_decoder.boolean,
-        "tables": _bounded_array(_TABLE, COMPARED_TABLES),
+        "nonce": byte_string(comparison.NONCE_BYTES),
+        "hlc": hlc,
+        "thinned": boolean,
+        "tables": array(_TABLE, COMPARED_TABLES),
     },
 )
 
@@ -199,45 +175,36 @@ COMPARE_FRAMES: Final[Mapping[str, FieldReader]] = {
     "compare": _compare,
     "compare-ask": _exchange(frames.CompareRequest, _REQUESTS),
     "compare-tell": _exchange(frames.CompareResponse, _RESPONSES),
-    "compare-end": field_decoder.struct(frames.CompareEnd, {"id": _ID, "reason": field_decoder.text(LABEL_BYTES)}),
+    "compare-end": struct(frames.CompareEnd, {"id": _ID, "reason": text(LABEL_BYTES)}),
 }
 
-_CHECKSUM: Final = _entry(comparison.Checksum, _SHAPE, field_decoder.u64)
+_CHECKSUM: Final = _entry(comparison.Checksum, _SHAPE, u64)
 _TABLE_CHECKSUMS: Final = _entry(
     comparison.TableChecksums,
-    *(_NAME, _NAME, _CHECKSUM, _bounded_array(_CHECKSUM, COMPARED_COLUMNS), field_decoder.optional(_CHECKSUM)),
-    *(field_decoder.boolean, field_decoder.boolean, field_decoder.boolean),
+    *(_NAME, _NAME, _CHECKSUM, array(_CHECKSUM, COMPARED_COLUMNS), optional(_CHECKSUM)),
+    *(boolean, boolean, boolean),
 )
 CHECKSUM_FRAMES: Final[Mapping[str, FieldReader]] = {
-    "checksums-ask": field_decoder.struct(
+    "checksums-ask": struct(
         frames.ChecksumsRequest,
-        {"id": _ID, "rescan": _bounded_array(_entry(lambda *name: name, _NAME, _NAME), COMPARED_TABLES)},
+        {"id": _ID, "rescan": array(_entry(lambda *name: name, _NAME, _NAME), COMPARED_TABLES)},
     ),
-    "checksums-tell": field_decoder.struct(
+    "checksums-tell": struct(
         frames.ChecksumsResponse,
-        {
-            "id": _ID,
-            "settled": field_decoder.boolean,
-            "tables": field_decoder.optional(_bounded_array(_TABLE_CHECKSUMS, COMPARED_TABLES)),
-        },
+        {"id": _ID, "settled": boolean, "tables": optional(array(_TABLE_CHECKSUMS, COMPARED_TABLES))},
     ),
 }
 
 
-_BYTES: Final = _bytes_up_to(EVENT_BYTES)
-_REQUEST_ID: Final = field_decoder.byte_string(frames.REQUEST_ID_BYTES)
-_EVENT_RANK: Final = field_decoder.byte_string(RANK_BYTES)
-_MEMBERS: Final = _bounded_array(_SITE, FRONTIER_SITES)
+_REQUEST_ID: Final = byte_string(frames.REQUEST_ID_BYTES)
+_EVENT_RANK: Final = byte_string(RANK_BYTES)
+_MEMBERS: Final = array(_SITE, FRONTIER_SITES)
 _DELETED_ROW: Final = _entry(frames.DeletedRow, _NAME, _NAME, _BYTES, _EVENT_RANK, _EVENT_RANK)
-_LAST_VALUES: Final = _entry(
-    frames.LastValues, _bounded_array(_BYTES, BATCH_EVENTS), field_decoder.boolean, field_decoder.boolean, _MEMBERS
-)
+_LAST_VALUES: Final = _entry(frames.LastValues, array(_BYTES, BATCH_EVENTS), boolean, boolean, _MEMBERS)
 DELETED_FRAMES: Final[Mapping[str, FieldReader]] = {
-    "deleted-ask": field_decoder.struct(
+    "deleted-ask": struct(
         frames.DeletedRequest,
-        {"id": _REQUEST_ID, "rows": _bounded_array(_DELETED_ROW, DELETED_ROWS), "asked": _MEMBERS},
+        {"id": _REQUEST_ID, "rows": array(_DELETED_ROW, DELETED_ROWS), "asked": _MEMBERS},
     ),
-    "deleted-tell": field_decoder.struct(
-        frames.DeletedResponse, {"id": _REQUEST_ID, "rows": _bounded_array(_LAST_VALUES, DELETED_ROWS)}
-    ),
+    "deleted-tell": struct(frames.DeletedResponse, {"id": _REQUEST_ID, "rows": array(_LAST_VALUES, DELETED_ROWS)}),
 }

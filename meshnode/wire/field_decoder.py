@@ -47,12 +47,14 @@ def text(most: int, least: int = 0) -> FieldReader:
     return read
 
 
-def array(read_item: FieldReader) -> FieldReader:
-    """Return a reader that turns an array of any length into a tuple."""
+def array(read_item: FieldReader, most: int = U64_MAX) -> FieldReader:
+    """Return a reader that turns an array into a tuple. More than `most` entries close with `CloseCode.LIMIT`."""
 
     def read(value: Any) -> tuple[Any, ...]:
         if type(value) is not list:
             raise ProtocolError("not an array")
+        if len(value) > most:
+            raise ProtocolError(f"more than {most} entries", CloseCode.LIMIT)
         return tuple([read_item(item) for item in value])
 
     return read

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from itertools import pairwise
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from msgspec import structs
 
@@ -32,78 +32,89 @@ from meshnode.limits import (
     OFFER_EVENTS,
     REPORT_SITES,
 )
+from meshnode.model.hlc import U64_MAX
 from meshnode.model.progress_report import ID_BYTES, ReportVersion
 from meshnode.model.site import SITE_BYTES
-from meshnode.wire import field_decoder, frames, pairing_code
+from meshnode.wire import frames, pairing_code
 from meshnode.wire.comparison_decoder import CHECKSUM_FRAMES, COMPARE_FRAMES, DELETED_FRAMES
 from meshnode.wire.deflate import inflate_untrusted
-from meshnode.wire.field_decoder import FieldReader
+from meshnode.wire.field_decoder import (
+    FieldReader,
+    array,
+    boolean,
+    byte_string,
+    byte_strings,
+    hlc,
+    mapping,
+    optional,
+    struct,
+    text,
+    u64,
+    unsigned,
+)
 from meshnode.wire.offer_encoding import offered_untrusted
 
 NO_FEATURES: Final[frozenset[str]] = frozenset()
 
 
 def _events(value: Any) -> list[bytes]:
-    events = field_decoder.byte_strings(value)
+    events = byte_strings(value)
     if len(events) > BATCH_EVENTS:
         raise ProtocolError(f"a batch of {len(events)} events is larger than {BATCH_EVENTS}", CloseCode.LIMIT)
     return events
 
 
-_NUMBER: Final = field_decoder.unsigned(1, FRAME_NUMBER_MAX)
-_SITE: Final = field_decoder.byte_string(SITE_BYTES)
-_EPOCH: Final = field_decoder.byte_string(frames.EPOCH_BYTES)
-_DIGEST: Final = field_decoder.byte_string(DIGEST_BYTES)
-_REQUEST_ID: Final = field_decoder.byte_string(frames.REQUEST_ID_BYTES)
-_NONCE: Final = field_decoder.byte_string(frames.NONCE_BYTES)
-_MAC: Final = field_decoder.byte_string(frames.MAC_BYTES)
-_LABEL: Final = field_decoder.text(LABEL_BYTES)
-_NAME: Final = field_decoder.text(NAME_BYTES, 1)
+_NUMBER: Final = unsigned(1, FRAME_NUMBER_MAX)
+_SITE: Final = byte_string(SITE_BYTES)
+_EPOCH: Final = byte_string(frames.EPOCH_BYTES)
+_DIGEST: Final = byte_string(DIGEST_BYTES)
+_REQUEST_ID: Final = byte_string(frames.REQUEST_ID_BYTES)
+_NONCE: Final = byte_string(frames.NONCE_BYTES)
+_MAC: Final = byte_string(frames.MAC_BYTES)
+_PUBLIC_KEY: Final = byte_string(PUBLIC_KEY_BYTES)
+_LABEL: Final = text(LABEL_BYTES)
+_NAME: Final = text(NAME_BYTES, 1)
 
 
 def _watermark(value: Any) -> frames.WatermarkEntry:
     if type(value) is not list or len(value) != 5:
         raise ProtocolError("not a site, schema, table, physical and logical time")
     site, schema, table, physical, logical = value
-    return frames.WatermarkEntry(
-        _SITE(site), _NAME(schema), _NAME(table), field_decoder.u64(physical), field_decoder.u64(logical)
-    )
+    return frames.WatermarkEntry(_SITE(site), _NAME(schema), _NAME(table), u64(physical), u64(logical))
 
 
 # `next` and `digest` are only compared with the sender's state, so they need not be consistent with each other.
-_INBOUND: Final = field_decoder.struct(
+_INBOUND: Final = struct(
     frames.Inbound,
-    {"epoch": _EPOCH, "next": _NUMBER, "digest": field_decoder.byte_string(0, DIGEST_BYTES)},
+    {"epoch": _EPOCH, "next": _NUMBER, "digest": byte_string(0, DIGEST_BYTES)},
     open_ended=True,
 )
-_AFTER: Final = field_decoder.struct(frames.After, {"epoch": _EPOCH, "no": field_decoder.u64})
-_HELLO: Final = field_decoder.struct(
+_AFTER: Final = struct(frames.After, {"epoch": _EPOCH, "no": u64})
+_HELLO: Final = struct(
     frames.Hello,
     {
         "site": _SITE,
         "name": _LABEL,
         "software": _LABEL,
-        "incarnation": field_decoder.byte_string(frames.INCARNATION_BYTES),
-        "boot": field_decoder.byte_string(frames.BOOT_BYTES),
-        "wall": field_decoder.u64,
-        "hlc": field_decoder.hlc,
-        "scope": field_decoder.array(field_decoder.text(HELLO_BYTES)),  # parsed by parse_scope_untrusted
-        "features": field_decoder.array(field_decoder.text(HELLO_BYTES)),
-        "inbound": field_decoder.optional(_INBOUND),
-        "max_hlc": field_decoder.mapping(_SITE, field_decoder.hlc),
+        "incarnation": byte_string(frames.INCARNATION_BYTES),
+        "boot": byte_string(frames.BOOT_BYTES),
+        "wall": u64,
+        "hlc": hlc,
+        "scope": array(text(HELLO_BYTES)),  # parsed by parse_scope_untrusted
+        "features": array(text(HELLO_BYTES)),
+        "inbound": optional(_INBOUND),
+        "max_hlc": mapping(_SITE, hlc),
     },
     open_ended=True,
 )
-_TABLE_REQUEST: Final = field_decoder.struct(
-    frames.Request, {"id": _REQUEST_ID, "what": _NAME, "schema": _NAME, "table": _NAME}
-)
-_SITE_REQUEST: Final = field_decoder.struct(frames.Request, {"id": _REQUEST_ID, "what": _NAME, "site": _SITE})
-_CLOCK: Final = field_decoder.mapping(_SITE, lambda value: min(field_decoder.u64(value), COUNTER_MAX), FRONTIER_SITES)
+_TABLE_REQUEST: Final = struct(frames.Request, {"id": _REQUEST_ID, "what": _NAME, "schema": _NAME, "table": _NAME})
+_SITE_REQUEST: Final = struct(frames.Request, {"id": _REQUEST_ID, "what": _NAME, "site": _SITE})
+_CLOCK: Final = mapping(_SITE, lambda value: min(u64(value), COUNTER_MAX), FRONTIER_SITES)
 
 
 def _hello(value: dict[str, Any]) -> frames.Hello:
     # Check the version first: a later one may have other keys, and should get a version error.
-    version = field_decoder.u64(value.pop("v", None))
+    version = u64(value.pop("v", None))
     if version != frames.VERSION:
         raise ProtocolError(f"the peer speaks version {version}, this node {frames.VERSION}", CloseCode.VERSION)
     hello: frames.Hello = _HELLO(value)
@@ -127,9 +138,14 @@ def _covering_request(value: dict[str, Any]) -> frames.Request:
     return structs.replace(_request(value), covering=covering)
 
 
+def _if_key(key: str, read_with: FieldReader, read_without: FieldReader) -> FieldReader:
+    """Return a reader for a frame to which a feature may add a key."""
+    return lambda value: (read_with if key in value else read_without)(value)
+
+
 def _ascending(read_item: FieldReader, most: int) -> FieldReader:
     """Return a reader for an array in strictly ascending order."""
-    read_array = field_decoder.array(read_item)
+    read_array = array(read_item)
 
     def read(value: Any) -> tuple[Any, ...]:
         items: tuple[Any, ...] = read_array(value)
@@ -143,26 +159,18 @@ def _ascending(read_item: FieldReader, most: int) -> FieldReader:
 
 
 _BATCH: Final[Mapping[str, FieldReader]] = {"epoch": _EPOCH, "no": _NUMBER, "clock": _CLOCK, "events": _events}
-_PLAIN_BATCH: Final = field_decoder.struct(frames.BatchFrame, _BATCH)
+_PLAIN_BATCH: Final = struct(frames.BatchFrame, _BATCH)
 _ACK_FIELDS: Final[Mapping[str, FieldReader]] = {
     "epoch": _EPOCH,
     "no": _NUMBER,
     "digest": _DIGEST,
-    "hlc": field_decoder.hlc,
-    "rejected": field_decoder.array(field_decoder.u64),
-    "held": field_decoder.u64,
-    "dropped": field_decoder.u64,
+    "hlc": hlc,
+    "rejected": array(u64),
+    "held": u64,
+    "dropped": u64,
 }
-_ACK: Final = field_decoder.struct(frames.Ack, _ACK_FIELDS)
-_OFFER_ACK: Final = field_decoder.struct(
-    frames.Ack, {**_ACK_FIELDS, "wanted": _ascending(field_decoder.u64, OFFER_EVENTS)}
-)
-
-
-def _ack(value: dict[str, Any]) -> frames.Ack:
-    """Read an ack. That of an offer also lists the events that the peer wants (feature `offer`)."""
-    ack: frames.Ack = (_OFFER_ACK if "wanted" in value else _ACK)(value)
-    return ack
+_ACK: Final = struct(frames.Ack, _ACK_FIELDS)
+_OFFER_ACK: Final = struct(frames.Ack, {**_ACK_FIELDS, "wanted": _ascending(u64, OFFER_EVENTS)})
 
 
 def _stage(value: Any) -> frames.Stage:
@@ -171,126 +179,95 @@ def _stage(value: Any) -> frames.Stage:
     return frames.Stage(value)
 
 
-_PHASE: Final = field_decoder.struct(
+_PHASE: Final = struct(
     frames.Phase,
     {
         "stage": _stage,
-        "omits": field_decoder.boolean,
-        "until": field_decoder.hlc,
-        **dict.fromkeys(("done", "total"), field_decoder.unsigned(0, COUNTER_MAX)),
+        "omits": boolean,
+        "until": hlc,
+        **dict.fromkeys(("done", "total"), unsigned(0, COUNTER_MAX)),
     },
 )
-_PHASED_BATCH: Final = field_decoder.struct(frames.BatchFrame, {**_BATCH, "phase": _PHASE})
-
-
-def _batch(value: dict[str, Any]) -> frames.BatchFrame:
-    """Read a batch that may have the key `phase` (feature `state`)."""
-    batch: frames.BatchFrame = (_PHASED_BATCH if "phase" in value else _PLAIN_BATCH)(value)
-    return batch
+_PHASED_BATCH: Final = struct(frames.BatchFrame, {**_BATCH, "phase": _PHASE})
 
 
 def _report_version(value: Any) -> ReportVersion:
     """Read the version of a member's progress report. The digest is empty if there is no report."""
     if type(value) is not list or len(value) != 2:
         raise ProtocolError("not a pair of sequence number and digest")
-    return ReportVersion(field_decoder.u64(value[0]), field_decoder.byte_string(0, ID_BYTES)(value[1]))
+    return ReportVersion(u64(value[0]), byte_string(0, ID_BYTES)(value[1]))
 
 
-def _byte_strings(most: int) -> FieldReader:
+def _byte_strings(most: int = U64_MAX) -> FieldReader:
     def read(value: Any) -> tuple[bytes, ...]:
-        if len(field_decoder.byte_strings(value)) > most:
+        if len(byte_strings(value)) > most:
             raise ProtocolError(f"more than {most} entries", CloseCode.LIMIT)
         return tuple(value)
 
     return read
 
 
-_PROGRESS: Final = field_decoder.struct(
+_RECORDS: Final = _byte_strings()
+_PROGRESS: Final = struct(
     frames.Progress,
-    {"have": field_decoder.mapping(_SITE, _report_version, REPORT_SITES), "reports": _byte_strings(REPORT_SITES)},
+    {"have": mapping(_SITE, _report_version, REPORT_SITES), "reports": _byte_strings(REPORT_SITES)},
 )
 _CONTROL: Final[Mapping[str, FieldReader]] = {
-    "introduce": field_decoder.struct(
-        frames.Introduce, {"records": lambda value: tuple(field_decoder.byte_strings(value))}
-    ),
+    "introduce": struct(frames.Introduce, {"records": _RECORDS}),
     "hello": _hello,
     "ack": _ACK,
-    "nak": field_decoder.struct(frames.Nak, {"epoch": _EPOCH, "expected": field_decoder.u64, "reason": _LABEL}),
-    "watermarks": field_decoder.struct(
-        frames.Watermarks, {"after": _AFTER, "entries": field_decoder.array(_watermark)}
-    ),
+    "nak": struct(frames.Nak, {"epoch": _EPOCH, "expected": u64, "reason": _LABEL}),
+    "watermarks": struct(frames.Watermarks, {"after": _AFTER, "entries": array(_watermark)}),
     "request": _request,
-    "bye": field_decoder.struct(frames.Bye, {"code": field_decoder.u64, "reason": _LABEL}),
+    "bye": struct(frames.Bye, {"code": u64, "reason": _LABEL}),
 }
 _CONTROL_BY_FEATURE: Final[Mapping[str, Mapping[str, FieldReader]]] = {
     frames.FEATURE_COVERING: {"request": _covering_request},
     frames.FEATURE_OFFER: {
-        "ack": _ack,
-        "links": field_decoder.struct(frames.Links, {"sites": _ascending(_SITE, LINKED_SITES)}),
+        "ack": _if_key("wanted", _OFFER_ACK, _ACK),
+        "links": struct(frames.Links, {"sites": _ascending(_SITE, LINKED_SITES)}),
     },
     frames.FEATURE_VERIFY: COMPARE_FRAMES,
     frames.FEATURE_CHECKSUMS: CHECKSUM_FRAMES,
     frames.FEATURE_DELETED: DELETED_FRAMES,
     frames.FEATURE_PROGRESS: {"progress": _PROGRESS},
-    frames.FEATURE_BACKLOG: {
-        "backlog": field_decoder.struct(frames.Pending, {"events": field_decoder.unsigned(0, COUNTER_MAX)})
-    },
-    frames.FEATURE_IROH: {"iroh": field_decoder.struct(frames.IrohRecords, {"records": _byte_strings(IROH_RECORDS)})},
+    frames.FEATURE_BACKLOG: {"backlog": struct(frames.Pending, {"events": unsigned(0, COUNTER_MAX)})},
+    frames.FEATURE_IROH: {"iroh": struct(frames.IrohRecords, {"records": _byte_strings(IROH_RECORDS)})},
 }
 _EVENTS: Final[Mapping[str, FieldReader]] = {
-    "open": field_decoder.struct(frames.Open, {"epoch": _EPOCH, "next": _NUMBER}),
+    "open": struct(frames.Open, {"epoch": _EPOCH, "next": _NUMBER}),
     "batch": _PLAIN_BATCH,
-    "records": field_decoder.struct(
-        frames.Records, {"epoch": _EPOCH, "no": _NUMBER, "records": field_decoder.byte_strings}
-    ),
-    "answered": field_decoder.struct(frames.Answered, {"epoch": _EPOCH, "no": _NUMBER, "id": _REQUEST_ID}),
+    "records": struct(frames.Records, {"epoch": _EPOCH, "no": _NUMBER, "records": byte_strings}),
+    "answered": struct(frames.Answered, {"epoch": _EPOCH, "no": _NUMBER, "id": _REQUEST_ID}),
 }
 _EVENTS_BY_FEATURE: Final[Mapping[str, Mapping[str, FieldReader]]] = {
-    frames.FEATURE_STATE: {"batch": _batch},
-    frames.FEATURE_LIVE: {"live": field_decoder.struct(frames.Live, _BATCH)},
+    frames.FEATURE_STATE: {"batch": _if_key("phase", _PHASED_BATCH, _PLAIN_BATCH)},
+    frames.FEATURE_LIVE: {"live": struct(frames.Live, _BATCH)},
     frames.FEATURE_OFFER: {
-        "offer": field_decoder.struct(frames.Offer, {"epoch": _EPOCH, "no": _NUMBER, "events": offered_untrusted})
+        "offer": struct(frames.Offer, {"epoch": _EPOCH, "no": _NUMBER, "events": offered_untrusted})
     },
 }
 _PAIRING: Final[Mapping[str, FieldReader]] = {
-    "pair-hello": field_decoder.struct(
-        frames.PairHello,
-        {"invite": field_decoder.byte_string(frames.INVITE_ID_BYTES), "nonce": _NONCE},
+    "pair-hello": struct(frames.PairHello, {"invite": byte_string(frames.INVITE_ID_BYTES), "nonce": _NONCE}),
+    "pair-open": struct(frames.PairOpen, {"nonce": _NONCE}),
+    "pair": struct(
+        frames.Pair, {"public_key": _PUBLIC_KEY, "name": _LABEL, "mac": _MAC, "sig": byte_string(SIGNATURE_BYTES)}
     ),
-    "pair-open": field_decoder.struct(frames.PairOpen, {"nonce": _NONCE}),
-    "pair": field_decoder.struct(
-        frames.Pair,
-        {
-            "public_key": field_decoder.byte_string(PUBLIC_KEY_BYTES),
-            "name": _LABEL,
-            "mac": _MAC,
-            "sig": field_decoder.byte_string(SIGNATURE_BYTES),
-        },
-    ),
-    "paired": field_decoder.struct(
-        frames.Paired,
-        {
-            "mac": _MAC,
-            "records": lambda value: tuple(field_decoder.byte_strings(value)),
-            "name": _LABEL,
-        },
-    ),
+    "paired": struct(frames.Paired, {"mac": _MAC, "records": _RECORDS, "name": _LABEL}),
 }
-_COMMITTED: Final[Mapping[str, FieldReader]] = {"commit": field_decoder.byte_string(DIGEST_BYTES), "name": _LABEL}
+_COMMITTED: Final[Mapping[str, FieldReader]] = {"commit": byte_string(DIGEST_BYTES), "name": _LABEL}
 _NEARBY: Final[Mapping[str, FieldReader]] = {
-    "near-hello": field_decoder.struct(frames.NearHello, _COMMITTED),
-    "near-open": field_decoder.struct(frames.NearOpen, _COMMITTED),
-    "near-reveal": field_decoder.struct(
-        frames.NearReveal, {"nonce": field_decoder.byte_string(pairing_code.NONCE_BYTES)}
-    ),
-    "near-yes": field_decoder.struct(frames.NearYes, {}),
-    "near-welcome": field_decoder.struct(
+    "near-hello": struct(frames.NearHello, _COMMITTED),
+    "near-open": struct(frames.NearOpen, _COMMITTED),
+    "near-reveal": struct(frames.NearReveal, {"nonce": byte_string(pairing_code.NONCE_BYTES)}),
+    "near-yes": struct(frames.NearYes, {}),
+    "near-welcome": struct(
         frames.NearWelcome,
         {
-            "mesh": field_decoder.byte_string(len(pairing_code.NO_MESH)),
-            "founder": field_decoder.byte_string(PUBLIC_KEY_BYTES),
-            "records": lambda value: tuple(field_decoder.byte_strings(value)),
-            "port": field_decoder.unsigned(1, 65535),
+            "mesh": byte_string(len(pairing_code.NO_MESH)),
+            "founder": _PUBLIC_KEY,
+            "records": _RECORDS,
+            "port": unsigned(1, 65535),
         },
     ),
 }
@@ -307,8 +284,8 @@ def _readers_for(
     return reads
 
 
-def _split_tag(data: bytes, reads: Mapping[str, FieldReader], items: int) -> tuple[str, dict[str, Any]]:
-    """Return a frame's tag, which must be a key of `reads`, and its other fields. `items` limits its CBOR items."""
+def _decode(data: bytes, reads: Mapping[str, FieldReader], items: int, *, inflate: bool = False) -> Any:
+    """Decode a frame with the reader that `reads` has for its tag. `items` limits its CBOR items."""
     try:
         cbor.check_items_untrusted(data, items)
         value = cbor.decode_untrusted(data)
@@ -321,10 +298,8 @@ def _split_tag(data: bytes, reads: Mapping[str, FieldReader], items: int) -> tup
         raise ProtocolError(f"unexpected frame type: {tag[:32]!r}" if type(tag) is str else "a frame's t must be text")
     if len(data) > _SIZE_LIMITS.get(tag, len(data)):
         raise ProtocolError(f"{tag}: {len(data)} bytes exceed the limit of {_SIZE_LIMITS[tag]}", CloseCode.LIMIT)
-    return tag, value
-
-
-def _read(tag: str, value: dict[str, Any], reads: Mapping[str, FieldReader]) -> Any:
+    if inflate and tag == "batch" and "deflated" in value:
+        _inflate_events(value)
     try:
         return reads[tag](value)
     except ProtocolError as error:
@@ -346,9 +321,7 @@ def _inflate_events(value: dict[str, Any]) -> None:
 
 def decode_control_untrusted(data: bytes, features: frozenset[str] = NO_FEATURES) -> frames.ControlFrame:
     reads = _readers_for(_CONTROL, _CONTROL_BY_FEATURE, features)
-    tag, value = _split_tag(data, reads, CONTROL_FRAME_ITEMS)
-    frame: frames.ControlFrame = _read(tag, value, reads)
-    return frame
+    return cast("frames.ControlFrame", _decode(data, reads, CONTROL_FRAME_ITEMS))
 
 
 def boot_in_untrusted(control: bytes) -> bytes | None:
@@ -366,20 +339,13 @@ def boot_in_untrusted(control: bytes) -> bytes | None:
 
 def decode_events_untrusted(data: bytes, features: frozenset[str] = NO_FEATURES) -> frames.EventFrame:
     reads = _readers_for(_EVENTS, _EVENTS_BY_FEATURE, features)
-    tag, value = _split_tag(data, reads, EVENT_FRAME_ITEMS)
-    if tag == "batch" and frames.FEATURE_DEFLATE in features and "deflated" in value:
-        _inflate_events(value)
-    frame: frames.EventFrame = _read(tag, value, reads)
-    return frame
+    inflate = frames.FEATURE_DEFLATE in features
+    return cast("frames.EventFrame", _decode(data, reads, EVENT_FRAME_ITEMS, inflate=inflate))
 
 
 def decode_pairing_untrusted(data: bytes) -> frames.PairingFrame:
-    tag, value = _split_tag(data, _PAIRING, EVENT_FRAME_ITEMS)
-    frame: frames.PairingFrame = _read(tag, value, _PAIRING)
-    return frame
+    return cast("frames.PairingFrame", _decode(data, _PAIRING, EVENT_FRAME_ITEMS))
 
 
 def decode_nearby_untrusted(data: bytes) -> frames.NearbyFrame:
-    tag, value = _split_tag(data, _NEARBY, EVENT_FRAME_ITEMS)
-    frame: frames.NearbyFrame = _read(tag, value, _NEARBY)
-    return frame
+    return cast("frames.NearbyFrame", _decode(data, _NEARBY, EVENT_FRAME_ITEMS))
