@@ -101,15 +101,8 @@ def hello_effects(hello: Hello, skewed: int, known: Hlc, site: bytes, now_ms: in
     effects: list[Effect] = []
     offset = hello.wall - now_ms
     if abs(offset) >= CLOCK_OFFSET_NOTICE_MS:
-        effects.append(
-            Notice(
-                "clock-offset",
-                (
-                    f"the peer's clock was {offset / 1000:+.0f} s off ours when it connected: check the time on both "
-                    "devices"
-                ),
-            )
-        )
+        text = f"the peer's clock was {offset / 1000:+.0f} s off ours when it connected: check the time on both devices"
+        effects.append(Notice("clock-offset", text))
     if skewed:
         effects.append(Notice("skew", f"{skewed} timestamps in the peer's hello are too far in the future"))
     claimed = hello.max_hlc.get(site, ZERO)

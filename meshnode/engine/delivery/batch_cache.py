@@ -36,7 +36,7 @@ class BatchContent(msgspec.Struct):
     """The events for one frame, with their lazily compressed form."""
 
     events: FrameContent
-    last: int  # the end of the log when it was read
+    last: int = 0  # if it is cached, the end of the log when it was read
     _deflated: bytes | None = None
     _tried: bool = False
 
@@ -87,8 +87,3 @@ class BatchCache(Cache):
         self._contents[key] = content
         if len(self._contents) > KEPT:
             del self._contents[next(iter(self._contents))]
-
-
-def uncached_batch(events: FrameContent) -> BatchContent:
-    """Wrap events that are sent to one peer only."""
-    return BatchContent(events, 0)

@@ -191,9 +191,6 @@ class CatchUp:
         history_events = event_counts.total(tx) - rows
         return history_events * HISTORY_SHARE >= backlog and rows <= backlog * ROWS_PER_EVENT
 
-    def _cursor_of(self, author: bytes) -> int:
-        return self._outbound.cursors.of(own=author == self._context.site)
-
     # --- Current state
 
     @property
@@ -233,7 +230,7 @@ class CatchUp:
     def _goes_ahead(self, position: int, site_no: int, table_no: int, hlc: Hlc) -> bool:
         """Return whether the peer needs this event from this node, rather than from its author."""
         author = self._context.sites.site_of(self._tx, site_no)
-        if author == self._stream.peer or position <= self._cursor_of(author):
+        if author == self._stream.peer or position <= self._outbound.cursors.of(own=author == self._context.site):
             return False  # the peer wrote it, or was sent it before
         omits_history = self._progress is not None and self._progress.omits
         # An author that is connected to the peer (`_linked`) can send it, unless history is to be left out: the peer

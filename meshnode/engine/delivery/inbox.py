@@ -97,6 +97,7 @@ def receive(
     """Commit frames in order, then apply the watermarks (`claims`) that the peer sent after them.
 
     Returns None, committing no frame, if they do not continue the stored stream. Repeated frames get their stored acks.
+    `adopt` is an epoch that the peer has just opened, to be stored first.
     `checked` holds earlier verification results by frame number; they are redone if the keyring has changed.
     """
 
@@ -114,10 +115,6 @@ def _receive(
     frames: Sequence[ReceivedFrame],
     claims: Sequence[WatermarkEntry],
 ) -> CommitResult | None:
-    """Commit frames and return their acks. Return None if they do not continue the stored stream.
-
-    `adopt` is an epoch that the peer has just opened, to be stored first. `claims` are the peer's watermarks.
-    """
     context, tx, stream = job.context, job.tx, job.stream
     inbound_state = inbound.read_inbound(tx, stream, acks_from=min((frame.no for frame in frames), default=0))
     if adopt is None and (inbound_state is None or inbound_state.epoch != epoch):
@@ -271,25 +268,11 @@ def _commit_other(job: _ReceiveJob, frame: ReceivedFrame) -> None:
 
 def _store_acks(job: _ReceiveJob, epoch: bytes) -> list[StoredAck]:
     """Store and return the acks. They carry the HLC as of the end of this transaction."""
-    acks = [
-        StoredAck(
-            outcome.frame.no,
-            outcome.frame.digest,
-            encode_frame(
-                Ack(
-                    epoch=epoch,
-                    no=outcome.frame.no,
-                    digest=outcome.frame.digest,
-                    hlc=job.context.clock,
-                    rejected=outcome.rejected,
-                    held=outcome.held,
-                    dropped=outcome.dropped,
-                    wanted=outcome.wanted,
-                )
-            ),
-        )
-        for outcome in job.outcomes
-    ]
+    acks = []
+    for each in job.outcomes:
+        no, digest = each.frame.no, each.frame.digest
+        ack = Ack(epoch, no, digest, job.context.clock, each.rejected, each.held, each.dropped, each.wanted)
+        acks.append(StoredAck(no, digest, encode_frame(ack)))
     if acks:
         inbound.record(job.tx, job.stream, acks)
     return acks

@@ -13,7 +13,6 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import NamedTuple
 
 from meshnode.codec.digest import blake3_256
 from meshnode.engine.core.context import Context
@@ -67,18 +66,6 @@ class PeerCache:
     It is dropped on a new epoch or connection, a rollback or a restart. That costs only bandwidth, because the peer
     declines events that it has.
     """
-
-    __slots__ = (
-        "_ids",
-        "_sent_frontier",
-        "cursor",
-        "delayed_authors",
-        "filter",
-        "linked",
-        "positions",
-        "scanned_to",
-        "urgent_to",
-    )
 
     def __init__(self) -> None:
         self.positions = Positions()  # events that the peer sent, offered or acknowledged
@@ -203,13 +190,12 @@ class OfferPlanner:
     def _skip_page(self) -> int | None:
         """Skip a page written only by this node or the peer. Return its row count, or None if it has other rows."""
         cache = self._cache
-        page = offers.skippable_after(self._tx, cache.scanned_to, self._excluded_authors)
-        if page is None or not page.whole:  # with gaps in its positions, it must be checked row by row
-            return None
-        if page.rows and cache.scanned_to == self.cursor:  # no earlier event awaits an offer
-            self.cursor = cache.cursor = page.last
-        cache.scanned_to = page.last
-        return page.rows
+        rows = offers.skippable_after(self._tx, cache.scanned_to, self._excluded_authors)
+        if rows:
+            if cache.scanned_to == self.cursor:  # no earlier event awaits an offer
+                self.cursor = cache.cursor = cache.scanned_to + rows
+            cache.scanned_to += rows
+        return rows
 
     def _scan_page(self) -> int:
         """Sort a page of the log into delayed and urgent events. Return the number of rows read."""
@@ -242,7 +228,7 @@ class OfferPlanner:
         Each call reads a bounded part of the log. `skip` selects positions that a catch-up has made needless.
         """
         due_to = max(self._due_to, self._cache.urgent_to)
-        found: list[_Found] = []
+        found: list[tuple[OfferedEvent, int]] = []
         passed_bytes = 0
         upcoming = offers.relayed_after(self._tx, self.cursor, due_to, self._excluded_authors, self._allowed)
         for examined, (position, event) in enumerate(upcoming, 1):
@@ -252,7 +238,7 @@ class OfferPlanner:
                 short_id = blake3_256(event.data)[:OFFERED_ID_BYTES]
                 if not self._cache.has_id(short_id):  # otherwise the peer has offered it to us
                     site = self._context.sites.site_of(self._tx, event.site_no)
-                    found.append(_Found(OfferedEvent(site, event.hlc, short_id), position))
+                    found.append((OfferedEvent(site, event.hlc, short_id), position))
             # Stop when the offer is full, or this call has read enough. Skipped events add no bytes, so count them.
             if (
                 len(found) >= OFFER_EVENTS
@@ -270,7 +256,7 @@ class OfferPlanner:
             self._cache.rescan(self.cursor)
             self.scanned = False
         found.sort()
-        return [each.position for each in found], [each.offered for each in found]
+        return [position for _, position in found], [offered for offered, _ in found]
 
     def _should_delay(self, position: int, site_no: int, linked: frozenset[int] | None) -> bool:
         """Return whether to delay an offer, because the peer probably gets the event from a site in `linked`.
@@ -293,11 +279,6 @@ class OfferPlanner:
             return None
         numbers = (self._context.sites.find(self._tx, site) for site in self._linked)
         return frozenset(number for number in numbers if number is not None)
-
-
-class _Found(NamedTuple):
-    offered: OfferedEvent
-    position: int
 
 
 def _delays_still_apply(now: frozenset[bytes] | None, then: frozenset[bytes] | None) -> bool:

@@ -50,12 +50,8 @@ def open_link(context: Context, peer: bytes, path: str) -> LinkState:
         meta.write(tx, _LINKS, connection_no + 1)
         admitted = frontier.admit(tx, context.site, peer)
         if not admitted:
-            context.record_notice(
-                tx,
-                "frontier-full",
-                peer,
-                f"connection refused: a mesh is limited to {FRONTIER_SITES} devices, past or present",
-            )
+            text = f"connection refused: a mesh is limited to {FRONTIER_SITES} devices, past or present"
+            context.record_notice(tx, "frontier-full", peer, text)
         fault: CorruptStateError | None = None
         state: LinkState | None = None
         try:

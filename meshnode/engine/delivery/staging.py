@@ -32,7 +32,7 @@ from msgspec.structs import replace
 
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery import backfill
-from meshnode.engine.delivery.batch_cache import BatchCache, BatchContent, uncached_batch
+from meshnode.engine.delivery.batch_cache import BatchCache, BatchContent
 from meshnode.engine.delivery.catch_up import CatchUp
 from meshnode.engine.delivery.offer_planner import OfferPlanner, PeerCaches
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
@@ -50,9 +50,9 @@ from meshnode.wire.frames import (
     Answered,
     BatchFrame,
     DeflatedBatch,
+    Frame,
     Live,
     Offer,
-    Phase,
     Records,
     digest,
     encode_frame,
@@ -94,7 +94,7 @@ def _schema_filter(context: Context, tx: Tx, offered: PeerFilter) -> SchemaFilte
 
 def _no_events() -> BatchContent:
     """Return the content of a frame that only marks the end of a catch-up's stage."""
-    return uncached_batch(offers.FrameContent.after(0))
+    return BatchContent(offers.FrameContent.after(0))
 
 
 class FrameStager:
@@ -118,24 +118,25 @@ class FrameStager:
     ) -> None:
         self.frames: list[StagedFrame] = []
         self.caught_up = False
-        self.cursor = outbound.cursor
-        self.record_cursor = outbound.record_cursor
-        self.offer_cursor = outbound.offer_cursor
+        at = outbound.after(staged)  # continue after the frames that are in flight
+        self.cursor = at.cursor
+        self.record_cursor = at.record_cursor
+        self.offer_cursor = at.offer_cursor
         self._context = context
         self._tx = tx
         self._stream = stream
         self._epoch = outbound.epoch
-        self._no = outbound.settled_no  # number of the latest frame
+        self._no = staged[-1].no if staged else outbound.settled_no  # number of the latest frame
         self._batch = batch
         self._ordered_frames = 0  # frames among `frames` that are not live
         self._log_scan_pending = False  # the scan limit was hit on filtered rows; continue in the next transaction
         self._offer_scan_pending = False  # the offer scan is unfinished; continue in the next transaction
-        self._stored_offer_cursor = outbound.offer_cursor  # the offer cursor stored with the latest frame
-        self._in_flight = False  # frames of earlier transactions await their acks
+        self._stored_offer_cursor = at.offer_cursor  # the offer cursor stored with the latest frame
+        self._in_flight = bool(staged)  # frames of earlier transactions await their acks
         self._backfill_stepped = False  # this transaction has run its one backfill step
         self._backfill_pending = False  # a backfill needs more steps
         self._cut_unstaged = False  # a backfill has signed a history cut, which must precede its events
-        self._offer_in_flight = False
+        self._offer_in_flight = any(each.items.kind == outbound_stream.OFFERED for each in staged)
         self._features = offered.features
         self._allowed = TableFilter.now(context, tx, offered)
         self._schema = _schema_filter(context, tx, offered)
@@ -145,19 +146,7 @@ class FrameStager:
         self._offer_to = offer_to  # delayed offers are due up to this log position
         self._planner: OfferPlanner | None = None
         self._vector_clock: dict[bytes, int] | None = None
-        self._continue_after(staged)
-        self._catch_up = CatchUp(context, tx, stream, offered, linked, self.with_cursors(outbound), staged)
-
-    def _continue_after(self, staged: Sequence[StagedRow]) -> None:
-        """Continue after the frames that are in flight."""
-        if staged:
-            last = staged[-1]
-            self._no = last.no
-            self.cursor = last.cursor_after
-            self.record_cursor = last.record_cursor_after
-            self.offer_cursor = self._stored_offer_cursor = last.offer_cursor_after
-            self._in_flight = True
-            self._offer_in_flight = any(each.items.kind == outbound_stream.OFFERED for each in staged)
+        self._catch_up = CatchUp(context, tx, stream, offered, linked, at, staged)
 
     def fill(self, room: int, live: LiveCursor) -> bool:
         """Stage up to `room` ordered frames, plus live frames. Return whether more ordered frames may follow.
@@ -217,7 +206,7 @@ class FrameStager:
         for _ in range(live.room):
             batch, examined = offers.events_at(self._tx, positions, self._allowed, LIVE_EVENTS)
             if batch.positions:
-                self._stage_events(outbound_stream.LIVE, uncached_batch(batch))
+                self._stage_events(outbound_stream.LIVE, BatchContent(batch))
             if examined:
                 live.after = examined[-1]
             positions = positions[len(examined) :]
@@ -303,7 +292,7 @@ class FrameStager:
         batch, examined = offers.events_at(self._tx, due, self._allowed, self._batch)
         resend_queue.remove(self._tx, self._stream, resend_queue.EVENT, examined)
         if batch.positions:
-            self._stage_events(outbound_stream.EVENTS_RESENT, uncached_batch(batch))
+            self._stage_events(outbound_stream.EVENTS_RESENT, BatchContent(batch))
         return True
 
     def _backfill(self) -> bool:
@@ -327,7 +316,7 @@ class FrameStager:
         else:
             batch = catch_up.take_state(self._allowed, self._batch)
             if batch.positions:
-                self._stage_events(outbound_stream.AHEAD, uncached_batch(batch))
+                self._stage_events(outbound_stream.AHEAD, BatchContent(batch))
             elif batch.exhausted and not catch_up.announce_next_cut():
                 self._stage_events(outbound_stream.STATE_SENT, _no_events())
             else:  # this page was filtered out, or a new history cut must be staged first
@@ -350,7 +339,7 @@ class FrameStager:
         if (skip := self._catch_up.skip()) is None:
             content = self._context.cache(BatchCache).events_after(*query, self._only_author)
         else:
-            content = uncached_batch(offers.events_after(*query, author_no=self._only_author, skip=skip))
+            content = BatchContent(offers.events_after(*query, author_no=self._only_author, skip=skip))
         batch = content.events
         self.cursor = batch.scanned_to
         if batch.positions:
@@ -372,7 +361,7 @@ class FrameStager:
         self.offer_cursor = planner.cursor
         if positions:
             frame = Offer(epoch=self._epoch, no=self._no + 1, events=pack(offered_events))
-            self._store_frame(Items(outbound_stream.OFFERED, tuple(positions)), encode_frame(frame))
+            self._store_frame(Items(outbound_stream.OFFERED, tuple(positions)), frame)
             self._offer_in_flight = True
         # `take` reads a bounded part of the log. If that had nothing to offer, continue in the next transaction.
         self._log_scan_pending = not positions and planner.has_due_events
@@ -403,14 +392,14 @@ class FrameStager:
             return False
         resend_queue.remove_answer(self._tx, self._stream, waiting[0])
         frame = Answered(epoch=self._epoch, no=self._no + 1, id=waiting[0])
-        self._store_frame(Items(outbound_stream.ANSWERED, (), waiting[0]), encode_frame(frame))
+        self._store_frame(Items(outbound_stream.ANSWERED, (), waiting[0]), frame)
         return True
 
     # --- Frames.
 
     def _stage_records(self, kind: int, batch: offers.FrameContent) -> None:
         frame = Records(epoch=self._epoch, no=self._no + 1, records=batch.data)
-        self._store_frame(Items(kind, tuple(batch.positions)), encode_frame(frame))
+        self._store_frame(Items(kind, tuple(batch.positions)), frame)
 
     def _stage_events(self, kind: int, content: BatchContent) -> None:
         """Stage a frame of events, with this node's vector clock. A peer that takes offers gets only its changes."""
@@ -424,10 +413,17 @@ class FrameStager:
             clock = self._context.cache(PeerCaches)[self._stream.key].frontier_delta(
                 clock, self._context.site, connected
             )
+        no, events = self._no + 1, content.events.data
+        frame: Frame
         if kind == outbound_stream.LIVE:
-            frame = encode_frame(Live(epoch=self._epoch, no=self._no + 1, clock=clock, events=content.events.data))
+            frame = Live(epoch=self._epoch, no=no, clock=clock, events=events)
         else:
-            frame = encode_frame(self._batch_of(clock, content, self._catch_up.phase(items, self._read_to)))
+            phase = self._catch_up.phase(items, self._read_to)
+            deflated = content.deflated() if FEATURE_DEFLATE in self._features else None
+            if deflated is not None:
+                frame = DeflatedBatch(epoch=self._epoch, no=no, clock=clock, deflated=deflated, phase=phase)
+            else:
+                frame = BatchFrame(epoch=self._epoch, no=no, clock=clock, events=events, phase=phase)
         self._store_frame(items, frame)
         self._catch_up.note_staged(items)
 
@@ -437,17 +433,9 @@ class FrameStager:
         planner = self._planner
         return min(self.cursor, planner.cursor) if planner is not None and planner.has_due_events else self.cursor
 
-    def _batch_of(
-        self, clock: dict[bytes, int], content: BatchContent, phase: Phase | None
-    ) -> BatchFrame | DeflatedBatch:
-        """Build the next batch frame, compressed if possible. `phase` is the progress of a catch-up, if any."""
-        deflated = content.deflated() if FEATURE_DEFLATE in self._features else None
-        if deflated is None:
-            return BatchFrame(epoch=self._epoch, no=self._no + 1, clock=clock, events=content.events.data, phase=phase)
-        return DeflatedBatch(epoch=self._epoch, no=self._no + 1, clock=clock, deflated=deflated, phase=phase)
-
-    def _store_frame(self, items: Items, cbor: bytes) -> None:
-        """Store an encoded frame under the next number, with the cursors that apply once it is acknowledged."""
+    def _store_frame(self, items: Items, frame: Frame) -> None:
+        """Store a frame under the next number, with the cursors that apply once it is acknowledged."""
+        cbor = encode_frame(frame)
         self._no += 1
         if items.kind != outbound_stream.LIVE:
             self._ordered_frames += 1

@@ -150,7 +150,8 @@ class _RecordBatch:
         try:
             envelope, record, verified = self._open_untrusted(data)
         except EnvelopeError as error:
-            self._drop(error)
+            self._dropped += 1
+            self._record_notice(error.reason, str(error))
             return
         if not self._is_own(record, verified) and beyond_skew(record.issued.physical, self._now_ms):
             self._reject(index, "skew", record.signer if verified else None)
@@ -285,10 +286,6 @@ class _RecordBatch:
         for record_id, candidate in unverified[max(free, 0) :]:
             self._reject(candidate.index, "quota", None)
             del self._new[record_id]
-
-    def _drop(self, error: EnvelopeError) -> None:
-        self._dropped += 1
-        self._record_notice(error.reason, str(error))
 
     def _reject(self, index: int, reason: str, site: bytes | None) -> None:
         self._rejected.append(index)

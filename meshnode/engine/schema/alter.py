@@ -137,13 +137,18 @@ def _check_new_column(
 
 
 def _alter(context: Context, tx: Tx, table: ReplicatedTable, clause: str) -> None:
+    _run_ddl(context, tx, [f"ALTER TABLE {table.quoted} {clause}"], f"alter table {table.text!r}")
+    context.schema.definitions.pop(table.no, None)  # the cached definition is out of date
+
+
+def _run_ddl(context: Context, tx: Tx, statements: list[str], purpose: str) -> None:
     try:
-        tx.execute(f"ALTER TABLE {table.quoted} {clause}")
+        for statement in statements:
+            tx.execute(statement)
     except context.env.sqlite.Error as error:
         if not is_row_level(error):  # a fault of the database, such as a full disk, and not of the statement
             raise
-        raise RegistrationError(f"SQLite cannot alter table {table.text!r}: {error}") from error
-    context.schema.definitions.pop(table.no, None)  # the cached definition is out of date
+        raise RegistrationError(f"SQLite cannot {purpose}: {error}") from error
 
 
 def remove_table(context: Context, tx: Tx, entry: TableEntry, *, linked: Collection[bytes]) -> PolicyChange:
@@ -224,13 +229,7 @@ def _retype(context: Context, tx: Tx, table: ReplicatedTable, spec: TableSpec) -
         f"INSERT INTO {table.quoted} SELECT * FROM main.meshnode_copy",  # noqa: S608
         "DROP TABLE main.meshnode_copy",
     )
-    try:
-        for statement in (*statements, *dependents):
-            tx.execute(statement)
-    except context.env.sqlite.Error as error:
-        if not is_row_level(error):  # a fault of the database, such as a full disk, and not of the statement
-            raise
-        raise RegistrationError(f"SQLite cannot change the column types of table {table.text!r}: {error}") from error
+    _run_ddl(context, tx, [*statements, *dependents], f"change the column types of table {table.text!r}")
     # Drop the cached definitions, so that `refresh` sees the new types and refills those columns.
     context.schema.definitions.clear()
     registry.refresh(context, tx)

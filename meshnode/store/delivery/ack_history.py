@@ -42,7 +42,9 @@ def add(tx: Tx, stream: Stream, ranges: Iterable[AckRange], frames: tuple[int, i
     tx.executemany("INSERT OR IGNORE INTO meshnode_taken VALUES (?, ?, ?, ?, ?, ?, ?)", _rows(stream, ranges))
     first, last = frames
     if (first - 1) // _PRUNE_INTERVAL != last // _PRUNE_INTERVAL:  # a multiple of the interval is among these frames
-        _prune(tx, stream)
+        stored = _of_stream(tx, stream)
+        if len(stored) > ACK_RANGES:
+            _replace(tx, stream, prune_ranges(stored, ACK_RANGES))
 
 
 def start_epoch(tx: Tx, stream: Stream, sent_to: int, *, forget: bool) -> None:
@@ -57,12 +59,6 @@ def start_epoch(tx: Tx, stream: Stream, sent_to: int, *, forget: bool) -> None:
     # One range of kind SENT covers all that is not kept.
     end = max([sent_to, *(each.last for each in before if each not in kept)])
     _replace(tx, stream, [*kept, AckRange(0, end, None, SENT)])
-
-
-def _prune(tx: Tx, stream: Stream) -> None:
-    ranges = _of_stream(tx, stream)
-    if len(ranges) > ACK_RANGES:
-        _replace(tx, stream, prune_ranges(ranges, ACK_RANGES))
 
 
 def _of_stream(tx: Tx, stream: Stream) -> list[AckRange]:

@@ -45,18 +45,7 @@ def add(tx: Tx, stream: Stream, wanted: BackfillSelector, *, passed: int, passed
         " ON CONFLICT (site_no, path, schema, name, author, covering, own)"
         " DO UPDATE SET passed = excluded.passed, passed_others = excluded.passed_others, last = excluded.last,"
         " place = excluded.place",
-        (
-            *stream.key,
-            wanted.schema,
-            wanted.name,
-            wanted.author,
-            int(wanted.covering),
-            int(wanted.own),
-            passed,
-            passed_others,
-            last,
-            START,
-        ),
+        (*stream.key, *msgspec.structs.astuple(wanted), passed, passed_others, last, START),
     )
 
 

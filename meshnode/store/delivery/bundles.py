@@ -35,19 +35,9 @@ class ExportedBundle(msgspec.Struct, frozen=True):
 
 def add(tx: Tx, written: ExportedBundle) -> None:
     """Record a bundle. It is kept while a peer may still acknowledge it."""
-    tx.execute(
-        f"INSERT INTO meshnode_bundles ({_COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?)",  # noqa: S608  # constant SQL
-        (
-            written.site_no,
-            written.epoch,
-            written.last_no,
-            written.digest,
-            written.start,
-            written.cursor,
-            written.record_cursor,
-            b"".join(written.answers),
-        ),
-    )
+    *fields, answers = msgspec.structs.astuple(written)
+    sql = f"INSERT INTO meshnode_bundles ({_COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?)"  # noqa: S608  # constant SQL
+    tx.execute(sql, (*fields, b"".join(answers)))
     mark_exported(tx, written.cursor)
 
 
@@ -89,17 +79,8 @@ def find(tx: Tx, epoch: bytes) -> ExportedBundle | None:
 
 def mark_received(tx: Tx, stream: Stream, written: ExportedBundle) -> None:
     """Advance the peer's cursor past a fully imported bundle, and clear the requests that it answered."""
-    outbound_stream.write_outbound(
-        tx,
-        stream,
-        Outbound(
-            written.epoch,
-            cursor=written.cursor,
-            record_cursor=written.record_cursor,
-            settled_no=written.last_no,
-            settled_digest=written.digest,
-        ),
-    )
+    settled = Outbound(written.epoch, written.cursor, written.record_cursor, written.last_no, written.digest)
+    outbound_stream.write_outbound(tx, stream, settled)
     for request_id in written.answers:
         resend_queue.remove_answer(tx, stream, request_id)
     # Of the bundles before this one, keep only the latest few.

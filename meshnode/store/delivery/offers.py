@@ -178,27 +178,17 @@ def authors_after(
         yield row_position, site_no if site_no is not None and allowed(table_no, physical) else None
 
 
-class SkippableRun(NamedTuple):
-    """A run of log rows with nothing to offer: its length, its last position, and whether it has no gaps."""
+def skippable_after(tx: Tx, position: int, excluded: tuple[int, int]) -> int | None:
+    """Count the rows of the log's next page, or return None if it has a sendable event by a site not `excluded`.
 
-    rows: int
-    last: int
-    whole: bool
-
-
-def skippable_after(tx: Tx, position: int, excluded: tuple[int, int]) -> SkippableRun | None:
-    """Return the next page of the log as a run to skip, or None if it has a sendable event by a site not `excluded`.
-
-    This takes one aggregate query, whereas `authors_after` reads row by row.
+    This takes one aggregate query. A page with gaps in its positions gives None too: it must be checked row by row.
     """
     rows, last, others = tx.execute(
         "SELECT count(*), max(position), total(site_no NOT IN (?, ?) AND state <> 2) FROM"
         " (SELECT position, site_no, state FROM meshnode_log WHERE position > ? ORDER BY position LIMIT ?)",
         (*excluded, position, SCAN_ROWS),
     ).fetchone()
-    if others:
-        return None
-    return SkippableRun(rows, last, last - position == rows) if rows else SkippableRun(0, position, whole=True)
+    return None if others or (rows and last != position + rows) else int(rows)
 
 
 def events_at(

@@ -310,9 +310,8 @@ def streams(tx: Queryable, table: str = "meshnode_outbound") -> list[Stream]:
 def forget_all(tx: Tx) -> None:
     """Delete all inbound and outbound stream state, which belongs to this node's previous site id."""
     sending = ("outbound", "staged", "epochs", "reoffers", "answers", "backfills", "bundles")
-    for name in (*sending, "inbound", "acks", "requests"):
+    for name in (*sending, "inbound", "acks", "requests", "taken"):
         tx.execute(f"DELETE FROM meshnode_{name}")  # noqa: S608  # constant SQL
-    tx.execute("DELETE FROM meshnode_taken")
 
 
 def stream_view(outbound: Outbound, staged: list[StagedRow]) -> OutboundStream:

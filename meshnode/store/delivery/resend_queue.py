@@ -10,15 +10,7 @@ from typing import Final
 
 from meshnode.errors import CorruptStateError
 from meshnode.store.delivery import outbound_stream
-from meshnode.store.delivery.outbound_stream import (
-    ANSWERED,
-    EVENTS_RESENT,
-    OFFERED,
-    RECORDS,
-    RECORDS_RESENT,
-    Items,
-    Stream,
-)
+from meshnode.store.delivery.outbound_stream import Items, Stream
 from meshnode.store.sqlite.database import Queryable, Tx
 
 EVENT: Final = 0
@@ -105,7 +97,9 @@ def pending_among(tx: Tx, positions: Sequence[int]) -> set[int]:
         except CorruptStateError:
             staged = []  # the stream is already stopped and reported; its frames are unknown
         # An offer carries only ids, so nothing in it can be rejected.
-        with_events = [row.items for row in staged if kind_of(row.items) == EVENT and row.items.kind != OFFERED]
+        with_events = [
+            row.items for row in staged if kind_of(row.items) == EVENT and row.items.kind != outbound_stream.OFFERED
+        ]
         pending.update(each for items in with_events for each in items.positions)
         pending.update(each for each in positions if contains(tx, stream, each))
     return pending.intersection(positions)
@@ -121,14 +115,14 @@ def remove(tx: Tx, stream: Stream, kind: int, positions: Iterable[int]) -> None:
 
 def restore(tx: Tx, stream: Stream, items: Items) -> None:
     """Requeue the items of a discarded frame that no cursor would send again."""
-    if items.kind == ANSWERED:  # the frame told the peer that its request was complete
+    if items.kind == outbound_stream.ANSWERED:  # the frame told the peer that its request was complete
         add_answer(tx, stream, items.request_id)
-    elif items.kind in (EVENTS_RESENT, RECORDS_RESENT):
+    elif items.kind in (outbound_stream.EVENTS_RESENT, outbound_stream.RECORDS_RESENT):
         add(tx, stream, kind_of(items), items.positions, waiting=False)
 
 
 def kind_of(items: Items) -> int:
-    return RECORD if items.kind in (RECORDS, RECORDS_RESENT) else EVENT
+    return RECORD if items.kind in (outbound_stream.RECORDS, outbound_stream.RECORDS_RESENT) else EVENT
 
 
 def add_answer(tx: Tx, stream: Stream, request_id: bytes) -> None:
