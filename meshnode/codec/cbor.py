@@ -190,7 +190,6 @@ def encode(value: Value) -> bytes:
 def decode_untrusted(data: bytes) -> Value:
     """Decode `data`. Raises CodecError unless it is exactly the deterministic encoding of its value."""
     value: Value = load_untrusted(data)
-    # `_checked` raises for a value outside the data model, and returns whether it contains a float.
     if dump(value, floats=_checked(value, 0)) != data:
         raise CodecError("the CBOR encoding is not deterministic")
     return value

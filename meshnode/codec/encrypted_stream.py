@@ -37,8 +37,6 @@ def seal(mark: bytes, pieces: Iterable[bytes], passphrase: bytes, *, salt: bytes
 
 
 class StreamDecryptor:
-    """Decrypts a stream written by `seal`."""
-
     __slots__ = ("_first", "_key", "_mark", "_next_chunk", "_number", "_read", "_salt")
 
     def __init__(self, mark: bytes, read: Read) -> None:

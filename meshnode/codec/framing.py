@@ -29,7 +29,6 @@ class FrameReader:
 
     @property
     def pending_bytes(self) -> int:
-        """The number of buffered bytes of an incomplete frame."""
         return len(self._buffer)
 
     def feed(self, data: bytes) -> list[bytes]:

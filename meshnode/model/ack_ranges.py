@@ -30,10 +30,7 @@ class AckRange(NamedTuple):
 
 
 def acked_by(ranges: Sequence[AckRange], position: int) -> Hlc | None:
-    """Return the earliest peer HLC by which the event at `position` is known to have arrived, or None.
-
-    Each range covers the log positions `first` to `last`. Its `hlc` is None if the clock of its ack is unknown.
-    """
+    """Return the earliest peer HLC by which the event at `position` is known to have arrived, or None."""
     clocks = [each.hlc for each in ranges if each.hlc is not None and each.first <= position <= each.last]
     return min(clocks, default=None)
 
@@ -62,7 +59,6 @@ def prune_ranges(ranges: Sequence[AckRange], limit: int) -> list[AckRange]:
         return list(ranges)
     sent = [each for each in ranges if each.kind == SENT]  # from before a stream restart; always kept
     ordered = sorted(each for each in ranges if each.kind in (ORDERED, MERGED))
-    # Live frames are sent ahead of the backlog.
     out_of_order = sorted(each for each in ranges if each.kind in (LIVE, RESENT))
     recent = max(limit // 4, 1)  # each of the four parts of the result gets a quarter
     if pruned := out_of_order[:-recent]:

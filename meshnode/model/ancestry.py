@@ -121,7 +121,6 @@ class Ranges(msgspec.Struct, frozen=True, gc=False):
         return Ranges(bounds)
 
     def last_of(self, site: bytes) -> Reading:
-        """Return the reading of a site's latest write in the set, or 0."""
         return max(self.bounds.get(site[:_AUTHOR_BYTES], ()), default=0)
 
     def last_clocks(self, sites: Iterable[bytes]) -> list[bytes]:
@@ -183,10 +182,7 @@ _NO_CLAIMS: Final[Claims] = {None: Claim(reading(Hlc(U64_MAX, U64_MAX)))}
 
 
 def encode(claims: Claims, *, is_annotation: bool = False) -> bytes:
-    """Return the ancestry cell. Past the limits it leaves out the oldest ranges, which can only add conflicts.
-
-    `claims` are by column, with None for all other columns.
-    """
+    """Return the ancestry cell. Past the limits it leaves out the oldest ranges, which can only add conflicts."""
     ranges_per_author = ANCESTRY_RANGES
     named_columns = sorted(each for each in claims if each is not None) if len(claims) > 1 else ()
     while True:

@@ -52,7 +52,6 @@ def authorities(membership: Membership) -> list[Member]:
 
 
 def site_label(membership: Membership, site: bytes) -> str:
-    """Format a site for a message."""
     if site == membership.founder:
         return "the recovery key"
     member = membership.by_site.get(site)
@@ -60,7 +59,6 @@ def site_label(membership: Membership, site: bytes) -> str:
 
 
 def _signer_problem(membership: Membership, signer: bytes, body: RecordBody) -> str | None:
-    """Return why the signer lacks the standing to issue a record, or None."""
     if signer == membership.founder:
         return None
     member = membership.by_site.get(signer)
@@ -81,7 +79,6 @@ def _signer_problem(membership: Membership, signer: bytes, body: RecordBody) -> 
 
 
 def _subject_problem(membership: Membership, signer: bytes, subject: Member | None, body: RecordBody) -> str | None:
-    """Return why a record cannot affect the site that it is about, or None."""
     if subject is None:  # a vouch for a new site
         return None
     label = site_label(membership, subject.site)

@@ -39,7 +39,6 @@ class Blob(NamedTuple):
 
     @classmethod
     def of_digests(cls, digests: Sequence[bytes], size: int) -> Blob:
-        """Return the address of the content whose chunks have these digests."""
         return cls(derive_key(_HASH_CONTEXT, size.to_bytes(_SIZE_BYTES) + b"".join(digests)), size)
 
     @property
@@ -172,7 +171,6 @@ def encode_references(columns: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def fits_reference(column: str) -> bool:
-    """Return whether a column's name leaves room for the suffix."""
     return len((column + REFERENCE_SUFFIX).encode()) <= NAME_BYTES
 
 

@@ -17,8 +17,6 @@ SERIES: Final = 256  # label combinations per counter; further ones are counted 
 
 
 class Counts:
-    """Monotonic counters, one per combination of label values."""
-
     __slots__ = ("_most", "_numbers")
 
     def __init__(self, most: int = SERIES) -> None:

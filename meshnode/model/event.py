@@ -99,8 +99,6 @@ class Event(msgspec.Struct, frozen=True, gc=False):
 
 
 class Draft(msgspec.Struct, frozen=True, gc=False):
-    """An event that is encoded but not yet signed."""
-
     payload: bytes
     schema: str
     table: str

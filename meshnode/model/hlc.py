@@ -56,7 +56,6 @@ class Stride(NamedTuple):
     until_ms: int = 0
 
     def tick(self, last: Hlc, now_ms: int) -> Hlc:
-        """Return the HLC for a local event."""
         hlc = tick(last, now_ms)
         if self.step and (hlc.physical <= self.until_ms or hlc.physical > now_ms):
             return _carried(hlc.physical, hlc.logical + self.step)

@@ -50,7 +50,6 @@ def _record_chains(
         reader_role_ids = member.role_ids[:1] if member.initial_role == member.role == READER else ()
         if member.site in without_promotions:
             promotions = []
-        # `admitted` is the id of the vouch, the record that admitted the member.
         for record_id in (*reader_role_ids, member.admitted, *promotions):
             record = records[record_id]
             chain[record_id] = record

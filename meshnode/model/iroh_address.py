@@ -42,7 +42,6 @@ class IrohAddress:
 
     @property
     def label(self) -> str:
-        """A short form for messages."""
         return PREFIX + self.id.hex()[:10]
 
     def text(self) -> str:
@@ -67,7 +66,6 @@ def iroh_secret(key: SiteKey, mesh_id: bytes) -> bytes:
 
 
 def iroh_id(key: SiteKey, mesh_id: bytes) -> bytes:
-    """Return a site's own endpoint id."""
     return ed25519.secret_key_from_seed(iroh_secret(key, mesh_id))[0]
 
 

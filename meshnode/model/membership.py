@@ -163,7 +163,6 @@ class Membership(msgspec.Struct, frozen=True):
         A peer without feature `void` would apply cancelled records. A peer with that feature rejects them only while
         they are future-dated.
         """
-        # `void_ids` are the voids themselves. `voided` maps the records that they cancel to their issue times.
         if not knows_voids:
             return self.void_ids.union(self.voided)
         return frozenset(each for each, issued in self.voided.items() if beyond_skew(issued.physical, now_ms))
@@ -180,7 +179,6 @@ class Membership(msgspec.Struct, frozen=True):
         member = self.by_site.get(site)
         if member is None:
             return site == self.founder
-        # Only present and former authorities have a path, and only retired sites a cutoff.
         return member.path is not None and member.cutoff is None and member.role_at(hlc) == AUTHORITY
 
     def retired(self, site: bytes) -> Hlc | None:
@@ -294,7 +292,6 @@ class _Evaluation:
 
     def _apply_voids(self, signer: bytes) -> None:
         """Cancel the records that a signer voided. A retired signer's voids count only if they are honoured."""
-        # `honours` is None unless the signer is retired.
         honours = None if signer == self.founder else self.subjects[signer].honours
         signed = sorted(self._signed_voids.get(signer, {}).items())
         voids = {record_id: void for record_id, void in signed if honours is None or record_id in honours}
@@ -307,7 +304,6 @@ class _Evaluation:
                 self.voided[record_id] = issued
 
     def _apply_records_of(self, signer: bytes, path: Path) -> None:
-        """Apply the records that an authority signed while it was entitled to."""
         for issued, record_id, record in self._signed.get(signer, ()):
             if self._may_sign(signer, issued, record_id):
                 self._apply(record, issued, path)

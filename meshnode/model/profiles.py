@@ -108,7 +108,6 @@ class Profile(_Section, frozen=True, dict=True):
         return bool(self.table(table).local)
 
     def with_tables(self, names: Iterable[str], **values: Any) -> Profile:
-        """Return the profile with these values stated for each of some tables."""
         return overlay(self, Profile(tables={literal(name): TableProfile(**values) for name in names}))
 
     def with_references(self, references: Mapping[str, str]) -> Profile:

@@ -72,7 +72,6 @@ class Void(msgspec.Struct, frozen=True):
     issued: Hlc
 
     def covers(self, hlc: Hlc) -> bool:
-        """Return whether this record cancels the reading."""
         return self.first <= hlc.physical <= self.last and hlc.logical <= self.logical
 
 
@@ -163,7 +162,6 @@ def _parse_retirement(fields: dict[str, Any]) -> Retirement:
 
 
 def _parse_void(fields: dict[str, Any]) -> Void:
-    # The record cancels what its signer dated, with a clock that was ahead, in the milliseconds `first` to `last`.
     first, last, logical = (_require_unsigned(fields[name], U64_MAX, name) for name in ("first", "last", "logical"))
     issued = _parse_hlc(fields["issued"], "issued")
     if not issued.physical < first <= last:

@@ -226,7 +226,6 @@ class SchemaRecord(msgspec.Struct, frozen=True):
 
 
 def is_schema_record(data: bytes) -> bool:
-    """Return whether a message claims one of the schema content types."""
     return cose.content_type_of_untrusted(data, _BODIES) is not None
 
 
@@ -246,7 +245,6 @@ def seal_schema_record(key: SiteKey, mesh_id: bytes, body: SchemaBody) -> Schema
 
 
 def split_schema_record_untrusted(data: bytes) -> cose.Envelope:
-    """Check a record's size and type, and split its envelope."""
     if len(data) > limits.SCHEMA_RECORD_BYTES:
         raise MalformedError(f"a schema record of {len(data)} bytes exceeds the limit of {limits.SCHEMA_RECORD_BYTES}")
     content_type = cose.content_type_of_untrusted(data, _BODIES)
@@ -319,7 +317,6 @@ def _check_column(column: ColumnDefinition) -> None:
     _require(is_type_name(column.type), "a column's type must be a plain SQLite type name")
     _require(len(column.merge.encode()) <= _RULE_BYTES, f"a merge rule's name has at most {_RULE_BYTES} bytes")
     _require(0 <= column.merge_revision <= MAX_REVISION, "a merge rule's revision must fit in 63 bits")
-    # `filler` is the value that a migration gave to the existing rows when it added the column.
     for value in (column.default, column.filler):
         scalar = value in _INT64 if type(value) is int else not isinstance(value, list | dict)
         _require(scalar, "a default must be a column value")
@@ -327,9 +324,7 @@ def _check_column(column: ColumnDefinition) -> None:
 
 
 def _check_file(file: FileTable) -> None:
-    """Validate the part of a definition that describes the table in an adopted file."""
     _require(file.file in _INT64, "a file number must fit in 64 bits")
-    # An answer is a column and the table that the user said it refers to, or "" for none.
     _check_names((file.name, *(name for answer in file.answers for name in answer if name)))
     _require(file.profile is None or 0 <= file.profile.at_ms <= MAX_REVISION, "a time must fit in 63 bits")
     if file.creation is not None:
@@ -345,10 +340,7 @@ def _check_file(file: FileTable) -> None:
 
 
 def _check_creation(creation: Creation, table: str) -> None:
-    """Validate the record of a table that the application created at run time.
-
-    An origin is the id of one creation of the table. `dropped` has those of earlier tables with this name.
-    """
+    """Validate the record of a table that the application created at run time."""
     for origins in (creation.origins, creation.dropped):
         _require(len(origins) <= MAX_ORIGINS, f"a table has at most {MAX_ORIGINS} origins")
         _require(all(len(each) == ORIGIN_BYTES for each in origins), f"an origin has {ORIGIN_BYTES} bytes")
@@ -366,7 +358,6 @@ def _check_cut(cut: HistoryCut) -> None:
         _check_hlc(author.newest)
         _require(len(author.site) == SITE_BYTES, f"a site id has {SITE_BYTES} bytes")
         _require(0 <= author.events <= U64_MAX and 0 <= (author.checksum or 0) <= CHECKSUM_MASK, "invalid sums")
-    # A pause is a span of clocks in which the signer's store has had no event of its own (profile §27.8).
     pauses = cut.pauses or ()
     _require(len(pauses) <= limits.PAUSES_PER_SITE, f"a cut has at most {limits.PAUSES_PER_SITE} pauses")
     for pause in pauses:

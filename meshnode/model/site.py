@@ -58,7 +58,6 @@ class SiteKey:
 
     @property
     def seed(self) -> bytes:
-        """The seed, which is the form stored on disk."""
         return self.secret[: ed25519.SEED_BYTES]
 
     def database_key(self) -> bytes:

@@ -72,5 +72,4 @@ def is_internal(column: str) -> bool:
 
 
 def without_internal(values: Mapping[str, V]) -> dict[str, V]:
-    """Return only the application's columns."""
     return {name: value for name, value in values.items() if not name.endswith(_INTERNAL)}

@@ -44,12 +44,10 @@ def truncate_label(text: str) -> str:
 
 
 def control_message(message: Frame) -> SendControl:
-    """Return the effect that sends a message on the control stream."""
     return SendControl(frame(encode_frame(message)))
 
 
 def own_hello(greeting: HelloInfo, state: LinkState, inbound: Inbound | None, now_ms: int) -> Hello:
-    """Build our hello for one connection."""
     return Hello(
         site=greeting.site,
         name=truncate_label(greeting.name),
@@ -83,7 +81,6 @@ def check_hello_untrusted(hello: Hello, peer: bytes) -> Scope:
 
 def without_skew(hello: Hello, now_ms: int) -> tuple[Hello, int]:
     """Return the hello without the HLCs that are too far in the future, and their number (profile §4.5)."""
-    # `max_hlc` has the newest clock that the peer knows of each author, and `hlc` is the peer's own clock.
     kept = {site: hlc for site, hlc in hello.max_hlc.items() if not beyond_skew(hlc.physical, now_ms)}
     skewed = len(hello.max_hlc) - len(kept)
     peer_hlc = hello.hlc
@@ -207,7 +204,6 @@ class RestoreDetector:
         return [RolledBack(claimed)]
 
     def _own_history_requests(self, outstanding: Iterable[bytes]) -> frozenset[bytes]:
-        """Return the IDs of those encoded requests that ask for this site's own events."""
         # Stored requests may use the feature `covering`, whether or not this peer supports it.
         decoded = (decode_control_untrusted(body, frozenset({FEATURE_COVERING})) for body in outstanding)
         return frozenset(

@@ -60,7 +60,6 @@ class LinkReporter:
         self._sites = tuple(sorted(set(sites) - {self._peer})[:LINKED_SITES])
 
     def next_timer(self) -> int | None:
-        """Return when the next report is due, or None if nothing changed."""
         return None if self._reported == self._sites else self._next_at
 
     def due(self, now_ms: int) -> Links | None:

@@ -66,7 +66,6 @@ class Receiver:
 
     @property
     def queued(self) -> tuple[ReceivedFrame, ...]:
-        """The accepted frames that are waiting for a `Commit`."""
         return tuple(self._queue)
 
     def awaits_backlog(self, watermarks: ReceivedWatermarks) -> bool:
@@ -188,7 +187,6 @@ class EarlyFrames:
 
     @property
     def event_bytes(self) -> int:
-        """The size of the buffered event frames."""
         return sum(map(len, self._events))
 
     def keep_control_untrusted(self, frames: Sequence[bytes]) -> None:
@@ -204,12 +202,10 @@ class EarlyFrames:
             raise ProtocolError("too many frames arrived before the hello was read", CloseCode.LIMIT)
 
     def take_control(self) -> list[bytes]:
-        """Remove and return the buffered control frames."""
         frames, self._control = self._control, []
         return frames
 
     def take_events(self) -> list[bytes]:
-        """Remove and return the buffered event frames."""
         frames, self._events = self._events, []
         return frames
 

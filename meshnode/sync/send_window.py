@@ -63,7 +63,6 @@ class SendWindow:
         return max((self._window - self._in_flight) // self.events, LEAST_FRAMES - len(self._frames))
 
     def sent(self, no: int, load: int, now_ms: int) -> None:
-        """Record that a frame was sent or resent."""
         if not (self._frames or self._ran_empty):  # we had nothing to send; that pause must not lower the rate
             self._start_sample(now_ms)
         self.forget(no)  # a resent frame counts once
@@ -130,7 +129,6 @@ class OfferDelay:
 
     @property
     def next_timer(self) -> int | None:
-        """The end of the current delay, if any."""
         return self._ends_at
 
     def hurry(self) -> None:

@@ -226,7 +226,6 @@ class Sender:
         _check_indexes_untrusted(ack, oldest)
         self._unsettled.popleft()
         self._settled_no, self._settled_digest = ack.no, ack.digest
-        # An ack measures the peer's rate only while there is a backlog.
         self._window.settled(ack.no, now_ms, more=self._has_backlog)
         self._acks.append(
             Settlement(ack.no, ack.digest, tuple(ack.rejected), ack.wanted or (), ack.hlc, dropped=ack.dropped)
@@ -522,7 +521,6 @@ class Sender:
             self._reopened_at = self._open_at
 
     def _note_rejection(self, now_ms: int) -> None:
-        """Schedule a retry with exponential backoff."""
         self._has_rejections = True
         self._retry_at = now_ms + self._retry_backoff_ms
         self._retry_backoff_ms = min(max(2 * self._retry_backoff_ms, RETRY_MS), CYCLE_MS)

@@ -149,7 +149,6 @@ class SyncSession:
 
     @property
     def in_flight(self) -> int:
-        """The number of staged frames that the peer has not acknowledged."""
         return self._sender.in_flight if self._sender else 0
 
     @property
@@ -159,7 +158,6 @@ class SyncSession:
 
     @property
     def is_sending(self) -> bool:
-        """Whether frames await an ack, or are about to be staged."""
         return self._sender is not None and self._sender.is_sending
 
     @property
@@ -193,7 +191,6 @@ class SyncSession:
 
     @property
     def compares(self) -> bool:
-        """Whether feature `verify` was negotiated."""
         return FEATURE_VERIFY in self._features
 
     def next_timer(self) -> int | None:
@@ -241,11 +238,9 @@ class SyncSession:
         return effects + self._process(lambda: self._control_frames_untrusted(early, now_ms), now_ms)
 
     def control_untrusted(self, data: bytes, now_ms: int) -> list[Effect]:
-        """Process any number of bytes from the control stream."""
         return self._process(lambda: self._control_frames_untrusted(self._control.feed(data), now_ms), now_ms)
 
     def events_untrusted(self, data: bytes, now_ms: int) -> list[Effect]:
-        """Process any number of bytes from the peer's event stream."""
         return self._process(lambda: self._event_frames_untrusted(self._events.feed(data)), now_ms)
 
     def timer(self, now_ms: int) -> list[Effect]:
@@ -276,7 +271,6 @@ class SyncSession:
         return self._start_due_jobs(now_ms)
 
     def linked(self, sites: Iterable[bytes], now_ms: int) -> list[Effect]:
-        """Update the list of sites that this node is connected to."""
         self._links.set_links(sites)
         return self._start_due_jobs(now_ms)
 
@@ -301,15 +295,12 @@ class SyncSession:
         return self._send_if_supported(FEATURE_VERIFY, message)
 
     def send_progress(self, message: Progress) -> list[Effect]:
-        """Send progress reports, if the peer agreed to the feature."""
         return self._send_if_supported(FEATURE_PROGRESS, message)
 
     def send_backlog(self, events: int) -> list[Effect]:
-        """Tell the peer how many events remain to be sent, if it agreed to the feature."""
         return self._send_if_supported(FEATURE_BACKLOG, Pending(events))
 
     def send_iroh_records(self, message: IrohRecords) -> list[Effect]:
-        """Send iroh records, if the peer agreed to the feature."""
         return self._send_if_supported(FEATURE_IROH, message)
 
     def publish(self, allowed: bool, now_ms: int) -> list[Effect]:
@@ -402,7 +393,6 @@ class SyncSession:
         return self._message_untrusted(message, now_ms)
 
     def _message_untrusted(self, message: ControlFrame, now_ms: int) -> list[Effect]:
-        """Handle a control frame that follows the hello."""
         if isinstance(message, CompareFrame):
             return [PeerCompares(message)]
         match message:
@@ -452,7 +442,6 @@ class SyncSession:
         )
         effects: list[Effect] = [PeerHello(hello, scope, hello.wall - now_ms, self._features, claimed)]
         effects.extend(hello_effects(hello, skewed, known, self._greeting.site, now_ms))
-        # The peer has frames that we do not remember sending.
         if holds_more(hello.inbound, self._state.outbound, self._state.past_epochs):
             effects.append(RolledBack(None, everything=True))  # the lost frames may have included offers
         # Send the requests that were made before this hello, and then the stored ones that are not among them.
@@ -506,7 +495,6 @@ class SyncSession:
 
     @property
     def _uses_offers(self) -> bool:
-        """Whether relayed events are offered before they are sent."""
         return FEATURE_OFFER in self._features
 
     def _committed(self, result: CommitResult | None) -> list[Effect]:
@@ -570,7 +558,6 @@ class SyncSession:
         return [*effects, *self._start_due_jobs(now_ms)]
 
     def _start_due_jobs(self, now_ms: int) -> list[Effect]:
-        """Return the reports and store jobs that are due, if the session is running."""
         if self._closed or self._leaving or self._sender is None:
             return []
         effects = [*self._time_passed(now_ms), *self._report_links(now_ms)]

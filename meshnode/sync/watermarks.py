@@ -71,10 +71,7 @@ class SentWatermarks:
         return True
 
     def messages(self, entries: Iterable[WatermarkEntry], epoch: bytes, no: int) -> Iterator[Watermarks]:
-        """Yield messages with the changed entries, and record them as reported. The first call always yields one.
-
-        `epoch` and `no` name the last staged frame.
-        """
+        """Yield messages with the changed entries, and record them as reported. The first call always yields one."""
         advanced = []
         for entry in entries:
             group, hlc = entry[:3], _hlc(entry)

@@ -40,8 +40,6 @@ AGAIN: Final = "again"
 
 
 class ColumnDescriptor(NamedTuple):
-    """A column's name and a digest of its definition."""
-
     name: str
     shape: bytes
 
@@ -78,7 +76,6 @@ class TableDescriptor(NamedTuple):
 
     @property
     def horizon(self) -> Hlc:
-        """The HLC below which this side keeps no events."""
         return Hlc(self.physical, self.logical)
 
 
@@ -217,15 +214,12 @@ def _agreed(one: TableDescriptor, other: TableDescriptor) -> AgreedTable:
 
 
 def shape_digest(shape: list[object]) -> bytes:
-    """Hash the definition of a column or primary key."""
     return blake3_256(cbor.encode(list(shape)))[:SHAPE_BYTES]
 
 
 def items_of(key: bytes, pieces: Iterable[bytes]) -> list[int]:
-    """Hash events or canonically encoded rows into items, as integers."""
     return keyed_numbers(key, pieces, ITEM_BYTES)
 
 
 def item_of(key: bytes, data: bytes) -> bytes:
-    """Hash one event or canonically encoded row into an item."""
     return keyed_hash(key, data)[:ITEM_BYTES]

@@ -15,7 +15,6 @@ FieldReader: TypeAlias = Callable[[Any], Any]
 
 
 def byte_string(*lengths: int) -> FieldReader:
-    """Return a reader for a byte string of one of these lengths."""
 
     def read(value: Any) -> bytes:
         if type(value) is not bytes or len(value) not in lengths:
@@ -26,7 +25,6 @@ def byte_string(*lengths: int) -> FieldReader:
 
 
 def unsigned(least: int = 0, most: int = U64_MAX) -> FieldReader:
-    """Return a reader for an unsigned integer in an inclusive range."""
 
     def read(value: Any) -> int:
         if type(value) is not int or not least <= value <= most:
@@ -117,5 +115,4 @@ def struct(kind: type[Any], reads: Mapping[str, FieldReader], *, open_ended: boo
 
 
 def optional(read_value: FieldReader) -> FieldReader:
-    """Return a reader that also accepts null."""
     return lambda value: None if value is None else read_value(value)

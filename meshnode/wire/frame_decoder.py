@@ -144,7 +144,6 @@ def _if_key(key: str, read_with: FieldReader, read_without: FieldReader) -> Fiel
 
 
 def _ascending(read_item: FieldReader, most: int) -> FieldReader:
-    """Return a reader for an array in strictly ascending order."""
     read_array = array(read_item)
 
     def read(value: Any) -> tuple[Any, ...]:
@@ -277,7 +276,6 @@ _SIZE_LIMITS: Final[Mapping[str, int]] = {"hello": HELLO_BYTES, "introduce": INT
 def _readers_for(
     plain: Mapping[str, FieldReader], more: Mapping[str, Mapping[str, FieldReader]], features: frozenset[str]
 ) -> Mapping[str, FieldReader]:
-    """Return a stream's frame readers, including those of the negotiated features."""
     reads = dict(plain)
     for feature in features:
         reads.update(more.get(feature, {}))
@@ -307,7 +305,6 @@ def _decode(data: bytes, reads: Mapping[str, FieldReader], items: int, *, inflat
 
 
 def _inflate_events(value: dict[str, Any]) -> None:
-    """Replace `deflated` with the decompressed `events` (feature `deflate`)."""
     packed = value.pop("deflated")
     if type(packed) is not bytes or "events" in value:
         raise ProtocolError("deflated must be a byte string and cannot be combined with events")

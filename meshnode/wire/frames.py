@@ -436,12 +436,10 @@ NearbyFrame: TypeAlias = NearHello | NearOpen | NearReveal | NearYes | NearWelco
 
 
 def tag_of(frame: Frame | type[Frame]) -> str:
-    """Return the value of a frame's key `t`."""
     return str(frame.__struct_config__.tag)
 
 
 def _plain(value: Any) -> Any:
-    """Convert a field to CBOR-encodable types."""
     if isinstance(value, Stage):
         return value.value
     if isinstance(value, tuple | list):

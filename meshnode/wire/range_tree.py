@@ -57,12 +57,10 @@ class RangeTree:
         return cls(sums, counts)
 
     def total(self, wanted: Range) -> Total:
-        """Return the count and sum of a range."""
         at = wanted.prefix * ITEM_BYTES
         return Total(self._counts[wanted.depth][wanted.prefix], self._sums[wanted.depth][at : at + ITEM_BYTES])
 
     def children(self, wanted: Range) -> bytes:
-        """Return the packed totals of a range's children."""
         return b"".join(pack_total(self.total(each)) for each in subranges(wanted))
 
 
@@ -76,7 +74,6 @@ def subranges(wanted: Range) -> list[Range]:
 
 
 def leaves_of(wanted: Range) -> range:
-    """Return the indexes of the leaves within a range."""
     shift = _BITS * (DEPTH - wanted.depth)
     return range(wanted.prefix << shift, (wanted.prefix + 1) << shift)
 

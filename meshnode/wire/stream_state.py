@@ -26,8 +26,6 @@ GroupName: TypeAlias = tuple[bytes, str, str]
 
 
 class PeerWatermark(NamedTuple):
-    """A peer's reported watermark for a group, and the time of the report."""
-
     hlc: Hlc
     told_ms: int
 
@@ -59,14 +57,11 @@ class ReplacedEpoch(msgspec.Struct, frozen=True):
 
 
 class StagedFrame(msgspec.Struct, frozen=True):
-    """A frame in flight with its exact CBOR bytes."""
-
     staged: Staged
     cbor: bytes
 
     @property
     def load(self) -> int:
-        """The peer's cost of ingesting the frame, in events."""
         return load_of(self.staged.items, len(self.cbor))
 
 
@@ -101,8 +96,6 @@ class AdvanceResult(msgspec.Struct, frozen=True):
 
 
 class StoredAck(msgspec.Struct, frozen=True):
-    """The digest of a committed frame and the exact bytes of its ack."""
-
     no: int
     digest: bytes
     cbor: bytes
@@ -135,7 +128,6 @@ class ReceivedFrame(msgspec.Struct, frozen=True):
 
     @property
     def load(self) -> int:
-        """The cost of ingesting the frame, in events."""
         match self.content:
             case BatchFrame(events=data) | Live(events=data) | Records(records=data):
                 return load_of(len(data), sum(map(len, data)))

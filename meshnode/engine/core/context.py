@@ -125,7 +125,6 @@ class Context:
             self.outcomes.uncommitted_verdicts.clear()
             self._members.rollback()
             raise
-        # Update the file of settings and schema from which a damaged database is rebuilt.
         if self._manifest is not None:
             self._manifest.committed(tx, self.clock.physical, self.schema.version)
 
@@ -229,7 +228,6 @@ class Context:
 
     @property
     def snapshot(self) -> Snapshot:
-        """The current membership with its generation."""
         assert self._members.current is not None
         return self._members.current
 
@@ -270,7 +268,6 @@ class Context:
 
     @property
     def next_position(self) -> int:
-        """The log position that the next event will get."""
         return self.counters.next_position
 
     @property
@@ -294,7 +291,6 @@ class Context:
         return self.membership.skip_voids(self.site, self.counters.stride.tick(self.clock, now_ms))
 
     def tick(self, now_ms: int) -> Hlc:
-        """Advance the clock and return its reading."""
         self.clock = self.next_hlc(now_ms)
         return self.clock
 

@@ -151,7 +151,6 @@ def request_covering(context: Context, tx: Tx, peer_no: int, schema: str, table:
 
 
 def cancel_table_request(tx: Tx, schema: str, table: str) -> None:
-    """Withdraw all requests for exactly this table."""
     for request_id, _, _ in _table_requests(tx, schema, table):
         history_requests.remove_request(tx, request_id)
 
@@ -287,7 +286,6 @@ class StreamCompleteness(msgspec.Struct, frozen=True):
     restored: tuple[Request | None, ...] = ()  # the same, but only relayed events may be missing
 
     def is_complete_for(self, site: bytes, schema: str, table: str) -> bool:
-        """Return whether the stream has delivered this group without gaps so far."""
         # A request made after our restore only concerns events that the peer relays, not those that it wrote.
         unanswered = self.requests if site == self.peer else (*self.requests, *self.restored)
         return self.has_whole_epoch and not any(covers(each, site, schema, table) for each in unanswered)

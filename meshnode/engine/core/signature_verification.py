@@ -46,10 +46,7 @@ VerificationResult: TypeAlias = VerifiedEvent | InvalidEvent
 def verify_untrusted(
     events: Sequence[bytes], *, mesh_id: bytes, keyring: Keyring, generation: int
 ) -> list[VerificationResult]:
-    """Verify each event independently. Thread-safe; never raises for bad input.
-
-    Each result carries `generation`, the version of the membership that `keyring` comes from.
-    """
+    """Verify each event independently. Thread-safe; never raises for bad input."""
     return [
         VerifiedEvent(event_or_error, generation)
         if isinstance(event_or_error, Event)

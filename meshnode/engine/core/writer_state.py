@@ -63,7 +63,6 @@ class Counters:
         return position
 
     def allocate_change(self) -> int:
-        """Return the next sequence number of the change feed."""
         change = self.next_change
         self.next_change = change + 1
         return change
@@ -76,7 +75,6 @@ class NewestClocks:
         self._newest: dict[int, Hlc] = {}
 
     def get(self, tx: Tx, site_no: int) -> Hlc | None:
-        """Return the site's highest clock, or None if it has no events."""
         if site_no not in self._newest:
             found = event_log.newest(tx, site_no)
             if found is None:
@@ -117,7 +115,6 @@ class MembershipState(msgspec.Struct):
         self.current = Snapshot(mesh_id, membership, 1 if self.current is None else self.current.generation + 1)
 
     def commit(self) -> None:
-        """Mark the current membership as durable."""
         self.dirty = False
         self._committed = self.current
 
@@ -171,7 +168,6 @@ class PendingWork:
 
     @property
     def is_rewriting(self) -> bool:
-        """Whether a purge or a schema update is unfinished."""
         return self.schema_update or self.purge
 
     @property
@@ -195,13 +191,11 @@ class Outcomes:
         self._notices: deque[StoredNotice] = deque(maxlen=_NOTICES_BUFFERED)
 
     def commit(self, stored: list[StoredNotice]) -> None:
-        """Add a committed transaction's notices and verdicts."""
         self._notices.extend(stored)
         self._verdicts.update(self.uncommitted_verdicts)
         self.uncommitted_verdicts.clear()
 
     def drain_notices(self) -> list[StoredNotice]:
-        """Return the notices committed since the last call."""
         drained = list(self._notices)
         self._notices.clear()
         return drained

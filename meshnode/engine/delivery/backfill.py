@@ -68,7 +68,6 @@ class Coverage:
         self._created = False
 
     def extend(self, tx: Tx, tables: _Tables, up_to: int) -> None:
-        """Index the next part of the log."""
         if not self._created:
             self._index.create(tx)
             self._created = True
@@ -98,7 +97,6 @@ class Coverage:
         return cursor
 
     def after(self, tx: Tx, place: RowIndexEntry) -> list[RowIndexEntry]:
-        """Return the next page of the index."""
         return self._index.after(tx, place, BATCH_EVENTS) if self._created else []  # the log was empty
 
     def release(self, backfill: Backfill) -> bool:
@@ -111,8 +109,6 @@ class Coverage:
 
 
 class Coverages(Cache):
-    """The indexes in use, by schema and table."""
-
     def __init__(self) -> None:
         self.by_name: dict[tuple[str, str], Coverage] = {}
 
@@ -238,7 +234,6 @@ def _needs_resend(backfill: Backfill, stream: Stream, own_no: int, position: int
     """Return whether only a resend can deliver the event: the stream is past it, or the peer requested its own."""
     if site_no == stream.no:  # the peer wrote the event
         return backfill.wanted.own
-    # When the backfill began, the stream was at `passed` for this site's events and `passed_others` for the rest.
     return position <= (backfill.passed if site_no == own_no else backfill.passed_others)
 
 

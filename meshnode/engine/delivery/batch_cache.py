@@ -55,7 +55,6 @@ class BatchCache(Cache):
     _contents: dict[_Key, BatchContent] = field(default_factory=dict)
 
     def log_changed(self) -> None:
-        """Drop all cached batches."""
         self._contents.clear()
 
     def events_after(
@@ -82,7 +81,6 @@ class BatchCache(Cache):
         return content
 
     def _keep(self, key: _Key, content: BatchContent) -> None:
-        """Cache a batch as the newest, and drop the oldest beyond the limit."""
         self._contents.pop(key, None)
         self._contents[key] = content
         if len(self._contents) > KEPT:

@@ -72,8 +72,6 @@ class _Plan:
 
 
 class CatchUpPlans(Cache):
-    """The plan of each stream, by site number and path."""
-
     def __init__(self) -> None:
         self.by_stream: dict[tuple[int, str], _Plan] = {}
 
@@ -135,7 +133,6 @@ class CatchUp:
         self._may_skip = self._progress is not None and not resend_queue.answers(tx, stream, 1)
 
     def note_staged(self, items: Items) -> None:
-        """Account for a frame that is in flight."""
         self._progress = _progress_after(self._progress, items)
 
     # --- Beginning
@@ -334,7 +331,6 @@ class PositionSet:
         return 0 <= index < len(self._bits) and bool(self._bits[index] >> bit & 1)
 
     def add(self, position: int) -> None:
-        """Add a position, unless it is at or below the floor."""
         if position > self.floor and position not in self:
             index, bit = divmod(position - self.floor, 8)
             self._bits.extend(bytes(max(index + 1 - len(self._bits), 0)))
@@ -342,14 +338,12 @@ class PositionSet:
             self.count += 1
 
     def discard(self, position: int) -> None:
-        """Remove a position if it is in the set."""
         if position in self:
             index, bit = divmod(position - self.floor, 8)
             self._bits[index] ^= 1 << bit
             self.count -= 1
 
     def after(self, position: int) -> Iterator[int]:
-        """Yield the positions above this one in ascending order."""
         index = max(position - self.floor, 0) // 8
         while found := _NOT_ZERO.search(self._bits, index):
             index = found.end()

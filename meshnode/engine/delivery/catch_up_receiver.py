@@ -18,7 +18,6 @@ from meshnode.wire.frames import Phase, Stage
 
 
 def record_phase_untrusted(context: Context, tx: Tx, peer: bytes, epoch: bytes, phase: Phase) -> None:
-    """Store the phase that a committed batch reported."""
     limit = future_limit(context.env.wall_ms())
     if phase.omits:  # the peer leaves out the history, as this device asked
         gaps.note_declined_history(tx)

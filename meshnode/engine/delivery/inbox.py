@@ -69,8 +69,6 @@ class _Outcome(msgspec.Struct):
 
 
 class _ReceiveJob(msgspec.Struct):
-    """The state of one receive transaction."""
-
     context: Context
     tx: Tx
     stream: Stream
@@ -134,7 +132,6 @@ def _receive(
     repeats, new_frames = split
     for (kind, stage), run in groupby(new_frames, key=_kind_of):
         if kind in (BatchFrame, Live):
-            # Live events and current state arrive out of order, so they must not advance the author's watermarks.
             _commit_batches(job, list(run), stage, author_stream=kind is BatchFrame and stage is not Stage.STATE)
         else:
             for frame in run:
@@ -168,10 +165,7 @@ def _kind_of(frame: ReceivedFrame) -> tuple[type, Stage | None]:
 def _split_repeats(
     frames: Sequence[ReceivedFrame], next_no: int, stored: dict[int, StoredAck]
 ) -> tuple[list[StoredAck], list[ReceivedFrame]] | None:
-    """Split frames into the stored acks of repeats and the new frames. Return None on a gap or a mismatch.
-
-    `next_no` is the frame number that the stream expects, and `stored` has the earlier acks by frame number.
-    """
+    """Split frames into the stored acks of repeats and the new frames. Return None on a gap or a mismatch."""
     repeats: list[StoredAck] = []
     new_frames: list[ReceivedFrame] = []
     for frame in frames:
@@ -228,7 +222,6 @@ def _commit_batches(
             vector_clock[site] = max(vector_clock.get(site, 0), counter)
         if isinstance(batch, BatchFrame) and batch.phase is not None:
             record_phase_untrusted(context, job.tx, job.stream.peer, batch.epoch, batch.phase)
-    # The frontier is a vector clock of batches, which is kept only for diagnostics.
     frontier.merge(job.tx, context.site, vector_clock)
 
 

@@ -53,7 +53,6 @@ class Positions:
         return before > 0 and self._ranges[before - 1][1] >= position
 
     def forget_up_to(self, position: int) -> None:
-        """Drop the ranges that end at or before `position`."""
         count = 0
         while count < len(self._ranges) and self._ranges[count][1] <= position:
             count += 1
@@ -95,7 +94,6 @@ class PeerCache:
         return short_id in self._ids
 
     def rescan(self, cursor: int) -> None:
-        """Restart the offer scan at `cursor`."""
         self.scanned_to = cursor
         self.delayed_authors.clear()
 
@@ -114,8 +112,6 @@ class PeerCache:
 
 
 class PeerCaches(Cache):
-    """The `PeerCache` of each stream, by site number and path."""
-
     def __init__(self) -> None:
         self._peers: defaultdict[tuple[int, str], PeerCache] = defaultdict(PeerCache)
 
@@ -259,10 +255,7 @@ class OfferPlanner:
         return [position for _, position in found], [offered for offered, _ in found]
 
     def _should_delay(self, position: int, site_no: int, linked: frozenset[int] | None) -> bool:
-        """Return whether to delay an offer, because the peer probably gets the event from a site in `linked`.
-
-        `site_no` is the author. `linked` has the sites that the peer is connected to; None (unknown) counts as all.
-        """
+        """Return whether to delay an offer, because the peer probably gets the event from a site in `linked`."""
         if linked is None or site_no in linked:
             return True
         # The peer's own events (`_stream.no`) are offered at once, because it may have lost them.

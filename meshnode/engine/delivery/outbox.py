@@ -223,10 +223,7 @@ def queue_answer(context: Context, peer: bytes, path: str, request: Request, *, 
 
 
 def _next_epoch(context: Context, tx: Tx, stream: Stream, before: Outbound | None, at: str) -> Outbound:
-    """Discard the frames in flight, requeue what they took from the resend queue, and return the new stream.
-
-    `before` is the old stream, or None if there was none. `at` says where the new epoch starts.
-    """
+    """Discard the frames in flight, requeue what they took from the resend queue, and return the new stream."""
     context.cache(PeerCaches).forget(stream.key)
     context.cache(CatchUpPlans).forget(stream)
     if stream.path == PATH and (before is None or at == GENESIS):  # only network streams have catch-ups
@@ -251,7 +248,6 @@ def _next_epoch(context: Context, tx: Tx, stream: Stream, before: Outbound | Non
 
 
 def _positions_sent_ahead(staged: Sequence[StagedRow]) -> list[int]:
-    """Return the last log position of each frame that is ahead of the cursor."""
     return [
         each.items.positions[-1]
         for each in staged

@@ -28,7 +28,6 @@ class PeerFilter(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, hello: Hello, scope: Scope, features: frozenset[str]) -> PeerFilter:
-        """Build the filter for an accepted hello."""
         return cls(scope, features, NO_HISTORY not in hello.features)
 
     @property

@@ -102,7 +102,6 @@ def save_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> 
 
 
 def outstanding_requests(context: Context, peer: bytes, path: str) -> tuple[bytes, ...]:
-    """Return the encoded requests that a peer has not yet answered."""
     with context.transaction() as tx:
         return inbound.requests(tx, stream_of(context, tx, peer, path))
 

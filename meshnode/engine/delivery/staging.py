@@ -153,7 +153,6 @@ class FrameStager:
 
         `cursor` moves past filtered events even if nothing is staged.
         """
-        # There is an offer cursor only if the peer takes offers.
         if room > 0 and self.offer_cursor is not None:
             # Scan first, so that the frames store the new offer cursor.
             self._scan_offers(self._begin_offering(self.offer_cursor))
@@ -271,7 +270,6 @@ class FrameStager:
         return not batch.exhausted
 
     def _resent_records(self) -> bool:
-        """Stage a frame of records from the resend queue."""
         due = resend_queue.due(self._tx, self._stream, resend_queue.RECORD, BATCH_EVENTS)
         if not due:
             return False
@@ -349,7 +347,6 @@ class FrameStager:
         return not (batch.exhausted or self._log_scan_pending)
 
     def _offers(self) -> bool:
-        """Stage an offer of the relayed events that are due."""
         planner = self._planner
         if planner is None:  # offers are off for this peer
             return False

@@ -27,8 +27,6 @@ T = TypeVar("T")
 
 
 class FrameInFlight(msgspec.Struct, frozen=True):
-    """One frame in flight."""
-
     no: int
     kind: int  # outbound_stream.EVENTS and so on
     items: int

@@ -110,7 +110,6 @@ def issue_retirement(
 
 
 def membership_with(context: Context, tx: Tx, data: bytes) -> Membership:
-    """Return the membership that adding the record `data` would lead to."""
     record = parse_record_untrusted(split_record_untrusted(data), data)
     return evaluate_membership([*stored_records(tx), record], context.founder)
 
@@ -217,7 +216,6 @@ def _check_no_cascade(context: Context, tx: Tx, data: bytes) -> None:
 
 
 def _signers_hint(context: Context, body: RecordBody) -> str:
-    """Return an error message suffix that lists the eligible signers."""
     membership = context.membership
     signers = [site_label(membership, each.site) for each in eligible_signers(membership, body)][:MAX_NAMED]
     if cannot_issue_reason(membership, membership.founder, body) is None:  # the founder is the recovery key

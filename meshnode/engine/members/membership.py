@@ -47,7 +47,6 @@ class RecordsOutcome(msgspec.Struct, frozen=True):
 
 
 def load_membership(tx: Tx, founder_key: bytes) -> Membership:
-    """Evaluate the membership from all stored, verified records."""
     return evaluate_membership(stored_records(tx), founder_key)
 
 
@@ -241,7 +240,6 @@ class _RecordBatch:
                     self._dropped += 1
 
     def _has_valid_signature(self, envelope: Envelope, public_key: bytes) -> bool:
-        """Check a record's signature, and record a notice if it is invalid."""
         try:
             check_signature(envelope, self._context.mesh_id, public_key)
         except EnvelopeError as error:

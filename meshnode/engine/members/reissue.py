@@ -33,8 +33,6 @@ from meshnode.store.tables import row_states
 
 
 class OwnWrite(NamedTuple):
-    """The content of an event by this device."""
-
     hlc: Hlc
     table: TableEntry
     key: Mapping[str, Any]
@@ -150,7 +148,6 @@ def own_writes(context: Context, tx: Tx, limit: Hlc) -> Iterator[OwnWrite]:
 
 
 def _logged(context: Context, tx: Tx, limit: Hlc) -> Iterator[OwnWrite]:
-    """Yield this device's logged writes with clocks above `limit`."""
     for entry in clock_ranges.of_site_above(tx, context.site, limit):
         event = event_log.read_row(tx, entry.position)
         assert event is not None
@@ -161,6 +158,5 @@ def _logged(context: Context, tx: Tx, limit: Hlc) -> Iterator[OwnWrite]:
 def _writable_since(membership: Membership, site: bytes, limit: Hlc) -> Hlc:
     """Return the latest clock up to `limit` at which the site was admitted or regained write access, or else ZERO."""
     member = membership.by_site[site]
-    # `spans` are the periods in which the site may write. A start of None is unbounded.
     starts = [member.admitted_at, *(start for start, _ in member.spans() if start is not None)]
     return max((start for start in starts if start <= limit), default=ZERO)

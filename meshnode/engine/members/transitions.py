@@ -50,12 +50,10 @@ def _newly_accepted(old: Membership, new: Membership) -> list[bytes]:
 
 
 def _has_more_voids(one: Membership, other: Membership, site: bytes) -> bool:
-    """Return whether `one` has a void by the site that `other` lacks."""
     return not set(one.voids.get(site, ())) <= set(other.voids.get(site, ()))
 
 
 def _write_keyring(tx: Tx, after: Membership) -> None:
-    """Make the stored list of keys and names match the membership."""
     stored = rows.keyring_names(tx)
     added = [member for site, member in after.by_site.items() if site not in stored]
     removed = [site for site in stored if site not in after.by_site]

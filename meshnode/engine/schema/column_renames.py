@@ -47,10 +47,7 @@ def add_new(context: Context, tx: Tx, table_no: int, found: list[Rename]) -> Non
 
 
 def follow_sql_rename(context: Context, tx: Tx, entry: TableEntry) -> None:
-    """Detect a rename made with plain SQL: the table differs from its last known shape only in one column's name.
-
-    An adopted file's tables follow its migrations instead.
-    """
+    """Detect a rename made with plain SQL: the table differs from its last known shape only in one column's name."""
     destination = context.destination(tx, entry)
     if destination is None or destination.no in context.adopted:
         return
@@ -74,7 +71,6 @@ def record(context: Context, tx: Tx, entry: TableEntry, rename: Rename) -> None:
         columns = {new if name == old else name: declared for name, declared in shape.columns.items()}
         aliases = tuple((name, new if column == old else column) for name, column in shape.aliases if name != new)
         shapes.write_shape(tx, table_no, shape._replace(columns=columns, aliases=aliases))
-    # `names` is None if the update covers every column.
     if progress is not None and progress.names is not None:
         names = [new if name == old else name for name in progress.names]
         shapes.write_progress(tx, table_no, progress._replace(names=names))

@@ -147,7 +147,6 @@ def _learn(context: Context, tx: Tx, definition: TableDefinition) -> None:
 
 def _store(context: Context, tx: Tx, table: ReplicatedTable, declarations: Mapping[str, Declaration]) -> None:
     declared_rules.write(tx, table.no, declarations)
-    # The cached definition of the table has the old rules.
     context.schema.definitions.pop(table.no, None)
 
 

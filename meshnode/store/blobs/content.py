@@ -165,7 +165,6 @@ def drop_chunks(tx: Tx, stored: StoredBlob, numbers: Sequence[int]) -> None:
     # A stray row beyond the last chunk would keep the digests from ever matching the blob's address.
     tx.execute("DELETE FROM meshnode_blob_chunks WHERE blob_no = ? AND no >= ?", (stored.no, stored.blob.chunks))
     set_missing(tx, stored.no, len(missing_chunks(tx, stored)))
-    # Have the node look for blobs to download again.
     tx.blobs_touched = True
 
 
@@ -178,7 +177,6 @@ def set_missing(tx: Tx, number: int, chunks: int) -> None:
 def request(tx: Tx, blob: Blob) -> None:
     """Have a blob downloaded even if its table's attachments are on demand."""
     tx.execute("UPDATE meshnode_blobs SET requested = 1 WHERE hash = ? AND size = ?", blob)
-    # Have the node look for blobs to download again.
     tx.blobs_touched = True
 
 
@@ -224,7 +222,6 @@ def finish_upload(tx: Tx, number: int, blob: Blob, now_ms: int) -> None:
         for table in ("meshnode_blob_refs", "meshnode_blob_holders", "meshnode_waiting"):
             tx.execute(f"UPDATE {table} SET blob_no = ? WHERE blob_no = ?", (number, earlier.no))  # noqa: S608
     tx.execute("UPDATE meshnode_blobs SET hash = ? WHERE no = ?", (blob.hash, number))
-    # After the commit, the blobs to download and to serve are worked out again.
     tx.blobs_touched = True
 
 

@@ -20,7 +20,6 @@ def add(tx: Tx, site_no: int, blob_numbers: Iterable[int]) -> None:
 def remove(tx: Tx, site_no: int, blob_numbers: Iterable[int]) -> None:
     """Record that a peer needs these blobs after all."""
     sql = "DELETE FROM meshnode_blob_holders WHERE blob_no = ? AND site_no = ?"
-    # This flag makes the node check again, after the commit, which blobs to transfer.
     tx.blobs_touched |= tx.executemany(sql, [(number, site_no) for number in blob_numbers]).rowcount > 0
 
 

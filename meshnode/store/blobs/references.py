@@ -53,7 +53,6 @@ def to_blob(tx: Tx, blob_no: int) -> list[BlobReference]:
 
 
 def rows(tx: Tx, blob_no: int) -> list[tuple[int, bytes]]:
-    """Return the table number and key of each row whose events refer to a blob."""
     return list(tx.execute("SELECT DISTINCT table_no, key FROM meshnode_blob_refs WHERE blob_no = ?", (blob_no,)))
 
 

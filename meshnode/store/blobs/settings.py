@@ -23,7 +23,6 @@ class BlobSettings(msgspec.Struct, frozen=True):
     on_demand: tuple[str, ...] = ()  # scope patterns; empty matches no table
 
     def is_on_demand(self, schema: str, table: str) -> bool:
-        """Return whether a table's attachments are downloaded only when they are read."""
         return bool(self.on_demand) and Scope(self.on_demand).contains(schema, table)
 
 

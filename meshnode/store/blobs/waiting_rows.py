@@ -74,7 +74,6 @@ def any_due(tx: Tx) -> bool:
 
 
 def wait_for(tx: Tx, blob_no: int) -> bool:
-    """Return whether a row waits for this blob."""
     return tx.execute("SELECT 1 FROM meshnode_waiting WHERE blob_no = ? LIMIT 1", (blob_no,)).fetchone() is not None
 
 

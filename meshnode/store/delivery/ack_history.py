@@ -22,7 +22,6 @@ _PRUNE_INTERVAL: Final = 16  # frames between checks of a stream's range count
 
 
 def of_peer(tx: Tx, peer_no: int) -> list[AckRange]:
-    """Return the peer's ranges across all transport paths."""
     rows = tx.execute("SELECT first, last, physical, logical, kind FROM meshnode_taken WHERE peer_no = ?", (peer_no,))
     return [_range_from_row(*row) for row in rows]
 

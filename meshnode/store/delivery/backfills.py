@@ -27,8 +27,6 @@ class BackfillSelector(msgspec.Struct, frozen=True):
 
 
 class Backfill(msgspec.Struct, frozen=True):
-    """A backfill and its progress."""
-
     no: int
     wanted: BackfillSelector
     passed: int  # the stream's log position for this node's events when the backfill started
@@ -59,7 +57,6 @@ def pending(tx: Queryable, stream: Stream, limit: int = -1) -> list[Backfill]:
 
 
 def any_pending(tx: Queryable, stream: Stream) -> bool:
-    """Return whether the stream has a pending backfill."""
     sql = "SELECT 1 FROM meshnode_backfills WHERE site_no = ? AND path = ? LIMIT 1"
     return tx.execute(sql, stream.key).fetchone() is not None
 
@@ -81,7 +78,6 @@ def move(tx: Tx, no: int, place: bytes) -> None:
 
 
 def finish(tx: Tx, no: int) -> None:
-    """Delete a backfill whose events have all been queued."""
     tx.execute("DELETE FROM meshnode_backfills WHERE no = ?", (no,))
 
 

@@ -217,10 +217,7 @@ def _count_recent(reads: Queryable, group: event_counts.GroupCount, after: int, 
 def oldest_after(
     reads: Queryable, stream: Stream, at: Outbound, allowed: Callable[[int, int | bytes], bool]
 ) -> int | None:
-    """Return the physical time of the first event due to the peer, or None if a bounded scan finds none.
-
-    `at` has the acknowledged cursors, and `allowed` applies the policy to a table number and physical time.
-    """
+    """Return the physical time of the first event due to the peer, or None if a bounded scan finds none."""
     # An event is not due if it is the peer's own, is unresolved, or lies behind its author's cursor.
     rows = reads.execute(
         "SELECT table_no, physical, site_no = ? OR state = 2 OR position <= CASE WHEN site_no = ? THEN ? ELSE ? END"
@@ -234,7 +231,6 @@ def oldest_after(
 
 
 def own_number(reads: Queryable) -> int | None:
-    """Return this node's site number, or None if it has none yet."""
     row = reads.execute(
         "SELECT s.no FROM meshnode_meta AS m JOIN meshnode_sites AS s ON s.site = m.value WHERE m.name = 'site'"
     ).fetchone()
@@ -256,7 +252,6 @@ def records_after(reads: Queryable, stream: Stream, cursor: int, allows: Allows)
 
 
 def _count(reads: Queryable, stream: Stream, table: str, condition: str = "1") -> int:
-    """Count a stream's rows in one of the delivery tables."""
     sql = f"SELECT count(*) FROM {table} WHERE site_no = ? AND path = ? AND {condition}"  # noqa: S608  # constant SQL
     return int(reads.execute(sql, stream.key).fetchone()[0])
 

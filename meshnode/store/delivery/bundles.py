@@ -71,7 +71,6 @@ def for_peer(tx: Tx, site_no: int) -> list[ExportedBundle]:
 
 
 def find(tx: Tx, epoch: bytes) -> ExportedBundle | None:
-    """Return the bundle with this epoch, or None."""
     sql = f"SELECT {_COLUMNS} FROM meshnode_bundles WHERE epoch = ? ORDER BY no DESC LIMIT 1"  # noqa: S608
     row = tx.execute(sql, (epoch,)).fetchone()
     return _read(row) if row else None

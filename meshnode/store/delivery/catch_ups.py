@@ -32,14 +32,11 @@ class Sending(msgspec.Struct, frozen=True):
 
 
 class Receiving(msgspec.Struct, frozen=True):
-    """A catch-up that this node receives."""
-
     epoch: bytes  # of the frame that reported the phase
     phase: Phase
 
 
 def sending(tx: Tx, peer: bytes) -> Sending | None:
-    """Return the catch-up that is being sent to a peer, or None."""
     return _decode(meta.read(tx, _SENDING + peer.hex()), Sending)
 
 
@@ -48,12 +45,10 @@ def save_sending(tx: Tx, peer: bytes, progress: Sending | None) -> None:
 
 
 def receiving(tx: Tx, peer: bytes) -> Receiving | None:
-    """Return the catch-up that is being received from a peer, or None."""
     return _decode(meta.read(tx, _RECEIVING + peer.hex()), Receiving)
 
 
 def all_receiving(tx: Tx) -> dict[bytes, Receiving]:
-    """Return the catch-ups that are being received, by peer."""
     rows = tx.execute("SELECT name, value FROM meshnode_meta WHERE name GLOB ? ORDER BY name", (f"{_RECEIVING}*",))
     found = ((name.removeprefix(_RECEIVING), _decode(value, Receiving)) for name, value in rows)
     return {bytes.fromhex(peer): progress for peer, progress in found if progress is not None}

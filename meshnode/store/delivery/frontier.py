@@ -13,7 +13,6 @@ from meshnode.store.sqlite.database import Tx
 
 
 def read(tx: Tx) -> dict[bytes, int]:
-    """Return the counters by site."""
     slots: dict[bytes, int] = dict(tx.execute("SELECT site, counter FROM meshnode_frontier").fetchall())
     if any(type(counter) is not int or counter < 0 for counter in slots.values()):
         raise CorruptStateError(f"the causal frontier in the database cannot be read; {REPAIR_ADVICE}")

@@ -48,7 +48,6 @@ class RecordFilter(NamedTuple):
     schema: SchemaFilter | None = None  # None allows no schema record
 
     def allows(self, row: Sequence[Any]) -> bool:
-        """Return whether a row of `_RECORDS` may be sent."""
         _, _, record_id, signer, schema, table, raw = row
         if signer is None:  # a membership record
             return record_id not in self.skip
@@ -70,7 +69,6 @@ class FrameContent(msgspec.Struct):
 
     @classmethod
     def after(cls, position: int, most: int = BATCH_EVENTS) -> FrameContent:
-        """Start an empty frame for up to `most` entries that follow a position."""
         return cls([], [], position, most=most)
 
     def add(self, position: int, data: bytes) -> bool:

@@ -50,7 +50,6 @@ class Stream(msgspec.Struct, frozen=True):
         return (self.no, self.path)
 
     def unreadable(self, what: str) -> NoReturn:
-        """Raise CorruptStateError for an unreadable part of this stream's state."""
         raise CorruptStateError(
             f"{what} for peer {short_text(self.peer)} over {self.path} cannot be read, so the stream is stopped. "
             f"To restart it, {REPAIR_ADVICE}"
@@ -64,7 +63,6 @@ class Cursors(NamedTuple):
     others: int
 
     def of(self, *, own: bool) -> int:
-        """Return the position for an event that this node did or did not write."""
         return self.own if own else self.others
 
 
@@ -101,14 +99,11 @@ class Outbound(msgspec.Struct, frozen=True):
 
 
 class Items(msgspec.Struct, frozen=True):
-    """The contents of a staged frame."""
-
     kind: int
     positions: tuple[int, ...] = ()
     request_id: bytes = b""
 
     def pack(self) -> bytes:
-        """Serialize for the `items` column."""
         return bytes([self.kind]) + struct.pack(f">{len(self.positions)}Q", *self.positions) + self.request_id
 
 
@@ -127,7 +122,6 @@ class StagedRow(msgspec.Struct, frozen=True):
 
     @property
     def staged(self) -> Staged:
-        """The session's view of this frame."""
         kind = self.items.kind
         return Staged(self.no, self.digest, len(self.items.positions), live=kind == LIVE, offers=kind == OFFERED)
 
@@ -263,7 +257,6 @@ def frame_sizes(tx: Queryable, stream: Stream) -> dict[int, int]:
 
 
 def count_attempt(tx: Tx, stream: Stream, from_no: int) -> None:
-    """Count a retransmission of frame `from_no` and all later frames."""
     tx.execute(
         "UPDATE meshnode_staged SET attempts = attempts + 1 WHERE site_no = ? AND path = ? AND no >= ?",
         (*stream.key, from_no),
@@ -271,7 +264,6 @@ def count_attempt(tx: Tx, stream: Stream, from_no: int) -> None:
 
 
 def remove_staged(tx: Tx, stream: Stream, up_to_no: int | None = None) -> None:
-    """Delete the staged frames up to `up_to_no`, or all of them."""
     if up_to_no is None:
         tx.execute("DELETE FROM meshnode_staged WHERE site_no = ? AND path = ?", stream.key)
     else:
@@ -315,7 +307,6 @@ def forget_all(tx: Tx) -> None:
 
 
 def stream_view(outbound: Outbound, staged: list[StagedRow]) -> OutboundStream:
-    """Return the session's view of the stream."""
     return OutboundStream(
         outbound.epoch,
         outbound.settled_no,

@@ -15,8 +15,6 @@ from meshnode.wire.stream_state import GroupName, PeerWatermark
 
 
 class PeerWatermarkRow(NamedTuple):
-    """A peer's reported watermark for one group."""
-
     site_no: int
     schema: str
     table: str
@@ -24,7 +22,6 @@ class PeerWatermarkRow(NamedTuple):
 
 
 def of_peer(tx: Tx, peer: bytes) -> dict[GroupName, PeerWatermark]:
-    """Return the peer's reported watermarks by group."""
     found = tx.execute(
         "SELECT s.site, t.schema, t.name, t.physical, t.logical, t.told_ms FROM meshnode_told AS t"
         " JOIN meshnode_sites AS p ON p.no = t.peer_no JOIN meshnode_sites AS s ON s.no = t.site_no WHERE p.site = ?",
@@ -37,7 +34,6 @@ def of_peer(tx: Tx, peer: bytes) -> dict[GroupName, PeerWatermark]:
 
 
 def save(tx: Tx, peer_no: int, rows: Iterable[PeerWatermarkRow]) -> None:
-    """Save watermarks, replacing the peer's earlier reports for the same groups."""
     tx.executemany(
         "INSERT OR REPLACE INTO meshnode_told (peer_no, site_no, schema, name, physical, logical, told_ms)"
         " VALUES (?, ?, ?, ?, ?, ?, ?)",
@@ -49,12 +45,10 @@ def save(tx: Tx, peer_no: int, rows: Iterable[PeerWatermarkRow]) -> None:
 
 
 def clear(tx: Tx, peer_no: int) -> None:
-    """Delete the peer's watermarks before it reports a new set."""
     tx.execute("DELETE FROM meshnode_told WHERE peer_no = ?", (peer_no,))
 
 
 def has(tx: Tx, peer_no: int, site_no: int, group: tuple[str, str]) -> bool:
-    """Return whether the peer has reported a watermark for the group."""
     row = tx.execute(
         "SELECT 1 FROM meshnode_told WHERE peer_no = ? AND site_no = ? AND schema = ? AND name = ?",
         (peer_no, site_no, *group),

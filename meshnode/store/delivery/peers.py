@@ -19,8 +19,6 @@ _IROH_PORT: Final = "iroh_port"
 
 
 class PeerRow(NamedTuple):
-    """The stored details of a peer."""
-
     site: bytes
     name: str
     software: str
@@ -49,12 +47,10 @@ def save_bundle_header(tx: Tx, row: PeerRow, scope: Scope) -> None:
 
 
 def update_last_seen(tx: Tx, site: bytes, now_ms: int) -> None:
-    """Update a peer's last-seen time when its connection closes."""
     tx.execute("UPDATE meshnode_peers SET last_seen_ms = ? WHERE site = ?", (now_ms, site))
 
 
 def read_all(tx: Tx) -> dict[bytes, PeerRow]:
-    """Return all known peers by site id."""
     found = tx.execute("SELECT site, name, software, last_seen_ms, clock_offset_ms FROM meshnode_peers")
     return {row[0]: PeerRow(*row) for row in found}
 
@@ -106,7 +102,6 @@ def read_iroh_record(tx: Tx, site: bytes) -> bytes:
 
 
 def save_iroh_record(tx: Tx, site: bytes, record: bytes | None) -> None:
-    """Replace a site's record, or remove it if `record` is None."""
     if record is None:
         meta.remove(tx, IROH_PREFIX + site.hex())
     else:

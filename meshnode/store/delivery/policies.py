@@ -18,7 +18,6 @@ _POLICY: Final = "policy"
 
 
 def read(tx: Queryable) -> Policy:
-    """Return the stored policy, or the default if there is none."""
     row = tx.execute("SELECT value FROM meshnode_meta WHERE name = ?", (_POLICY,)).fetchone()
     if row is None:
         return Policy()

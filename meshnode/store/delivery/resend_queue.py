@@ -49,7 +49,6 @@ def rewind(tx: Tx, stream: Stream) -> None:
 
 
 def due(tx: Tx, stream: Stream, kind: int, limit: int) -> list[int]:
-    """Return the next positions to resend."""
     rows = tx.execute(
         "SELECT position FROM meshnode_reoffers INDEXED BY meshnode_reoffers_due"
         " WHERE site_no = ? AND path = ? AND kind = ? AND waiting = 0"
@@ -60,7 +59,6 @@ def due(tx: Tx, stream: Stream, kind: int, limit: int) -> list[int]:
 
 
 def lowest(tx: Queryable, stream: Stream, kind: int) -> int | None:
-    """Return the lowest queued position, or None if there is none."""
     row = tx.execute(
         "SELECT min(position) FROM meshnode_reoffers WHERE site_no = ? AND path = ? AND kind = ?", (*stream.key, kind)
     ).fetchone()
@@ -68,7 +66,6 @@ def lowest(tx: Queryable, stream: Stream, kind: int) -> int | None:
 
 
 def contains(tx: Queryable, stream: Stream, position: int, kind: int = EVENT) -> bool:
-    """Return whether the event or record at a position is queued."""
     row = tx.execute(
         "SELECT 1 FROM meshnode_reoffers WHERE site_no = ? AND path = ? AND kind = ? AND position = ?",
         (*stream.key, kind, position),
@@ -126,7 +123,6 @@ def kind_of(items: Items) -> int:
 
 
 def add_answer(tx: Tx, stream: Stream, request_id: bytes) -> None:
-    """Record that a peer's request is queued and still needs its `answered` frame."""
     tx.execute(
         "INSERT OR IGNORE INTO meshnode_answers (site_no, path, request_id) VALUES (?, ?, ?)",
         (*stream.key, request_id),
@@ -142,7 +138,6 @@ def answers(tx: Tx, stream: Stream, limit: int = -1) -> list[bytes]:
 
 
 def remove_answer(tx: Tx, stream: Stream, request_id: bytes) -> None:
-    """Delete a request whose `answered` frame has been staged."""
     tx.execute(
         "DELETE FROM meshnode_answers WHERE site_no = ? AND path = ? AND request_id = ?", (*stream.key, request_id)
     )

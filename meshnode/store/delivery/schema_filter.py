@@ -27,7 +27,6 @@ def replicates(tx: Queryable, policy: Policy, schema: str, table: str, *, raw: b
         (schema, table, plain_name(table)),
     )
     classes = [TableClass(name) for (name,) in found.fetchall()]
-    # `days` is 0 for a class that does not replicate.
     return all(policy.days(each) for each in (*classes, TableClass.RAW if raw else TableClass.SHARED))
 
 
@@ -43,10 +42,7 @@ class SchemaFilter:
         self._signers = signers
 
     def __call__(self, signer: bytes, schema: str | None, table: str | None, raw: int) -> bool:
-        """Return whether the peer may receive a record. One without a table is not limited by scope or policy.
-
-        `raw` is nonzero if the signer classes the table as raw, so that it replicates only with an opt-in.
-        """
+        """Return whether the peer may receive a record. One without a table is not limited by scope or policy."""
         if signer not in self._signers:
             return False
         # A signer's list of pauses is stored under a pseudo table, but concerns all of its events (profile §27.8).
@@ -55,7 +51,6 @@ class SchemaFilter:
         return self._in_scope(schema, table) and replicates(self._tx, self._policy, schema, table, raw=bool(raw))
 
     def positions(self) -> list[int]:
-        """Return the positions of the allowed schema records."""
         return [row[0] for row in schema_records.subjects(self._tx) if self(*row[1:])]
 
 

@@ -10,7 +10,4 @@
 - A *purge* reverts revoked writes, and so needs the events that they had superseded.
 - *Rehydrating* a table drops its horizon and fetches the evicted events again.
 - A row is *forgotten* once the user has erased it from this device. Only the ids of its events are kept, as *receipts*.
-
-Setting `tx.log_touched` invalidates the caches of the log. Setting `tx.manifest_touched` updates the *manifest*, a file
-from which a lost database is rebuilt.
 """

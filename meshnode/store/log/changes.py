@@ -77,7 +77,6 @@ class RowEffect(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
 
     @property
     def exists(self) -> bool:
-        """Whether the row is visible after this change."""
         return self.op not in HIDES and not self.gone
 
 
@@ -195,13 +194,11 @@ _decode_epochs = msgspec.msgpack.Decoder(list[Epoch]).decode
 
 
 def begin_epoch(tx: Tx, epoch: bytes) -> None:
-    """Start a new epoch after the latest change."""
     newest = meta.read_counter(tx, meta.NEXT_CHANGE) - 1
     meta.write(tx, _EPOCHS, _encode([*_read_epochs(tx), Epoch(epoch, newest)][-EPOCHS_KEPT:]))
 
 
 def current_epoch(tx: Tx) -> bytes:
-    """Return the current epoch's id, or empty bytes if none has been recorded."""
     known = _read_epochs(tx)
     return known[-1].id if known else b""
 

@@ -1,7 +1,4 @@
-"""The changesets of which only some events have arrived (profile §4.6).
-
-Setting `tx.files_touched` tells the adopted files, after the commit, that they may have something new to show.
-"""
+"""The changesets of which only some events have arrived (profile §4.6)."""
 
 from __future__ import annotations
 
@@ -55,6 +52,5 @@ def exist(tx: Tx, site: bytes = b"") -> bool:
 
 
 def end(tx: Tx, changeset: bytes) -> None:
-    """Stop waiting for a changeset's events."""
     tx.files_touched = True
     tx.execute("DELETE FROM meshnode_changesets WHERE id = ?", (changeset,))

@@ -19,8 +19,6 @@ _AFTER: Final = (
 
 
 class Written(NamedTuple):
-    """An author's events in one table."""
-
     schema: str
     table: str
     events: int
@@ -53,8 +51,6 @@ def clock_at(tx: Tx, position: int) -> Hlc:
 
 
 class FutureEvent(NamedTuple):
-    """An event's clock, log position and table."""
-
     hlc: Hlc
     position: int
     table_no: int

@@ -18,8 +18,6 @@ CHUNK_BITS: Final = 13  # 8,192 positions per chunk
 
 
 class GroupCount(NamedTuple):
-    """The events of one author in one table."""
-
     table_no: int
     site_no: int
     events: int

@@ -46,8 +46,6 @@ NewEvent: TypeAlias = tuple[int, int, int, int, Event]
 
 
 class Logged(NamedTuple):
-    """A logged event with its position, site number and table number."""
-
     position: int
     site_no: int
     table_no: int
@@ -59,7 +57,6 @@ def _logged(tx: Tx, position: int, site_no: int, table_no: int, stored: bytes) -
 
 
 def _row(position: int, site_no: int, table_no: int, state: int, event: Event) -> tuple[int | bytes, ...]:
-    """Build the `meshnode_log` row for an event."""
     physical, logical = event.hlc
     return (
         position,
@@ -185,7 +182,6 @@ def find(tx: Tx, site_no: int, hlc: Hlc, event_id: bytes) -> list[tuple[int, byt
 
 
 def contains(tx: Tx, site_no: int, hlc: Hlc, event_id: bytes) -> bool:
-    """Return whether the log has an event with this site, clock and id prefix."""
     found = tx.execute(
         "SELECT 1 FROM meshnode_log WHERE site_no = ? AND physical = ? AND logical = ? AND id_prefix = ? LIMIT 1",
         (site_no, to_sql(hlc.physical), to_sql(hlc.logical), id_prefix(event_id)),
@@ -194,7 +190,6 @@ def contains(tx: Tx, site_no: int, hlc: Hlc, event_id: bytes) -> bool:
 
 
 def position_of(tx: Tx, site_no: int, hlc: Hlc, short_id: bytes) -> int | None:
-    """Return the position of the event with this site, clock and short id, or None."""
     for position, event in find(tx, site_no, hlc, short_id):
         if blake3_256(event)[: len(short_id)] == short_id:
             return position
@@ -236,7 +231,6 @@ def _select_by_rank(tx: Tx, ranks: Iterable[Rank], result: str) -> Iterator[Any]
 
 
 def has_clock(tx: Tx, site_no: int, hlc: Hlc) -> bool:
-    """Return whether any event of the site has this clock."""
     found = tx.execute(
         "SELECT 1 FROM meshnode_log WHERE site_no = ? AND physical = ? AND logical = ? LIMIT 1",
         (site_no, to_sql(hlc.physical), to_sql(hlc.logical)),
@@ -280,7 +274,6 @@ def clock_from(tx: Tx, site_no: int, hlc: Hlc) -> Hlc | None:
 
 
 def newest(tx: Tx, site_no: int) -> Hlc | None:
-    """Return the site's highest clock, or None."""
     found = tx.execute(f"{_CLOCKS} ORDER BY physical DESC, logical DESC LIMIT 1", (site_no,)).fetchone()
     return None if found is None else Hlc(from_sql(found[0]), from_sql(found[1]))
 
@@ -306,7 +299,6 @@ def newest_of_all(tx: Tx, *, above: Hlc = ZERO, up_to: Hlc = LAST, from_position
 
 
 def read_table_after(tx: Tx, table_no: int, state: int, position: int, limit: int) -> list[Logged]:
-    """Return a table's next events in the given state after `position`."""
     index = "INDEXED BY meshnode_log_held" if state == HELD else ""
     found = tx.execute(
         f"SELECT position, site_no, table_no, event FROM meshnode_log {index} "  # noqa: S608

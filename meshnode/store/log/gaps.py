@@ -65,7 +65,6 @@ def note_rehydration_due(tx: Tx, table_no: int) -> None:
 
 
 def pop_rehydrations_due(tx: Tx) -> set[int]:
-    """Return and clear the numbers of the tables that need rehydration."""
     return set(_pop(tx, _REHYDRATE))
 
 
@@ -88,7 +87,6 @@ def note_declined_history(tx: Tx) -> None:
 
 
 def has_declined_history(tx: Tx) -> bool:
-    """Return whether this node ever caught up without history."""
     return meta.read(tx, _DECLINED) is not None
 
 
@@ -126,5 +124,4 @@ def count_purged(tx: Tx, site: bytes, events: int) -> None:
 
 
 def finish_purges(tx: Tx) -> None:
-    """Mark all purges as finished."""
     tx.execute("DELETE FROM meshnode_takebacks")

@@ -21,8 +21,6 @@ OTHER_COLUMNS: Final = ""
 
 
 class IgnoredColumn(NamedTuple):
-    """A payload column that its table did not accept."""
-
     table_no: int
     name: str
     values: int
@@ -37,13 +35,11 @@ def held_groups(tx: Tx) -> list[tuple[bytes, int, int]]:
 
 
 def held_bytes(tx: Tx, site_no: int) -> int:
-    """Return the total size of a site's held events."""
     row = tx.execute("SELECT sum(bytes) FROM meshnode_held WHERE site_no = ?", (site_no,)).fetchone()
     return int(row[0] or 0)
 
 
 def has_held(tx: Tx, site_no: int, table_no: int) -> bool:
-    """Return whether any event of the group is held."""
     row = tx.execute(
         "SELECT 1 FROM meshnode_held WHERE site_no = ? AND table_no = ? AND events > 0", (site_no, table_no)
     ).fetchone()
@@ -61,7 +57,6 @@ def add_held(tx: Tx, amounts: Mapping[tuple[int, int], tuple[int, int]]) -> None
 
 
 def remove_held(tx: Tx, site_no: int, table_no: int, events: int, size: int) -> None:
-    """Subtract removed events from a group's held totals."""
     tx.execute(
         "UPDATE meshnode_held SET events = max(events - ?, 0), bytes = max(bytes - ?, 0) "
         "WHERE site_no = ? AND table_no = ?",
@@ -161,7 +156,6 @@ def take_tokens(tx: Tx, table_no: int, plain_key: bytes) -> list[int]:
 
 
 def any_forgotten(tx: Tx, table_no: int) -> bool:
-    """Return whether the table has a forgotten row."""
     sql = "SELECT 1 FROM meshnode_forgotten WHERE table_no = ? LIMIT 1"
     return tx.execute(sql, (table_no,)).fetchone() is not None
 

@@ -69,12 +69,10 @@ def record_loss(tx: Tx, until_ms: int) -> None:
 
 
 def end_arriving(tx: Tx) -> None:
-    """Remove the gap that catch-ups left, now that they have all ended."""
     tx.execute("DELETE FROM meshnode_history_gaps WHERE reason = ?", (ARRIVING,))
 
 
 def is_arriving(tx: Tx) -> bool:
-    """Return whether a catch-up has yet to bring history."""
     return bool(_read(tx, "reason = ?", ARRIVING))
 
 
@@ -118,7 +116,6 @@ class LogSums:
         self._sums: dict[tuple[int, bytes, Hlc], tuple[int, int, int]] = {}  # the log's end, the count and the checksum
 
     def holds(self, tx: Tx, table_no: int, expected: Iterable[AuthorSum]) -> bool:
-        """Return whether the log has the expected events of a table."""
         total = f"SELECT total(events) FROM meshnode_log_counts WHERE {_OF_AUTHOR}"  # noqa: S608  # constant SQL
         return all(
             each.checksum is not None  # None if the device that reported the gap had lost an unknown number of events

@@ -42,7 +42,6 @@ def requests(tx: Tx) -> list[tuple[bytes, int, object]]:
 
 
 def remove_request(tx: Tx, request_id: bytes) -> None:
-    """Cancel a request for all peers."""
     tx.execute("DELETE FROM meshnode_requests WHERE request_id = ?", (request_id,))
 
 

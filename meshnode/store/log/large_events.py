@@ -50,7 +50,6 @@ def add(tx: Tx, events: Sequence[tuple[int, int, int]]) -> None:
 
 
 def due(tx: Tx, limit: int) -> list[DueEvent]:
-    """Return the first due events, in log order."""
     found = tx.execute(
         "SELECT position, site_no, table_no FROM meshnode_large_events AS large INDEXED BY meshnode_large_events_due"  # noqa: S608
         f" CROSS JOIN meshnode_log USING (position) WHERE large.state = {_DUE} ORDER BY position LIMIT ?",

@@ -33,8 +33,6 @@ LASTS_MS: Final = 10 * 60_000  # after a pause this long, a repeat counts as a n
 
 
 class StoredNotice(msgspec.Struct, frozen=True):
-    """An aggregated notice."""
-
     kind: str
     site: bytes  # empty if not about a site
     table: str  # empty if not about a table
@@ -91,7 +89,6 @@ def is_active(tx: Tx, kind: str, site: bytes = b"") -> bool:
 
 
 def end(tx: Tx, kind: str, site: bytes = b"", table: str = "") -> None:
-    """Delete a notice whose condition has ended."""
     tx.execute("DELETE FROM meshnode_notices WHERE kind = ? AND site = ? AND table_name = ?", (kind, site, table))
 
 
@@ -138,10 +135,7 @@ def latest_of(tx: Tx, site: bytes, kinds: Sequence[str]) -> str:
 
 
 def _aggregation_key(tx: Tx, kind: str, site: bytes, table: str, total: int) -> tuple[bytes, str, bool]:
-    """Return the site and table to aggregate under, and whether that row is new. Past the limits, rows are shared.
-
-    `total` is the number of stored notices. An empty site or table means that the notice concerns none.
-    """
+    """Return the site and table to aggregate under, and whether that row is new. Past the limits, rows are shared."""
     if _exists(tx, kind, site, table):
         return site, table, False
     if table and site:

@@ -17,7 +17,6 @@ from meshnode.store.sqlite.id_maps import SiteNumbers
 
 
 def of_site(tx: Tx, site: bytes) -> tuple[Pause, ...]:
-    """Return the pauses that a site has published."""
     try:
         cut = schema_records.cut_by(tx, site, *PAUSES_TABLE)
     except CorruptStateError:  # `check` reports a damaged record, which must not stop events
@@ -26,7 +25,6 @@ def of_site(tx: Tx, site: bytes) -> tuple[Pause, ...]:
 
 
 def containing(pauses: Iterable[Pause], hlc: Hlc) -> Pause | None:
-    """Return the pause in which a clock lies, or None."""
     return next((each for each in pauses if each.after < hlc < each.before), None)
 
 

@@ -24,5 +24,4 @@ def pending(tx: Tx) -> dict[int, bool]:
 
 
 def finish(tx: Tx, table_no: int) -> None:
-    """Remove the record of a completed or cancelled eviction."""
     tx.execute("DELETE FROM meshnode_reclaims WHERE table_no = ?", (table_no,))

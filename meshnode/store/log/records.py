@@ -12,15 +12,11 @@ _POSITION: Final = "next_record_position"
 
 
 class StoredRecord(NamedTuple):
-    """A stored record, effective or not."""
-
     record_id: bytes
     data: bytes
 
 
 class KeyringRow(NamedTuple):
-    """An admitted site in the keyring."""
-
     site: bytes
     cose_key: bytes
     name: str
@@ -31,7 +27,6 @@ def is_stored(tx: Tx, record_id: bytes) -> bool:
 
 
 def positions(tx: Tx, record_ids: Iterable[bytes]) -> list[int]:
-    """Return the positions of those of the records that are stored."""
     query = "SELECT position FROM meshnode_records WHERE record_id = ?"
     return [position for each in record_ids for (position,) in tx.execute(query, (each,)).fetchall()]
 
@@ -69,12 +64,10 @@ def unverified_by(tx: Tx, signer: bytes) -> list[StoredRecord]:
 
 
 def unverified_count(tx: Tx) -> int:
-    """Count the records whose signer's key is unknown."""
     return int(tx.execute("SELECT count(*) FROM meshnode_records WHERE verified = 0").fetchone()[0])
 
 
 def unverified_signers(tx: Tx) -> set[bytes]:
-    """Return the signers of all unverified records."""
     return {row[0] for row in tx.execute("SELECT DISTINCT signer FROM meshnode_records WHERE verified = 0")}
 
 
@@ -111,16 +104,13 @@ def counting_first(tx: Tx) -> list[bytes]:
 
 
 def keyring_names(tx: Tx) -> dict[bytes, str]:
-    """Return the name of each site in the keyring."""
     return dict(tx.execute("SELECT site, name FROM meshnode_keyring").fetchall())
 
 
 def write_keyring(tx: Tx, rows: Iterable[KeyringRow], gone: Iterable[bytes]) -> None:
-    """Add or replace keyring entries, and delete the sites in `gone`."""
     tx.executemany("DELETE FROM meshnode_keyring WHERE site = ?", [(site,) for site in gone])
     tx.executemany("INSERT OR REPLACE INTO meshnode_keyring (site, cose_key, name) VALUES (?, ?, ?)", rows)
 
 
 def rename(tx: Tx, site: bytes, name: str) -> None:
-    """Update a site's name after a later vouch."""
     tx.execute("UPDATE meshnode_keyring SET name = ? WHERE site = ?", (name, site))

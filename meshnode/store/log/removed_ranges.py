@@ -93,7 +93,6 @@ def between(tx: Tx, after: int, before: int) -> dict[str, int]:
 
 
 def any_of(tx: Tx, reasons: Sequence[str]) -> bool:
-    """Return whether any position was removed for one of these reasons."""
     found = tx.execute(
         f"SELECT 1 FROM meshnode_removed WHERE why IN ({', '.join('?' * len(reasons))}) LIMIT 1",  # noqa: S608
         tuple(reasons),

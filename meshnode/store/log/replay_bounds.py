@@ -15,13 +15,11 @@ from meshnode.store.sqlite.u64 import from_sql, to_sql
 
 
 def up_to(tx: Tx, site_no: int) -> Hlc | None:
-    """Return the site's bound, or None if it has none."""
     row = tx.execute("SELECT physical, logical FROM meshnode_repeats WHERE site_no = ?", (site_no,)).fetchone()
     return None if row is None else Hlc(from_sql(row[0]), from_sql(row[1]))
 
 
 def record(tx: Tx, site_no: int, hlc: Hlc) -> None:
-    """Raise the site's bound to `hlc`."""
     before = up_to(tx, site_no)
     if before is None or hlc > before:
         values = (site_no, to_sql(hlc.physical), to_sql(hlc.logical))

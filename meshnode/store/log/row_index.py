@@ -30,8 +30,6 @@ FIRST = RowIndexEntry(b"", b"", 0)
 
 
 class RowIndex:
-    """A named row index in a temporary table."""
-
     def __init__(self, name: str) -> None:
         self._table = f'temp."meshnode_gathered_{name}"'
 
@@ -53,7 +51,6 @@ class RowIndex:
         )
 
     def after(self, tx: Tx, placed: RowIndexEntry, limit: int) -> list[RowIndexEntry]:
-        """Return the entries that follow `placed`, in order."""
         found = tx.execute(
             f"SELECT row, rank, position FROM {self._table} WHERE (row, rank, position) > (?, ?, ?)"  # noqa: S608
             " ORDER BY row, rank, position LIMIT ?",

@@ -33,8 +33,6 @@ _CACHED_BYTES: Final = 4096  # larger records are parsed each time, which bounds
 
 
 class Usage(NamedTuple):
-    """The number and total size of a signer's stored records."""
-
     records: int
     size: int
 
@@ -98,10 +96,7 @@ def is_stored(tx: Queryable, record_id: bytes) -> bool:
 
 
 def last_issued(tx: Queryable, signer: bytes, *, of_pauses: bool) -> Hlc:
-    """Return the `issued` of a signer's list of pauses, or else the highest among its other records.
-
-    Pauses are dated separately, or one write under a wrong clock would date every later record in the future.
-    """
+    """Return the `issued` of a signer's list of pauses, or else the highest among its other records."""
     query = "SELECT max(issued) FROM meshnode_schema_records WHERE signer = ? AND (schema IS ? AND name IS ?) = ?"
     (packed,) = tx.execute(query, (signer, *PAUSES_TABLE, of_pauses)).fetchone()
     return ZERO if packed is None else Hlc(*_CLOCK.unpack(packed))

@@ -41,8 +41,6 @@ class Entry(NamedTuple):
 
 
 class Found(NamedTuple):
-    """A page of matching entries."""
-
     entries: list[Entry]
     position: int  # the last position scanned
     more: bool  # whether there may be rows beyond it

@@ -59,12 +59,10 @@ class Group(msgspec.Struct):
 
     @property
     def has_rejections(self) -> bool:
-        """Whether any rejected event is outstanding."""
         return self.rejected_low is not None or bool(self.rejected_highest)
 
     @property
     def rejected(self) -> list[Hlc]:
-        """The known rejected clocks, ascending."""
         return sorted({*self.rejected_highest, *(() if self.rejected_low is None else (self.rejected_low,))})
 
     def reach(self, hlc: Hlc) -> None:
@@ -90,7 +88,6 @@ class Group(msgspec.Struct):
         self.clear_rejected(lambda rejected: rejected in clocks)
 
     def clear_rejected(self, is_void: Callable[[Hlc], bool]) -> None:
-        """Stop waiting for the rejected events that match `is_void`."""
         if self.rejected_low is not None and is_void(self.rejected_low):
             self.rejected_low = None
             self.changed = True
@@ -114,7 +111,6 @@ class Group(msgspec.Struct):
 
 
 def load(tx: Tx, site_no: int, table_no: int) -> Group | None:
-    """Return the stored group, or None if it has no row."""
     row = tx.execute(f"{_SELECT} WHERE site_no = ? AND table_no = ?", (site_no, table_no)).fetchone()
     return None if row is None else _group(row)
 
@@ -125,7 +121,6 @@ def read_all(tx: Tx) -> list[Group]:
 
 
 def save(tx: Tx, groups: Iterable[Group]) -> None:
-    """Write the groups of one batch."""
     tx.executemany(
         "INSERT OR REPLACE INTO meshnode_watermarks VALUES (?, ?, ?, ?, ?, ?, ?)",
         [
@@ -216,7 +211,6 @@ def advance_table(tx: Tx, table_no: int) -> None:
 
 
 def advance_site(tx: Tx, site_no: int) -> None:
-    """Advance a site's watermarks after its rejections have been cleared."""
     _advance(tx, of_site(tx, site_no))
 
 
@@ -231,7 +225,6 @@ def reset_groups(tx: Tx, schema: str, name: str) -> None:
 
 
 def _group(row: Sequence[Any]) -> Group:
-    """Decode a row of `meshnode_watermarks`, as `save` wrote it."""
     site_no, table_no, physical, logical, reached, lowest, highest = row
     return Group(
         site_no,
@@ -252,8 +245,6 @@ def _advance(tx: Tx, groups: Iterable[Group]) -> None:
 
 
 class StalledGroup(msgspec.Struct, frozen=True):
-    """A stalled group, with its watermark and the highest clock known for it."""
-
     group: GroupName  # schema and table are `*` for a site's untracked groups
     applied: Hlc
     known: Hlc
@@ -283,10 +274,7 @@ def find_stalled_groups(tx: Tx, own: bytes) -> list[StalledGroup]:
 
 
 def _stall_reason(group: Group, held: int, known: Hlc, *, is_own: bool) -> str | None:
-    """Return why a group's watermark is behind `known`, the clock of its newest known event, or None.
-
-    `held` counts its held events. This node's own events are never taken to have a HOLE.
-    """
+    """Return why a group's watermark is behind `known`, the clock of its newest known event, or None."""
     if held:
         return HELD
     if group.has_rejections:
@@ -309,7 +297,6 @@ def _newest_clocks(tx: Tx, sites: Iterable[int]) -> dict[_Key, Hlc]:
 
 
 def _table_name(tx: Tx, table_no: int) -> tuple[str, str]:
-    """Return a table's schema and name, or empty strings if it is unknown."""
     if table_no == UNTRACKED:  # stands for all tables beyond the limit on a site's groups
         return WILDCARD, WILDCARD
     row = tx.execute("SELECT schema, name FROM meshnode_tables WHERE no = ?", (table_no,)).fetchone()

@@ -20,7 +20,6 @@ _SMALL_BYTES: Final = 16 * KIB  # larger rows go one by one, since a cached stat
 
 def insert(tx: Tx, into: str, rows: Sequence[Sequence[Any]]) -> None:
     """Insert rows in order. `into` is the statement up to VALUES, and each row must end with its blob."""
-    # Large rows go one by one, since a cached statement keeps a copy of its parameters.
     counts = _ROWS if all(len(row[-1]) <= _SMALL_BYTES for row in rows) else (1,)
     for values, parameters in values_lists(rows, counts):
         tx.execute(f"{into} {values}", parameters)

@@ -269,7 +269,6 @@ class Database:
         raise BusyError(f"cannot keep the database {self.path} locked: stop copying its files, and try again")
 
     def _limit_wal(self) -> None:
-        """Keep the size at which the WAL is checkpointed in proportion to the database."""
         if (mib := wal_limit_mib(self._connection)) != self._wal_mib:
             set_wal_limit(self._connection, mib)
             self._wal_mib = mib

@@ -88,8 +88,6 @@ _COLUMNS: Final = "no, schema, name, registered, own_numbers, horizon_physical, 
 
 
 class TableNumbers:
-    """Maps (schema, table) pairs to their metadata."""
-
     __slots__ = ("_entries",)
 
     def __init__(self) -> None:
@@ -130,14 +128,12 @@ class TableNumbers:
         )
 
     def number(self, tx: Tx, entry: TableEntry) -> int:
-        """Return the table's number, assigning one if needed."""
         if entry.no is None:
             cursor = tx.execute("INSERT INTO meshnode_tables (schema, name) VALUES (?, ?)", (entry.schema, entry.name))
             entry.no = int(cursor.lastrowid)
         return entry.no
 
     def registered(self, tx: Tx) -> list[TableEntry]:
-        """Return the registered tables, ordered by name."""
         rows = tx.execute(
             f"SELECT {_COLUMNS} FROM meshnode_tables WHERE registered = 1 ORDER BY schema, name"  # noqa: S608
         ).fetchall()
@@ -149,7 +145,6 @@ class TableNumbers:
         return [self.entry(tx, *row) for row in rows]
 
     def mark_registered(self, tx: Tx, entry: TableEntry, *, own_numbers: bool) -> None:
-        # Have the manifest rewritten, from which a damaged database is rebuilt.
         tx.manifest_touched = True
         number = self.number(tx, entry)
         tx.execute(
@@ -159,7 +154,6 @@ class TableNumbers:
 
     def unregister(self, tx: Tx, entry: TableEntry) -> None:
         """Stop applying a table's events. Its rows and their states are kept, and later events are held."""
-        # Have the manifest rewritten, from which a damaged database is rebuilt.
         tx.manifest_touched = True
         tx.execute("UPDATE meshnode_tables SET registered = 0 WHERE no = ?", (entry.no,))
         entry.registered = False
@@ -174,7 +168,6 @@ class TableNumbers:
 
     def set_class(self, tx: Tx, entry: TableEntry, table_class: TableClass) -> None:
         """Set the table's replication class (profile §8.7)."""
-        # Have the manifest rewritten, from which a damaged database is rebuilt.
         tx.manifest_touched = True
         tx.execute("UPDATE meshnode_tables SET class = ? WHERE no = ?", (table_class.value, self.number(tx, entry)))
         entry.table_class = table_class

@@ -136,7 +136,6 @@ class Reader:
         self._connection.set_progress_handler(should_stop, 10 * _PROGRESS_STEPS)
 
     def interrupt(self) -> None:
-        """Abort the running statement from another thread."""
         self._connection.interrupt()
 
     def close(self) -> None:

@@ -114,7 +114,6 @@ def oldest(tx: Tx, table_no: int, key_bytes: bytes) -> int | None:
 
 
 def clock_of(tx: Tx, table_no: int, key_bytes: bytes, event_id: bytes) -> Hlc | None:
-    """Return the clock of the row's event that has this id prefix, or None."""
     sql = f"{_RANGES} SELECT entry.physical, entry.logical FROM {_ROW_IN_LOG} WHERE id_prefix = ? LIMIT 1"  # noqa: S608
     found = tx.execute(sql, (row_hash(table_no, key_bytes), table_no, stored_events.id_prefix(event_id))).fetchone()
     return None if found is None else Hlc(*map(from_sql, found))

@@ -122,7 +122,6 @@ def unpack(stored: T, base: bytes = b"") -> T | bytes:
 
 
 def id_prefix(event_id: bytes) -> int:
-    """Return the first 8 bytes of an event id as a signed integer."""
     return int.from_bytes(event_id[:8], signed=True)
 
 

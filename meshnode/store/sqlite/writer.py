@@ -157,5 +157,4 @@ class Writer:
 
 
 def writer_executor() -> Executor:
-    """Create the single-threaded executor for a running node."""
     return ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-writer")

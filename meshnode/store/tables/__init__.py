@@ -11,6 +11,4 @@
 - Keys that a collation takes for equal are *spellings* of one key.
 - A *gap* is a period of a table's history that the log may lack. It covers events up to `until_ms`, but does not affect
   the rows' values from `exact_from_ms` on. It is *open* until the missing events arrive.
-
-Setting `tx.manifest_touched` updates the manifest (`manifest.py`), from which a lost database is rebuilt.
 """

@@ -227,7 +227,6 @@ class FileState(msgspec.Struct, kw_only=True):
 
     @property
     def captured_to(self) -> int:
-        """The number of the last captured note, or 0."""
         return self.note[0] if self.note else 0
 
 
@@ -296,7 +295,6 @@ def primary(tx: Queryable) -> AdoptedFile | None:
 
 
 def save(tx: Tx, path: str, options: FileOptions, state: FileState) -> AdoptedFile:
-    """Add a file or replace its options and state."""
     tx.manifest_touched = True
     ((no,),) = tx.execute(
         "INSERT INTO meshnode_files (path, options, state) VALUES (?, ?, ?)"

@@ -15,5 +15,4 @@ def read_all(tx: Tx) -> list[ApplicationFile]:
 
 
 def set_path(tx: Tx, file: ApplicationFile, path: str) -> None:
-    """Record that a file has moved."""
     (whole_files.set_path if isinstance(file, whole_files.WholeFile) else adopted_files.set_path)(tx, file.no, path)

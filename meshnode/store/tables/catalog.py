@@ -82,10 +82,7 @@ def same_tables(before: Catalog | None, now: Catalog) -> frozenset[str]:
 
 
 def _statements(before: Objects, now: Objects) -> int:
-    """Return the fewest statements that could turn `before` into `now`, allowing for renames.
-
-    Both map each schema object's name to its rowid in `sqlite_master` and a digest of its definition.
-    """
+    """Return the fewest statements that could turn `before` into `now`, allowing for renames."""
     added, removed = now.keys() - before.keys(), before.keys() - now.keys()
     created = max(len(added) - len(removed), 0)
     common = before.keys() & now.keys()

@@ -74,7 +74,6 @@ class ConflictNeeds:
         return self if meta.read_counter(tx, meta.NEXT_CONFLICT_CHANGE) == self._version else ConflictNeeds(tx)
 
     def open_rows(self) -> Iterator[RowId]:
-        """Yield the rows that have an open conflict."""
         return (row for row in self._conflicts if self._open_conflicts(row))
 
     def restorable_rows(self) -> set[RowId]:
@@ -112,7 +111,6 @@ class ConflictNeeds:
 
     def blobs(self, row: RowId) -> set[Blob]:
         """Return the blobs that resolving an open conflict may write to a row."""
-        # A conflict's `sides` are the ranks of its writes. One without a column is about the whole row.
         conflicts = self._open_conflicts(row)
         values = [
             value

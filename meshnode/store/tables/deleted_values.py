@@ -152,7 +152,6 @@ def _raise_complete_to(tx: Tx, entry: TableEntry, site: bytes, hlc: Hlc) -> None
 
 
 def witness(tx: Tx, table_no: int, key: bytes) -> Rank | None:
-    """Return the rank of a deleted row's witness, or None if it has none."""
     return _witness(_since_insert(event_log.of_row(tx, table_no, key)))
 
 

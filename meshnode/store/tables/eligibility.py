@@ -94,7 +94,6 @@ def _faults(
     *,
     own_numbers: bool,
 ) -> Iterator[str]:
-    """Yield each reason why a table cannot be replicated."""
     values: list[object] = [value for row in described for value in row]
     unreadable = [value for value in values if isinstance(value, UnreadableText)]
     if unreadable:
@@ -127,7 +126,6 @@ def column_of(row: Sequence[Any], *, strict: bool) -> Column:
     not_null = bool(row[2])
     default = row[3]
     strict_type = {"INT": "INTEGER"}.get(declared.upper(), declared.upper()) if strict else None
-    # A NOT NULL column that no event has written shows its default instead.
     shows_default = not_null and default is not None and default.strip().upper() != "NULL"
     return Column(name, declared, affinity_of(declared, strict=strict), strict_type, not_null, shows_default, default)
 

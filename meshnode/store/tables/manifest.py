@@ -58,7 +58,6 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def is_schema_object(values: Any) -> bool:
-    """Return whether these values have the shape of a `sqlite_master` row."""
     shape = [type(value) for value in values]
     typed = shape in ([str, str, str, int, str], [str, str, str, int, type(None)])
     return typed and values[0] in ("table", "index", "view", "trigger")
@@ -119,7 +118,6 @@ class ManifestKeeper:
         self._schema_version: int | None = None
 
     def committed(self, tx: Tx, clock_ms: int, schema_version: int) -> None:
-        """Update the manifest if the transaction changed anything in it."""
         was_rewound = clock_ms < self._clock_ms  # a deliberate rewind lowers the limit too
         expired = was_rewound or clock_ms >= self._limit_ms
         self._clock_ms = clock_ms

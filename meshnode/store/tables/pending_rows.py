@@ -1,7 +1,4 @@
-"""The rows that changed in the store and have yet to be checked out, and the changesets that they belong to.
-
-Setting `tx.files_touched` tells the adopted files, after the commit, that they may have something new to show.
-"""
+"""The rows that changed in the store and have yet to be checked out, and the changesets that they belong to."""
 
 from __future__ import annotations
 
@@ -37,7 +34,6 @@ def is_adopted_anywhere(tx: Tx, entry: TableEntry) -> bool:
 
 
 def adopted_tables(tx: Tx) -> frozenset[int]:
-    """Return the numbers of the tables that an adopted file shows."""
     return frozenset(no for (no,) in tx.execute("SELECT table_no FROM meshnode_file_tables"))
 
 
@@ -80,17 +76,14 @@ def rows_of(tx: Tx, changeset: bytes) -> list[RowId]:
 
 
 def exist(tx: Tx, file_no: int) -> bool:
-    """Return whether any of a file's rows is queued."""
     return tx.execute(f"SELECT 1 FROM meshnode_pending WHERE {OF_FILE} LIMIT 1", (file_no,)).fetchone() is not None  # noqa: S608
 
 
 def any_changeset(tx: Tx) -> bool:
-    """Return whether any queued row belongs to a changeset."""
     return tx.execute("SELECT 1 FROM meshnode_pending WHERE changeset <> x'' LIMIT 1").fetchone() is not None
 
 
 def changesets_of(tx: Tx, row: RowId) -> list[bytes]:
-    """Return the changesets that wrote a queued row."""
     sql = "SELECT changeset FROM meshnode_pending WHERE table_no = ? AND key = ? AND changeset <> x''"
     return [changeset for (changeset,) in tx.execute(sql, row)]
 

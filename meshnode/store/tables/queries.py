@@ -302,7 +302,6 @@ def event_counts(tx: Tx) -> tuple[int, int]:
 
 
 def last_change(tx: Tx) -> int:
-    """Return the number of the newest change, or 0 if there is none."""
     row = tx.execute("SELECT value FROM meshnode_meta WHERE name = 'next_change'").fetchone()
     return int(row[0]) - 1 if row else 0
 

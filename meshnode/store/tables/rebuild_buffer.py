@@ -25,7 +25,6 @@ class RebuildBuffer:
         self._table = f'temp."meshnode_rebuild_{name}"'
 
     def create(self, tx: Tx) -> None:
-        """Create the table, discarding any previous contents."""
         self.drop(tx)
         tx.execute(f"CREATE TABLE {self._table} (key BLOB PRIMARY KEY, merge BLOB) WITHOUT ROWID")
 
@@ -37,7 +36,6 @@ class RebuildBuffer:
         tx.executemany(f"INSERT OR IGNORE INTO {self._table} (key) VALUES (?)", [(key,) for key in keys])  # noqa: S608
 
     def find(self, tx: Tx, key: bytes) -> RowMerge | None:
-        """Return a row's state and values so far, or None if the row is not in the buffer."""
         found = tx.execute(f"SELECT merge FROM {self._table} WHERE key = ?", (key,)).fetchone()  # noqa: S608
         return None if found is None else _unpacked(found[0])
 

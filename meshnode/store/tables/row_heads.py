@@ -45,7 +45,6 @@ def set_sole_run(tx: Tx, table_no: int, rank: Rank) -> None:
 
 
 def load(tx: Tx, table_no: int, keys: Sequence[bytes]) -> dict[bytes, set[Rank]]:
-    """Return the entries of those of these rows that have one."""
     any_entry = "SELECT 1 FROM meshnode_heads WHERE table_no = ? LIMIT 1"
     if len(keys) > 1 and not tx.execute(any_entry, (table_no,)).fetchall():
         return {}  # the usual case, found with one lookup

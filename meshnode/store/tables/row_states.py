@@ -127,7 +127,6 @@ def count(tx: Tx) -> int:
 
 
 def keys_after(tx: Tx, table_no: int, after: bytes, limit: int) -> list[bytes]:
-    """Return the encoded keys that follow `after`, in order."""
     found = tx.execute(
         "SELECT key FROM meshnode_rows WHERE table_no = ? AND key > ? ORDER BY key LIMIT ?", (table_no, after, limit)
     )
@@ -143,7 +142,6 @@ def remove(tx: Tx, table_no: int, keys: Sequence[bytes]) -> None:
 
 
 def rename_column(tx: Tx, table_no: int, old: str, new: str) -> None:
-    """Move a column's rank to its new name in every row of a table."""
     # The updates below bypass the checksums, which must be computed again.
     row_checksums.discard(tx, table_no)
     after = b""
@@ -186,10 +184,7 @@ def any_withheld(tx: Tx, table_no: int) -> bool:
 
 
 def withheld_because(tx: Tx, table_no: int, cause: Cause, limit: int) -> list[bytes]:
-    """Return up to `limit` keys of rows that are withheld for this cause.
-
-    A stored reason starts with the cause's code, or with the sentence that earlier releases stored instead.
-    """
+    """Return up to `limit` keys of rows that are withheld for this cause."""
     found = tx.execute(
         "SELECT key FROM meshnode_rows INDEXED BY meshnode_rows_withheld WHERE table_no = ? AND reason IS NOT NULL"
         " AND 1 IN (instr(reason, ?), instr(reason, ?)) LIMIT ?",

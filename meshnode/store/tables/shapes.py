@@ -67,10 +67,7 @@ def renamed_column(old: Shape, new: Shape) -> tuple[str, str] | None:
 
 
 def read(tx: Tx, table_no: int) -> tuple[Shape | None, RebuildProgress | None]:
-    """Return a table's stored shape and rebuild progress.
-
-    The shape is None until one has been stored, and the progress is None unless a rebuild is under way.
-    """
+    """Return a table's stored shape and rebuild progress."""
     shape, progress = tx.execute("SELECT shape, progress FROM meshnode_tables WHERE no = ?", (table_no,)).fetchone()
     try:
         return (None if shape is None else _shape(shape)), (None if progress is None else _progress(progress))
@@ -81,7 +78,6 @@ def read(tx: Tx, table_no: int) -> tuple[Shape | None, RebuildProgress | None]:
 
 
 def write_shape(tx: Tx, table_no: int, shape: Shape) -> None:
-    """Save the shape that the rows are being rebuilt for."""
     tx.execute("UPDATE meshnode_tables SET shape = ? WHERE no = ?", (_encode(shape), table_no))
 
 
@@ -117,7 +113,6 @@ def compare_later(tx: Tx, table_no: int, top: int) -> None:
 
 
 def unfinished(tx: Tx) -> list[int]:
-    """Return the numbers of the tables that are being rebuilt."""
     return [no for (no,) in tx.execute("SELECT no FROM meshnode_tables WHERE progress IS NOT NULL ORDER BY no")]
 
 

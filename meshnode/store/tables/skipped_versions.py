@@ -40,7 +40,6 @@ def includes(tx: Tx, row: RowId, at_ms: int) -> bool:
 
 
 def exist(tx: Tx, table_no: int) -> bool:
-    """Return whether any row of a table has such a period."""
     sql = "SELECT 1 FROM meshnode_meta WHERE name GLOB ? LIMIT 1"
     return tx.execute(sql, (f"{_PREFIX}{table_no}_*",)).fetchone() is not None
 

@@ -210,7 +210,6 @@ class TableWriter:
                     write.reason = "a trigger keeps the deleted row"
 
     def _remove_withheld(self, write: MergedRow) -> None:
-        """Remove a withheld row's outdated values from the table."""
         if not self._row_exists(write):
             return
         reason = write.reason

@@ -159,7 +159,6 @@ def _loaded(tx: Tx, event: Event) -> Event:
 
 
 def histories(tx: Tx, table_no: int, keys: Iterable[bytes]) -> Iterator[tuple[bytes, list[Event]]]:
-    """Yield each key with its `history`."""
     return ((key, history(tx, table_no, key)) for key in keys)
 
 

@@ -34,11 +34,9 @@ _RELEASED: Final = {
 
 
 def cause_of(reason: str | None) -> Cause | None:
-    """Return the cause in a stored reason, or None if it is free text."""
     return next((cause for cause in Cause if reason and reason.startswith(cause.prefixes)), None)
 
 
 def describe(reason: str | None) -> str:
-    """Return a stored reason as text for the user."""
     cause, text = cause_of(reason), reason or ""
     return text if cause is None else text.replace(cause.value, _TEXTS[cause], 1)
