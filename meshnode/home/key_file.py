@@ -23,7 +23,7 @@ _KEYRING_PREFIX = b"Passphrase kept by the keyring as: "
 
 def read_key(path: Path, passphrase: Passphrase) -> SiteKey:
     """Read a key file. Raises IdentityError, which never includes the file's contents."""
-    from meshnode.codec.cose_key import private_from_cose  # pycose is slow to import
+    from meshnode.codec.ed25519 import private_from_cose
     from meshnode.model.site import SiteKey
 
     data = _read(path)
@@ -37,7 +37,7 @@ def read_key(path: Path, passphrase: Passphrase) -> SiteKey:
 
 def write_key(path: Path, seed: bytes, passphrase: bytes | None, entry: str | None = None) -> None:
     """Write a key file, encrypted if a passphrase is given. `entry` names the passphrase's keyring entry."""
-    from meshnode.codec.cose_key import private_to_cose  # pycose is slow to import
+    from meshnode.codec.ed25519 import private_to_cose
 
     if passphrase is None:
         write_private(path, private_to_cose(seed))

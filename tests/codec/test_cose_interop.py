@@ -16,7 +16,7 @@ from pycose.keys.okp import OKPKey
 from pycose.messages import Sign1Message
 from support.laws import columns, hlcs, law, mesh_ids, names, row_keys, site_keys
 
-from meshnode.codec import cose, cose_key
+from meshnode.codec import cose, ed25519
 from meshnode.errors import BadSignatureError, CodecError
 from meshnode.model import event, record
 from meshnode.model.hlc import Hlc
@@ -68,9 +68,9 @@ def test_we_verify_messages_signed_by_pycose(key: SiteKey, mesh_id: bytes, conte
 @given(st.binary(min_size=32, max_size=32))
 def test_cose_keys(seed: bytes) -> None:
     key = SiteKey.from_seed(seed)
-    public, private = cose_key.public_to_cose(key.public_key), cose_key.private_to_cose(seed)
-    assert cose_key.public_from_cose(public) == cose_key.public_from_cose(private) == key.public_key
-    assert cose_key.private_from_cose(private) == seed
+    public, private = ed25519.public_to_cose(key.public_key), ed25519.private_to_cose(seed)
+    assert ed25519.public_from_cose(public) == ed25519.public_from_cose(private) == key.public_key
+    assert ed25519.private_from_cose(private) == seed
     assert CoseKey.decode(private).d == seed
     for other in (
         public,
@@ -84,11 +84,11 @@ def test_cose_keys(seed: bytes) -> None:
     ):
         if other != private:
             with pytest.raises(CodecError):
-                cose_key.private_from_cose(other)
+                ed25519.private_from_cose(other)
 
 
 @law
 @given(st.binary(max_size=80))
 def test_arbitrary_bytes_yield_a_key_or_codec_error(data: bytes) -> None:
     with pytest.raises(CodecError):
-        cose_key.public_from_cose(data)
+        ed25519.public_from_cose(data)

@@ -48,7 +48,7 @@ from meshnode.store.delivery.backfills import BackfillSelector
 from meshnode.store.delivery.inbound import read_request
 from meshnode.store.delivery.outbound_stream import Cursors, Outbound, Stream
 from meshnode.store.delivery.peer_delivery import PeerDelivery
-from meshnode.store.log import history_requests, records, schema_records, watermarks
+from meshnode.store.log import records, schema_records, watermarks
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -101,13 +101,13 @@ def request_accepted_sites(context: Context, tx: Tx, sites: Sequence[bytes]) -> 
     """Request newly acceptable sites from every peer that has sent data. Too many become one wildcard request."""
     if not sites:
         return
-    for peer_no in history_requests.peers_that_sent(tx):
+    for peer_no in inbound.peers_that_sent(tx):
         if len(sites) > REQUESTS_PER_PEER // 2:
             requests = [_table_request(context, WILDCARD, WILDCARD, covering=False)]
         else:
             requests = [_site_request(context, site) for site in sites]
         for request in requests:
-            history_requests.add_request(tx, request.id, peer_no, encode_frame(request))
+            inbound.add_request(tx, request.id, peer_no, encode_frame(request))
 
 
 def request_tables_again(context: Context, tx: Tx, tables: Sequence[tuple[str, str]], *, covering: bool) -> int:
@@ -119,7 +119,7 @@ def request_tables_again(context: Context, tx: Tx, tables: Sequence[tuple[str, s
     With `covering`, only the events that the current rows depend on are requested. Previously rejected events may not
     be among them, so watermarks stop waiting for those.
     """
-    senders = history_requests.peers_that_sent(tx) if tables else []
+    senders = inbound.peers_that_sent(tx) if tables else []
     peers = [no for no in senders if context.membership.retired(context.sites.site_of(tx, no)) is None]
     if len(tables) > REQUESTS_PER_PEER // 2:
         tables = [(WILDCARD, WILDCARD)]
@@ -129,7 +129,7 @@ def request_tables_again(context: Context, tx: Tx, tables: Sequence[tuple[str, s
             watermarks.reset_groups(tx, schema, table)
         for peer_no in peers:
             request = _table_request(context, schema, table, covering=covering)
-            history_requests.add_request(tx, request.id, peer_no, encode_frame(request))
+            inbound.add_request(tx, request.id, peer_no, encode_frame(request))
             context.pending.table_requests += 1  # wakes the task that sends requests on open connections
     return len(peers)
 
@@ -144,15 +144,15 @@ def request_covering(context: Context, tx: Tx, peer_no: int, schema: str, table:
     """Request a covering set from one peer, replacing an earlier one. A request for the full history stays."""
     for request_id, number, earlier in _table_requests(tx, schema, table):
         if number == peer_no and earlier.covering:
-            history_requests.remove_request(tx, request_id)
+            inbound.cancel_request(tx, request_id)
     request = _table_request(context, schema, table, covering=True)
-    history_requests.add_request(tx, request.id, peer_no, encode_frame(request))
+    inbound.add_request(tx, request.id, peer_no, encode_frame(request))
     return request
 
 
 def cancel_table_request(tx: Tx, schema: str, table: str) -> None:
     for request_id, _, _ in _table_requests(tx, schema, table):
-        history_requests.remove_request(tx, request_id)
+        inbound.cancel_request(tx, request_id)
 
 
 def covers(request: Request | None, site: bytes, schema: str, table: str) -> bool:
@@ -189,18 +189,18 @@ def _request_once(tx: Tx, peer_no: int, wanted: Request, *, restored: bool = Fal
     `restored` says that only relayed events may be missing, so the peer's own watermarks still count meanwhile. A
     pending request loses that exception if this one lacks it.
     """
-    for request_id, number, body in history_requests.requests(tx):
+    for request_id, number, body in inbound.all_requests(tx):
         request = read_request(body) if number == peer_no else None
         if request is not None and replace(request, id=wanted.id) == wanted:
             if not restored:
-                history_requests.mark_peer_incomplete(tx, request_id)
+                inbound.mark_peer_incomplete(tx, request_id)
             return
-    history_requests.add_request(tx, wanted.id, peer_no, encode_frame(wanted), restored=restored)
+    inbound.add_request(tx, wanted.id, peer_no, encode_frame(wanted), restored=restored)
 
 
 def _table_requests(tx: Tx, schema: str, table: str) -> Iterator[tuple[bytes, int, Request]]:
     """Yield (request ID, peer number, request) for each readable pending request for exactly this table."""
-    for request_id, peer_no, body in history_requests.requests(tx):
+    for request_id, peer_no, body in inbound.all_requests(tx):
         request = read_request(body)
         if request is not None and (request.what, request.schema, request.table) == (WHAT_TABLE, schema, table):
             yield request_id, peer_no, request

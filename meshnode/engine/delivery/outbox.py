@@ -40,7 +40,6 @@ from meshnode.store.delivery import ack_history, backfills, catch_ups, inbound, 
 from meshnode.store.delivery.backfills import BackfillSelector
 from meshnode.store.delivery.outbound_stream import Outbound, StagedRow, Stream
 from meshnode.store.delivery.peer_delivery import PeerDelivery
-from meshnode.store.log import history_requests
 from meshnode.store.log.watermarks import Watermark, all_watermarks
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import EPOCH_BYTES, FEATURE_CHANGESETS, Request, WatermarkEntry
@@ -364,7 +363,7 @@ def claimable(context: Context, tx: Tx, offered: PeerFilter, waiting: Collection
     """
     requests = [
         inbound.read_request(body)
-        for _, peer_no, body in history_requests.requests(tx)
+        for _, peer_no, body in inbound.all_requests(tx)
         if context.membership.retired(context.sites.site_of(tx, peer_no)) is None
     ]
     # An unreadable request (None) may be for our own events too.

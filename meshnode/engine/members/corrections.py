@@ -24,7 +24,7 @@ from meshnode.model.ancestry import NOTHING, Reading, reading
 from meshnode.model.hlc import Hlc
 from meshnode.model.membership import Membership
 from meshnode.store.blobs import large_values
-from meshnode.store.log import event_log, history_requests
+from meshnode.store.log import clock_ranges, event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries, row_states
 from meshnode.store.tables.pending_rows import RowId
@@ -61,7 +61,7 @@ def _edited_rows(context: Context, after: Membership, cutoff: Hlc, tx: Tx) -> li
     for site, member in context.membership.by_site.items() if with_rules else ():
         if after.by_site.get(site) != member and (site_no := context.sites.find(tx, site)) is not None:
             span = (cutoff if site in after.by_site else None), None  # a device that it admitted loses all its writes
-            for position, table_no, _, _ in history_requests.events_within(tx, site_no, span, -1):
+            for position, table_no, _, _ in clock_ranges.events_within(tx, site_no, span, -1):
                 with suppress(*_FAILURES):
                     if table_no in with_rules and (event := event_log.read_row(tx, position)):
                         rows[table_no, event.key_bytes] = None

@@ -31,17 +31,7 @@ from meshnode.model.conflict import EVENT_ID_OF_RANK, SITE_OF_RANK
 from meshnode.model.formatting import clock_text, pluralize
 from meshnode.model.hlc import U64_MAX, ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.store.blobs import waiting_rows
-from meshnode.store.log import (
-    clock_ranges,
-    event_log,
-    gaps,
-    held,
-    history_requests,
-    notices,
-    removed_ranges,
-    replay_bounds,
-    watermarks,
-)
+from meshnode.store.log import clock_ranges, event_log, gaps, held, notices, removed_ranges, replay_bounds, watermarks
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_heads, row_states, shapes
@@ -124,13 +114,13 @@ class _Purge:
             for void in self._context.membership.voids.get(site, ()):
                 # A span excludes its lower bound, so this covers the milliseconds `first` to `last`.
                 span = (void.first - 1, U64_MAX), (void.last, U64_MAX)
-                if found := history_requests.events_within(tx, number, span, EVENTS_PER_STEP, max_logical=void.logical):
+                if found := clock_ranges.events_within(tx, number, span, EVENTS_PER_STEP, max_logical=void.logical):
                     _remove(tx, number, found)  # not counted: their author reissued them
                     self._context.newest.clear()  # the cached newest clock may be that of a removed event
                     return True
             member = self._context.membership.by_site.get(site)
-            for revoked_span in history_requests.complement(member.spans() if member else []):
-                found = history_requests.events_within(tx, number, revoked_span, EVENTS_PER_STEP)
+            for revoked_span in clock_ranges.complement(member.spans() if member else []):
+                found = clock_ranges.events_within(tx, number, revoked_span, EVENTS_PER_STEP)
                 if found:
                     # If these events return, conflict detection must not treat them as new.
                     newest = clock_ranges.clock_at(tx, found[-1][0])
@@ -229,7 +219,7 @@ class _Purge:
         watermarks.advance_site(tx, site_no)
 
 
-def _remove(tx: Tx, site_no: int, found: Sequence[history_requests.FoundEvent]) -> None:
+def _remove(tx: Tx, site_no: int, found: Sequence[clock_ranges.FoundEvent]) -> None:
     """Delete a site's events from the log, give back the quota of the held ones, and record the gap."""
     held_sizes: defaultdict[int, list[int]] = defaultdict(list)
     for _, table_no, state, size in found:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from meshnode.codec.cose_key import public_to_cose
+from meshnode.codec.ed25519 import public_to_cose
 from meshnode.engine.core.missed_events import request_accepted_sites
 from meshnode.engine.members import purge
 from meshnode.engine.members.reissue import reissue_voided

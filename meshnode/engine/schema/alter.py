@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from meshnode.engine.apply.local_writes import require_table
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.policy import PolicyChange, set_class
-from meshnode.engine.schema import column_renames, registry, schema_changes
+from meshnode.engine.schema import registry, schema_changes
 from meshnode.engine.schema.publishing import publish
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError, RegistrationError
@@ -55,7 +55,7 @@ def rename_column(context: Context, tx: Tx, entry: TableEntry, old: str, new: st
     _check_new_column(entry, table, new, "", replaces=old)
     schema_changes.detect_schema_changes(context, tx)  # an earlier change must not be taken for part of this one
     _alter(context, tx, table, f"RENAME COLUMN {quote(old)} TO {quote(new)}")
-    column_renames.record(context, tx, entry, Rename(old, new))
+    schema_changes.record_rename(context, tx, entry, Rename(old, new))
     registry.refresh(context, tx)
 
 
@@ -81,7 +81,7 @@ def declare_renames(context: Context, tx: Tx, spec: TableSpec) -> None:
             rename_column(context, tx, entry, old, new)
     if entry.no not in context.adopted:  # an adopted file follows its application's migrations instead
         declared = [Rename(*pair) for pair in spec.renamed.items()]
-        column_renames.add_new(context, tx, context.tables.number(tx, entry), declared)
+        schema_changes.add_renames(context, tx, context.tables.number(tx, entry), declared)
         registry.refresh(context, tx)
 
 

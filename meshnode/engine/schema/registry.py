@@ -14,7 +14,7 @@ from meshnode.engine.apply.local_writes import require_table, write_changes
 from meshnode.engine.apply.materialize import Materializer
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.policy import NO_PEERS, set_class
-from meshnode.engine.schema import column_renames, merge_rules, schema_changes
+from meshnode.engine.schema import merge_rules, schema_changes
 from meshnode.errors import RegistrationError
 from meshnode.limits import BATCH_EVENTS, KEY_COLUMNS, NAME_BYTES, PAYLOAD_COLUMNS
 from meshnode.model.event import is_reserved
@@ -74,7 +74,7 @@ def register(context: Context, tx: Tx, spec: TableSpec, *, linked: Collection[by
     if table_class := spec.table_class or former_class:
         set_class(context, tx, entry, table_class, linked=linked)
     if not was_registered:
-        column_renames.learn_published(context, tx)
+        schema_changes.learn_published_renames(context, tx)
         merge_rules.learn_published(context, tx)
     context.schema.definitions.clear()  # so that it is read again, with the members' renames and rules
     ready = context.destination(tx, entry)
@@ -92,7 +92,7 @@ def refresh(context: Context, tx: Tx) -> None:
 
     This also stores the column renames and merge rules that other members have published.
     """
-    column_renames.learn_published(context, tx)
+    schema_changes.learn_published_renames(context, tx)
     schema_changes.detect_schema_changes(context, tx)
     merge_rules.learn_published(context, tx)
     for entry in context.tables.registered(tx):

@@ -13,7 +13,7 @@ from typing import Final
 
 from meshnode.api.views.backup import Progress, no_progress
 from meshnode.codec import pkcs8
-from meshnode.codec.cose_key import private_from_cose
+from meshnode.codec.ed25519 import private_from_cose
 from meshnode.errors import CodecError, StoreError, UsageError
 from meshnode.features.backup.archive import (
     CONFIG,

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from meshnode.engine.core import ancestry_periods
 from meshnode.engine.core.context import Context
 from meshnode.engine.members.history_cuts import announce_unmeasured_gaps
-from meshnode.engine.schema import column_renames, merge_rules
+from meshnode.engine.schema import merge_rules, schema_changes
 from meshnode.engine.schema.publishing import publish
 from meshnode.errors import CorruptStateError, MeshError
 from meshnode.features.definitions.follow import DefinitionFollower, Sources, definition_of, read_sources
@@ -106,7 +106,7 @@ def exchange(context: Context, tx: Tx, *, create: bool, shared_file: bool) -> No
     """Apply the members' definitions if `create` is set, then publish this device's."""
     before, sources = origins.read(tx), read_sources(context, tx)
     known = dict(before)
-    column_renames.learn_published(context, tx)
+    schema_changes.learn_published_renames(context, tx)
     if create:
         DefinitionFollower(context, tx, known, shared_file=shared_file).follow(sources)
     merge_rules.learn_published(context, tx)

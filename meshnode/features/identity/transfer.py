@@ -14,7 +14,7 @@ from itertools import chain
 from pathlib import Path
 
 from meshnode.api.views.common import IDENTITY_CHOICE_HINT, MovedView
-from meshnode.codec.cose_key import private_to_cose
+from meshnode.codec.ed25519 import private_to_cose
 from meshnode.errors import CodecError, IdentityError, UsageError, reason_of, unreadable_file
 from meshnode.features.backup import archive
 from meshnode.features.backup.snapshots import take_snapshots

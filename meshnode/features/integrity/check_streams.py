@@ -13,7 +13,7 @@ from meshnode.features.integrity.findings import Findings
 from meshnode.model.site import short_text
 from meshnode.store.delivery import ack_history, backfills, inbound, outbound_stream
 from meshnode.store.delivery.outbound_stream import Stream
-from meshnode.store.log import history_requests, notices, relay_positions
+from meshnode.store.log import notices, relay_positions
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import EPOCH_BYTES
@@ -53,7 +53,7 @@ def reset_streams(context: Context, tx: Tx) -> None:
         # if they had arrived by bundle, outside any stream.
         relay_positions.record(tx, first=1, stream_of=None)
     for request_id, peer_no in _damaged_requests(tx):
-        history_requests.remove_request(tx, request_id)
+        inbound.cancel_request(tx, request_id)
         # What the request asked for is unknown, so ask for everything.
         request_history(context, tx, peer_no)
 
@@ -110,6 +110,6 @@ def _damaged_requests(tx: Tx) -> list[tuple[bytes, int]]:
     """Return the id and peer number of each stored history request that is unreadable or under the wrong id."""
     return [
         (request_id, peer_no)
-        for request_id, peer_no, body in history_requests.requests(tx)
+        for request_id, peer_no, body in inbound.all_requests(tx)
         if (request := inbound.read_request(body)) is None or request.id != request_id
     ]

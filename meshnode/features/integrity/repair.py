@@ -21,16 +21,8 @@ from meshnode.features.integrity.check_streams import reset_streams
 from meshnode.features.integrity.findings import Repairable
 from meshnode.merge.rows import RowState
 from meshnode.model.hlc import ZERO, Rank, hlc_of_rank
-from meshnode.store.log import (
-    event_counts,
-    event_log,
-    held,
-    history_gaps,
-    history_requests,
-    own_events,
-    removed_ranges,
-    watermarks,
-)
+from meshnode.store.delivery import inbound
+from meshnode.store.log import event_counts, event_log, held, history_gaps, own_events, removed_ranges, watermarks
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -84,7 +76,7 @@ class RepairJob:
         for group in damage.watermarks:
             watermarks.forget_group(tx, *group)
         if damage.damaged or damage.gaps or damage.watermarks:
-            for peer_no in history_requests.peers_that_sent(tx):
+            for peer_no in inbound.peers_that_sent(tx):
                 request_history(context, tx, peer_no)
         if damage.log_counts_wrong or damage.mislabelled:
             event_counts.recount(tx)

@@ -25,11 +25,11 @@ from meshnode.model.membership import Membership
 from meshnode.model.origin_keys import may_sign
 from meshnode.model.scope import Scope
 from meshnode.store.blobs import waiting_rows
-from meshnode.store.delivery import resend_queue
+from meshnode.store.delivery import inbound, resend_queue
 from meshnode.store.delivery.inbound import read_request
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.delivery.peer_delivery import PeerDelivery
-from meshnode.store.log import event_log, held, history_requests, watermarks
+from meshnode.store.log import event_log, held, watermarks
 from meshnode.store.sqlite import stored_events
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry, TableNumbers
@@ -140,7 +140,7 @@ class ItemLookup:
         self._entries = [numbers.entry(tx, each.schema, each.name) for each in agreement.tables]
         self._tables: dict[int, ComparedTable | None] = {}
         self._replicated_tables: dict[int, ReplicatedTable | None] = {}
-        self._requests = [read_request(body) for _, _, body in history_requests.requests(tx)]
+        self._requests = [read_request(body) for _, _, body in inbound.all_requests(tx)]
 
     def name(self, location: ItemLocation) -> Name | None:
         if location.set == comparison.EVENTS:

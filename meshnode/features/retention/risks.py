@@ -13,9 +13,10 @@ from meshnode.model.formatting import pluralize
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.membership import Membership
 from meshnode.store.blobs import references
+from meshnode.store.delivery import inbound
 from meshnode.store.delivery.inbound import read_request
 from meshnode.store.delivery.peer_delivery import PeerDelivery
-from meshnode.store.log import clock_ranges, gaps, history_requests
+from meshnode.store.log import clock_ranges, gaps
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
 from meshnode.store.tables import queries
@@ -84,9 +85,9 @@ def members_to_fetch_from(mesh: MeshSnapshot) -> list[str]:
         return []
     # A restored store asks its peers for its own events. Until one of them has answered, whether a member is `ahead`
     # is unknown or as old as the backup, so all members count.
-    pending = ((peer_no, read_request(body)) for _, peer_no, body in history_requests.requests(mesh.tx))
+    pending = ((peer_no, read_request(body)) for _, peer_no, body in inbound.all_requests(mesh.tx))
     unanswered = {peer_no for peer_no, request in pending if request is not None and request.site == mesh.own}
-    has_met_any = not unanswered.issuperset(history_requests.peers_that_sent(mesh.tx))
+    has_met_any = not unanswered.issuperset(inbound.peers_that_sent(mesh.tx))
     return [
         each.name or each.short for each in peer_views(mesh) if not each.retired and (each.ahead or not has_met_any)
     ]

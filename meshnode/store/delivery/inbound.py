@@ -126,3 +126,33 @@ def remove_request(tx: Tx, stream: Stream, request_id: bytes) -> list[Request | 
     """Delete an answered request. Return it if it existed, or None in its place if it was unreadable."""
     sql = "DELETE FROM meshnode_requests WHERE site_no = ? AND request_id = ? RETURNING body"
     return [read_request(body) for (body,) in tx.execute(sql, (stream.no, request_id)).fetchall()]
+
+
+def peers_that_sent(tx: Tx) -> list[int]:
+    """Return the site numbers of the peers that have opened a stream to this node."""
+    return [row[0] for row in tx.execute("SELECT DISTINCT site_no FROM meshnode_inbound ORDER BY site_no")]
+
+
+def add_request(tx: Tx, request_id: bytes, site_no: int, body: bytes, *, restored: bool = False) -> None:
+    """Store a request to one peer until it is answered (profile §8).
+
+    `restored` means that third-party events may have been lost, but none of the peer's own were dropped.
+    """
+    tx.execute(
+        "INSERT INTO meshnode_requests (request_id, site_no, body, restored) VALUES (?, ?, ?, ?)",
+        (request_id, site_no, body, int(restored)),
+    )
+
+
+def mark_peer_incomplete(tx: Tx, request_id: bytes) -> None:
+    """Record that the peer's own events may also be missing until it answers this request."""
+    tx.execute("UPDATE meshnode_requests SET restored = 0 WHERE request_id = ? AND restored <> 0", (request_id,))
+
+
+def all_requests(tx: Tx) -> list[tuple[bytes, int, object]]:
+    """Return the id, peer number and unvalidated CBOR of every unanswered request."""
+    return tx.execute("SELECT request_id, site_no, body FROM meshnode_requests").fetchall()  # type: ignore[no-any-return]
+
+
+def cancel_request(tx: Tx, request_id: bytes) -> None:
+    tx.execute("DELETE FROM meshnode_requests WHERE request_id = ?", (request_id,))

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Final, NamedTuple
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple, TypeAlias
 
 from meshnode.limits import BATCH_EVENTS
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.store.log import own_events
+from meshnode.store.sqlite import stored_events
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql, to_sql
 from meshnode.wire.stream_state import GroupName
@@ -16,6 +17,12 @@ _AFTER: Final = (
     "FROM meshnode_log AS l JOIN meshnode_tables AS t ON t.no = l.table_no"
     " WHERE l.site_no = (SELECT no FROM meshnode_sites WHERE site = ?) AND (l.physical, l.logical) > (?, ?)"
 )
+
+
+Bound: TypeAlias = tuple[int, int] | None
+
+FoundEvent: TypeAlias = tuple[int, int, int, int]
+"""Position, table, state and size of one event in the log."""
 
 
 class Written(NamedTuple):
@@ -89,3 +96,33 @@ def forget_evidence(tx: Tx, limit: Hlc) -> None:
     own_events.forget_removed_above(tx, limit)
     # The times at which peers acknowledged our events become unknown.
     tx.execute("UPDATE meshnode_taken SET physical = NULL, logical = NULL WHERE physical > ?", (physical,))
+
+
+def complement(spans: Iterable[tuple[Bound, Bound]]) -> list[tuple[Bound, Bound]]:
+    """Return the complement of disjoint, ascending `(lower, upper]` spans. A bound of None is unlimited."""
+    gaps: list[tuple[Bound, Bound]] = []
+    above: Bound = None
+    for lower, upper in spans:
+        if lower is not None:
+            gaps.append((above, lower))
+        if upper is None:
+            return gaps
+        above = upper
+    return [*gaps, (above, None)]
+
+
+def events_within(
+    tx: Tx, site_no: int, span: tuple[Bound, Bound], limit: int, *, max_logical: int = 2**64 - 1
+) -> list[FoundEvent]:
+    """Return the site's first events with an HLC in the span `(lower, upper]`, in clock order.
+
+    A bound of None is unlimited. `max_logical` also limits each event's logical counter, as a void record does (profile
+    §16).
+    """
+    lower, upper = span[0] or (-1, 0), span[1] or (2**64 - 1, 2**64 - 1)
+    return tx.execute(  # type: ignore[no-any-return]
+        f"SELECT position, table_no, state, {stored_events.SIZE_SQL} FROM meshnode_log WHERE site_no = ?"  # noqa: S608
+        " AND (physical, logical) > (?, ?) AND (physical, logical) <= (?, ?) AND +logical <= ?"
+        " ORDER BY physical, logical LIMIT ?",
+        (site_no, *map(to_sql, (*lower, *upper, max_logical)), limit),
+    ).fetchall()

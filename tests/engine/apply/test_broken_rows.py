@@ -15,7 +15,7 @@ from meshnode.engine.members.transitions import apply_membership_change
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.features.integrity.check import check_store
 from meshnode.model.hlc import Hlc
-from meshnode.store.log import history_requests
+from meshnode.store.delivery import inbound
 from meshnode.store.sqlite.database import Tx
 
 KEYS = [site_key(number).public_key for number in (1, 2, 3)]
@@ -59,12 +59,12 @@ def test_membership_restored_during_a_purge_leaves_no_row_based_on_a_removed_eve
     assert bench.engine.follow_schema()  # the event is gone from the log, but its row remains
     number = bench.sql("SELECT no FROM meshnode_sites WHERE site = ?", site_key(3).site)[0][0]
     bench.sql("INSERT INTO meshnode_inbound (site_no, path, epoch, next, first) VALUES (?, 0, x'00', 2, 0)", number)
-    requests = len(bench.read(history_requests.requests))
+    requests = len(bench.read(inbound.all_requests))
     judge(bench, {})
     follow(bench)
     assert bench.sql("SELECT id, a FROM t") == [(1, "early")]
     assert differences(bench) == []
-    assert len(bench.read(history_requests.requests)) > requests  # the removed events are requested again
+    assert len(bench.read(inbound.all_requests)) > requests  # the removed events are requested again
     bench.deliver([gone])
     assert bench.sql("SELECT id, a FROM t ORDER BY id") == [(1, "early"), (2, "late")]
     assert differences(bench) == []

@@ -16,7 +16,8 @@ from meshnode.model.event import Event
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.record import Retirement
 from meshnode.model.scope import Scope
-from meshnode.store.log import history_requests, watermarks
+from meshnode.store.delivery import inbound
+from meshnode.store.log import watermarks
 from meshnode.sync.watermarks import ENTRIES_PER_MESSAGE, ReceivedWatermarks
 from meshnode.wire.frames import (
     FEATURES,
@@ -92,7 +93,7 @@ def mark(node: Node, site: bytes = AUTHOR.site, table: str = "notes") -> Hlc | N
 def ask(node: Node, request: Request) -> None:
     with node.context.transaction() as tx:
         number = node.context.sites.number(tx, RELAY.site)
-        history_requests.add_request(tx, request.id, number, encode_frame(request))
+        inbound.add_request(tx, request.id, number, encode_frame(request))
 
 
 @pytest.mark.parametrize(("features", "told_within_ms"), [((), 2_000), (FEATURES, QUIET_WATERMARKS_MS)])

@@ -16,8 +16,8 @@ from meshnode.limits import REJECTED_PER_GROUP, SKEW_MS
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc
 from meshnode.model.scope import Scope
-from meshnode.store.delivery import backlog
-from meshnode.store.log import history_requests, watermarks
+from meshnode.store.delivery import backlog, inbound
+from meshnode.store.log import watermarks
 from meshnode.store.log.watermarks import HELD, HOLE, REJECTED
 from meshnode.sync.effects import Notice
 from meshnode.wire.frames import (
@@ -122,7 +122,7 @@ REQUESTS = {
 def test_a_request_blocks_the_watermark_until_it_is_answered(here: Node, author: Node, kind: str) -> None:
     asked = REQUESTS[kind]
     with here.context.transaction() as tx:
-        history_requests.add_request(tx, asked.id, here.context.sites.number(tx, author.site), encode_frame(asked))
+        inbound.add_request(tx, asked.id, here.context.sites.number(tx, author.site), encode_frame(asked))
     early, late, later = (written(author, ms) for ms in (1, 5, 6))
     receive(here, author, batch(1, late), adopt=AdoptEpoch(EPOCH, 1))
     assert (mark(here, author), reasons(here)) == (None, [("notes", HOLE)])

@@ -15,8 +15,8 @@ from support.records import FOUNDER, MESH_ID, founding, parsed, retirement, role
 
 from meshnode import limits
 from meshnode.codec import cbor, cose
-from meshnode.codec.cose_key import public_from_cose
 from meshnode.codec.digest import blake3_256
+from meshnode.codec.ed25519 import public_from_cose
 from meshnode.engine.members.authority import issue_retirement, issue_role, issue_vouch
 from meshnode.engine.members.membership import (
     RecordsOutcome,

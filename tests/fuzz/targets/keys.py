@@ -5,7 +5,7 @@ import tempfile
 from pathlib import Path
 
 from meshnode.codec import pkcs8
-from meshnode.codec.cose_key import private_to_cose
+from meshnode.codec.ed25519 import private_to_cose
 from meshnode.errors import IdentityError
 from meshnode.home import key_file
 from meshnode.home.passphrase import Passphrase
