@@ -1,1 +1,1 @@
-"""The command line. Each command is a module under `commands`, imported only when it runs."""
+"""The command line. `registry.py` lists the commands, whose modules are imported only when they run."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -12,9 +12,6 @@ from meshnode.api.json_values import parse_value
 from meshnode.api.views.common import TableView, Values, parse_table, table_text
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.model.origin_keys import ORIGIN
-
-if TYPE_CHECKING:
-    from meshnode.node.read_only import ReadOnlyNode
 
 
 def parse_fields(fields: list[str], table: TableView) -> Values:
@@ -35,7 +32,7 @@ def parse_fields(fields: list[str], table: TableView) -> Values:
     return values
 
 
-async def find_table(operations: Operations | ReadOnlyNode, text: str) -> TableView:
+async def find_table(operations: Operations, text: str) -> TableView:
     """Return the registered table. Raises NotFoundError, suggesting the closest name."""
     wanted = table_text(*parse_table(text))
     tables = {table.table: table for table in await operations.tables()}
@@ -47,8 +44,12 @@ async def find_table(operations: Operations | ReadOnlyNode, text: str) -> TableV
     return tables[wanted]
 
 
+async def find_optional_table(operations: Operations, text: str | None) -> str | None:
+    return None if text is None else (await find_table(operations, text)).table
+
+
 async def find_key(
-    operations: Operations | ReadOnlyNode, text: str, fields: list[str], command: str, *, any_origin: bool = False
+    operations: Operations, text: str, fields: list[str], command: str, *, any_origin: bool = False
 ) -> tuple[str, Values]:
     """Return the name of the table `text` and the row key in `fields`. Raises UsageError for a non-key column.
 

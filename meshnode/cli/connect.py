@@ -76,7 +76,7 @@ def run(work: Coroutine[Any, Any, T]) -> T:
         return asyncio.run(work)
 
 
-def read(options: argparse.Namespace, call: Callable[[ControlClient | ReadOnlyNode], Awaitable[T]]) -> T:
+def read(options: argparse.Namespace, call: Callable[[Operations], Awaitable[T]]) -> T:
     return run_with(open_for_reading(options), call)
 
 
@@ -120,7 +120,7 @@ def _warnings_on_stderr() -> Iterator[None]:
 
 
 @asynccontextmanager
-async def open_for_reading(options: argparse.Namespace) -> AsyncIterator[ControlClient | ReadOnlyNode]:
+async def open_for_reading(options: argparse.Namespace) -> AsyncIterator[Operations]:
     """Yield the running node or a read-only one. Takes no lock."""
     running = await _running(_home_without_config(options))
     if running is not None:
@@ -133,9 +133,7 @@ async def open_for_reading(options: argparse.Namespace) -> AsyncIterator[Control
 
 
 @asynccontextmanager
-async def open_for_rows(
-    options: argparse.Namespace, capturing_for: str = ""
-) -> AsyncIterator[ControlClient | ReadOnlyNode]:
+async def open_for_rows(options: argparse.Namespace, capturing_for: str = "") -> AsyncIterator[Operations]:
     """Yield a node for reading rows, and warn if a stopped one has not seen an adopted file's latest SQL writes.
 
     With the name of a command in `capturing_for`, first capture those writes if the node can be opened for writing.
@@ -159,7 +157,7 @@ async def open_for_rows(
         yield node
 
 
-async def _stale_files(node: ControlClient | ReadOnlyNode) -> dict[str, str]:
+async def _stale_files(node: Operations) -> dict[str, str]:
     """Return why each adopted file differs from the stored rows, by path."""
     stale_files = getattr(node, "stale_files", None)  # a running node captures before it reads
     return await stale_files() if stale_files else {}

@@ -13,12 +13,12 @@ import os
 import re
 import sys
 from collections.abc import Sequence
-from types import ModuleType
+from types import CoroutineType
 from typing import NoReturn
 
 from meshnode import __version__
 from meshnode.cli.app_hints import suggest_app, with_app
-from meshnode.cli.global_options import add_global_options
+from meshnode.cli.arguments import Run, add_global_options, configure
 from meshnode.cli.registry import COMMANDS
 from meshnode.errors import MembershipError, MeshError, UsageError, reason_of
 
@@ -59,13 +59,17 @@ def main(arguments: Sequence[str] | None = None) -> int:
     words = list(sys.argv[1:] if arguments is None else arguments)
     app = None
     try:
-        module, options = parsed(words)
+        run, options = parsed(words)
         app = _checked_app(options)
         # The commands that the output suggests must select the same home, so they get `--app` too.
         with suggest_app(app, _split(words)[1] or "", options.output):
-            code: int = module.run(options) or 0
+            code = run(options)
+            if isinstance(code, CoroutineType):
+                from meshnode.cli import connect
+
+                code = connect.run(code)
         sys.stdout.flush()
-        return code
+        return int(code or 0)
     except MembershipError as error:
         return _report_error(error, FAILED, app)  # a permission failure, not a bad command line
     except UsageError as error:
@@ -97,26 +101,30 @@ def _checked_app(options: argparse.Namespace) -> str | None:
     return str(options.app)
 
 
-def parsed(arguments: list[str]) -> tuple[ModuleType, argparse.Namespace]:
-    """Return the command's module and its options. Raises UsageError for an invalid command line."""
+def parsed(arguments: list[str]) -> tuple[Run, argparse.Namespace]:
+    """Return the command and its options. Raises UsageError for an invalid command line."""
     head, command, tail = _split(arguments)
     options = main_parser().parse_args(head)
     if command is None:
         raise UsageError("no command given; see `meshnode --help`")
-    module, parser = command_parser(command)
-    parser.parse_args(tail, options)
-    return module, options
+    command_parser(command).parse_args(tail, options)
+    options.as_json = options.output in ("json", "jsonl")
+    return options.run, options
 
 
-def command_parser(command: str) -> tuple[ModuleType, Parser]:
-    """Return a command's module and parser. Raises UsageError for an unknown command."""
-    module = _command_module(command)
-    parser = Parser(prog=f"meshnode {command}", description=module.__doc__, allow_abbrev=False)
-    if hasattr(module, "configure"):
-        module.configure(parser)
+def command_parser(command: str) -> Parser:
+    """Import a command and return its parser. Raises UsageError for an unknown command."""
+    modules = {spec.name: spec.module for spec in COMMANDS}
+    if command not in modules:
+        from meshnode.cli.help.suggestions import hint_for
+
+        raise UsageError(f"unknown command {command!r}{hint_for(command)}")
+    module = importlib.import_module(f"meshnode.cli.commands.{modules[command]}")
+    parser = Parser(prog=f"meshnode {command}", allow_abbrev=False)
+    configure(parser, getattr(module, f"run_{command.replace('-', '_')}"))
     for each in (parser, *subcommands(parser).values()):
         add_global_options(each)
-    return module, parser
+    return parser
 
 
 def subcommands(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
@@ -147,15 +155,6 @@ def main_parser() -> Parser:
     )
     add_global_options(parser, defaults=True)
     return parser
-
-
-def _command_module(command: str) -> ModuleType:
-    modules = {spec.name: spec.import_path for spec in COMMANDS}
-    if command not in modules:
-        from meshnode.cli.help.suggestions import hint_for
-
-        raise UsageError(f"unknown command {command!r}{hint_for(command)}")
-    return importlib.import_module(modules[command])
 
 
 def _report_error(error: MeshError, code: int, app: str | None = None) -> int:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 import re
 import sys
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from meshnode.api.json_values import to_json_builtins
 
@@ -17,6 +17,7 @@ _CONTROLS = "\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff" 
 _UNSAFE = re.compile(f"[\x00-\x1f{_CONTROLS}]")
 _JSON_UNSAFE = re.compile(f"[{_CONTROLS}]")  # json.dumps escapes C0 itself
 Row = Mapping[str, Any]
+T = TypeVar("T")
 
 
 def printable(text: str) -> str:
@@ -43,6 +44,14 @@ def print_one(value: Any, output: str | None) -> None:
 
 def print_result(value: Any, output: str | None, text: str) -> None:
     print(json_line(value) if output in ("json", "jsonl") else text)
+
+
+def print_with(print_text: Callable[[T], None], value: T, output: str | None) -> None:
+    """Print a result as JSON if that was asked for, and otherwise with `print_text`."""
+    if output in ("json", "jsonl"):
+        print(json_line(value))
+    else:
+        print_text(value)
 
 
 def print_note(text: str) -> None:

@@ -1,4 +1,4 @@
-"""Reads passphrases from a file descriptor or a hidden terminal prompt."""
+"""Reads the passphrases of the device's keys and of a recovery key, from a file descriptor or a hidden prompt."""
 
 from __future__ import annotations
 
@@ -10,23 +10,26 @@ import threading
 import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
+from typing import TypedDict
 
+from meshnode.cli.arguments import argument, descriptor, flag, together
 from meshnode.errors import UsageError, reason_of
-from meshnode.home.passphrase import Passphrase
+from meshnode.home.key_file import is_protected, keyring_entry_name
+from meshnode.home.passphrase import Passphrase, passphrase_required_error
 
 _GIVEN = "given_passphrase"  # attribute that caches the Passphrase on the options
 _BYTES = 4096  # line limit, above the maximum passphrase length
+_RECOVERY_FD = "--recovery-passphrase-fd"
 
-
-def add_protection_flags(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument(
-        "--passphrase",
-        action="store_true",
-        help="protect the keys with a passphrase, entered twice or read from --passphrase-fd",
-    )
-    parser.add_argument(
-        "--encrypt", action="store_true", help="encrypt the database with a key derived from the site key"
-    )
+PROTECTION = together(
+    flag("--passphrase", "protect the keys with a passphrase, entered twice or read from --passphrase-fd"),
+    flag("--encrypt", "encrypt the database with a key derived from the site key"),
+)
+RECOVERY = together(
+    argument("--recovery", metavar="FILE", help="sign with the recovery key; FILE holds the key or its words"),
+    descriptor(_RECOVERY_FD, "the recovery key's passphrase"),
+)
 
 
 def passphrase_from_options(options: argparse.Namespace) -> Passphrase:
@@ -52,7 +55,7 @@ def _passphrase(options: argparse.Namespace) -> Passphrase:
     return Passphrase(ask=prompt_hidden)
 
 
-def read_descriptor(number: int, flag: str) -> str:
+def read_descriptor(number: int, option: str) -> str:
     """Read one line from a file descriptor."""
     line = b""
     try:
@@ -62,9 +65,9 @@ def read_descriptor(number: int, flag: str) -> str:
                 break
             line += byte
     except (OSError, OverflowError) as error:
-        raise UsageError(f"{flag} {number}: cannot read the file descriptor: {reason_of(error)}") from error
+        raise UsageError(f"{option} {number}: cannot read the file descriptor: {reason_of(error)}") from error
     if not line.rstrip(b"\r\n"):
-        raise UsageError(f"{flag} {number}: the passphrase is empty")
+        raise UsageError(f"{option} {number}: the passphrase is empty")
     return line.rstrip(b"\r\n").decode("utf-8", "surrogateescape")
 
 
@@ -98,3 +101,32 @@ def _interruptible() -> Iterator[None]:
         yield
     finally:
         signal.signal(signal.SIGINT, before)
+
+
+class Recovery(TypedDict):
+    """The keyword arguments that make an operation sign with the recovery key."""
+
+    recovery: str | None
+    passphrase: str | None
+
+
+def recovery_from_options(options: argparse.Namespace) -> Recovery:
+    """Return the key's path and passphrase. The path is absolute because the node may run in another folder."""
+    if options.recovery is None:
+        return {"recovery": None, "passphrase": None}
+    path = Path(options.recovery).expanduser().absolute()
+    return {"recovery": str(path), "passphrase": _recovery_passphrase(path, options.recovery_passphrase_fd)}
+
+
+def _recovery_passphrase(path: Path, number: int | None) -> str | None:
+    """Read the key file's passphrase from a file descriptor or the terminal. Return None if none has to be entered."""
+    if not is_protected(path):
+        return None
+    if number is not None:
+        return read_descriptor(number, _RECOVERY_FD)
+    if keyring_entry_name(path) is not None:
+        return None  # the keyring has it
+    answer = prompt_hidden(f"Passphrase for {path}: ")
+    if answer is None:
+        raise passphrase_required_error(path, "", _RECOVERY_FD)
+    return answer

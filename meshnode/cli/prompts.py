@@ -19,10 +19,6 @@ LAST_AUTHORITY_WARNING = "It is the last authority: afterwards only the recovery
 _LINE_BYTES = 1000  # maximum length of an answer
 
 
-def add_yes(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
-
-
 def require_yes(options: argparse.Namespace, question: str) -> None:
     """Raise UsageError unless --yes was given or the user confirms at a terminal."""
     if options.yes or (sys.stdin.isatty() and ask(question)):

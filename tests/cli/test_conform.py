@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from support.command import meshnode
 
-from meshnode.cli.commands.diagnose.conform import run_file, run_folder
+from meshnode.cli.commands.conform import run_file, run_folder
 
 VECTORS = Path(__file__).parents[1] / "vectors"
 FILES = sorted(file.name for file in VECTORS.glob("*.json"))

@@ -13,14 +13,14 @@ from support.command import meshnode
 from support.nodes import loopback
 
 from meshnode import Node
-from meshnode.cli.commands.about.help import parser_of
+from meshnode.cli.commands.about import parser_of
 from meshnode.cli.help.command_tree import Command, all_commands, build_command_tree
 from meshnode.cli.help.formatter import filled
 from meshnode.cli.help.manpages import write_pages
-from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES
+from meshnode.cli.help.reference import _EXAMPLES, ENVIRONMENT, EXITS, FILES, examples_of
 from meshnode.cli.help.suggestions import SYNONYMS
 from meshnode.cli.main import main, parsed
-from meshnode.cli.registry import COMMANDS, commands_by_group, examples_of
+from meshnode.cli.registry import COMMANDS, commands_by_group
 
 
 @cache
@@ -31,16 +31,15 @@ def commands() -> dict[str, Command]:
 NAMES = [name for name in commands() if name]
 
 
-def test_every_command_module_is_registered() -> None:
-    root = Path(__file__).parents[2]
-    files = root.glob("meshnode/cli/commands/*/[!_]*.py")
-    modules = [".".join(file.relative_to(root).with_suffix("").parts) for file in files]
-    assert sorted(modules) == sorted(spec.import_path for spec in COMMANDS)
+def test_every_command_function_is_registered() -> None:
+    files = (Path(__file__).parents[2] / "meshnode/cli/commands").glob("*.py")
+    pattern = r"def run_(\w+)\(options"
+    found = [(name, file.stem) for file in files for name in re.findall(pattern, file.read_text(encoding="utf-8"))]
+    assert sorted(found) == sorted((spec.name.replace("-", "_"), spec.module) for spec in COMMANDS)
 
 
-def test_examples_belong_to_their_registry_entry() -> None:
-    for spec in COMMANDS:
-        assert examples_of(spec.name) == [f"meshnode {line}" for line in spec.examples]
+def test_every_example_belongs_to_a_command() -> None:
+    assert [line for spec in COMMANDS for line in examples_of(spec.name)] == [f"meshnode {each}" for each in _EXAMPLES]
 
 
 @pytest.mark.parametrize("name", ["", *NAMES], ids=lambda name: name.replace(" ", "-") or "program")
@@ -66,9 +65,9 @@ def test_every_example_parses(name: str) -> None:
     assert examples_of(name)
     for line in examples_of(name):
         program, *arguments = shlex.split(re.split(" [<>] ", line)[0])
-        module, _ = parsed(arguments)
+        run, _ = parsed(arguments)
         assert (program, arguments[: len(name.split())]) == ("meshnode", name.split())
-        assert callable(module.run)
+        assert callable(run)
 
 
 def test_help_placeholders_are_expanded() -> None:

@@ -13,7 +13,7 @@ import pytest
 from support.command import TIMEOUT_S, environment, meshnode
 from support.service_parsers import line_of, systemd_words
 
-from meshnode.cli.sd_notify import notify
+from meshnode.cli.commands.lifecycle import notify
 
 
 @pytest.mark.slow

@@ -12,8 +12,8 @@ import meshnode
 import meshnode.memory
 import meshnode.testing
 from meshnode.cli.help.command_tree import all_commands, build_command_tree
-from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES
-from meshnode.cli.registry import commands_by_group, examples_of
+from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES, examples_of
+from meshnode.cli.registry import commands_by_group
 from meshnode.home.config import SETTINGS
 from meshnode.home.config_toml import value_text
 from meshnode.util.log_events import LogEvent

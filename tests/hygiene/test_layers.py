@@ -19,7 +19,7 @@ def imported_with(module: str) -> set[str]:
 
 
 @pytest.mark.parametrize(
-    "module", ["meshnode", "meshnode.cli.main", "meshnode.cli.connect", "meshnode.cli.commands.tables.put"]
+    "module", ["meshnode", "meshnode.cli.main", "meshnode.cli.connect", "meshnode.cli.commands.rows"]
 )
 def test_command_startup_imports_nothing_heavy(module: str) -> None:
     assert not set(HEAVY) & imported_with(module)

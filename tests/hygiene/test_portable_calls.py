@@ -13,7 +13,7 @@ PACKAGE = Path(__file__).parents[2] / "meshnode"
     [
         (r"os\.(fsync|fdatasync)\b", {"util/disk_sync.py"}),
         (r"os\.(replace|rename)\b|\.(replace|rename)\([\w.]+\)", {"util/disk_sync.py"}),
-        (r"\.as_uri\(|\?mode=", {"util/sqlite_uri.py", "cli/commands/monitor/dashboard.py"}),  # the latter: a web page
+        (r"\.as_uri\(|\?mode=", {"util/sqlite_uri.py", "cli/commands/dashboard.py"}),  # the latter: a web page
         (r"O_EXCL", {"util/private_files.py"}),
         (r"create_subprocess_", {"util/child_processes.py"}),
     ],

@@ -50,10 +50,10 @@ def loaded_by(code: str) -> set[str]:
             WRITING | NETWORK | REST | {"uvicorn", "starlette", "sqlite3", "meshnode.store"},
         ),
         (
-            "import meshnode.cli.main, meshnode.cli.commands.monitor.dashboard, meshnode.control.client",
+            "import meshnode.cli.main, meshnode.cli.commands.dashboard, meshnode.control.client",
             WRITING | NETWORK | REST | DASHBOARD | {"uvicorn", "starlette", "sqlite3", "meshnode.store"},
         ),
-        ("import meshnode.cli.commands.start.up, meshnode.node.node, meshnode.control.server", DASHBOARD),
+        ("import meshnode.cli.commands.lifecycle, meshnode.node.node, meshnode.control.server", DASHBOARD),
     ],
     ids=["without-a-node", "with-a-node", "dashboard", "a-node-before-its-dashboard-was-opened"],
 )

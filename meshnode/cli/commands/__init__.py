@@ -1,1 +1,1 @@
-"""One module per command, grouped as in `meshnode --help`."""
+"""The commands, with one module per task."""

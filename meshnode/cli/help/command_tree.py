@@ -9,7 +9,7 @@ import argparse
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from meshnode.cli.global_options import GLOBAL_OPTIONS_TITLE
+from meshnode.cli.arguments import GLOBAL_OPTIONS_TITLE
 from meshnode.cli.help.formatter import first_clause
 from meshnode.cli.main import command_parser, main_parser
 from meshnode.cli.registry import COMMANDS
@@ -57,7 +57,7 @@ class Command:
 
 def build_command_tree() -> Command:
     """Build the whole tree. This imports every command module."""
-    found = tuple(_command(command_parser(spec.name)[1], (spec.name,), spec.summary) for spec in COMMANDS)
+    found = tuple(_command(command_parser(spec.name), (spec.name,), spec.summary) for spec in COMMANDS)
     parser = main_parser()
     return _command(parser, (), parser.description or "", found)
 

@@ -10,8 +10,8 @@ import re
 import textwrap
 from collections.abc import Iterable, Mapping
 
-from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES
-from meshnode.cli.registry import COMMANDS, commands_by_group, examples_of
+from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES, examples_of
+from meshnode.cli.registry import COMMANDS, commands_by_group
 
 PROGRAM = "meshnode"
 MAX_WIDTH = 100  # columns; longer lines are hard to read

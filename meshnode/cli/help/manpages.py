@@ -8,8 +8,8 @@ from pathlib import Path
 
 from meshnode import __version__
 from meshnode.cli.help.command_tree import Argument, Command, Option, build_command_tree
-from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES
-from meshnode.cli.registry import commands_by_group, examples_of
+from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES, examples_of
+from meshnode.cli.registry import commands_by_group
 from meshnode.errors import ConfigError, reason_of
 
 SECTION = "1"

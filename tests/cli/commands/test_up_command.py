@@ -13,7 +13,7 @@ from support.forks import Running
 from support.nodes import free_port, loopback, pair_of_homes
 
 from meshnode import Node
-from meshnode.cli.commands.start.up import _up
+from meshnode.cli.commands.lifecycle import _up
 from meshnode.cli.main import parsed
 from meshnode.errors import BusyError
 from meshnode.limits import SKEW_MS
@@ -90,7 +90,7 @@ async def test_sighup_during_startup_does_not_stop_the_node(tmp_path: Path, monk
         heeded.append(signal.getsignal(signal.SIGHUP) is not signal.SIG_DFL)
         raise BusyError("somebody has it")
 
-    monkeypatch.setattr("meshnode.cli.commands.start.up.acquire_lock_or", busy)
+    monkeypatch.setattr("meshnode.cli.commands.lifecycle.acquire_lock_or", busy)
     with pytest.raises(BusyError):
         await _up(parsed(["--home", str(tmp_path / "n"), "up"])[1])
     asyncio.get_running_loop().remove_signal_handler(signal.SIGHUP)

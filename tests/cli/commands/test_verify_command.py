@@ -12,7 +12,7 @@ from support.command import meshnode
 from support.memory_node import PEER, MemoryNode
 
 from meshnode.api.views.reconcile import ComparedTableView, VerifyProgress
-from meshnode.cli.commands.diagnose import verify
+from meshnode.cli.commands import verify
 from meshnode.control.client import ControlClient
 from meshnode.errors import TransportError, UsageError
 from meshnode.home.directory import Home

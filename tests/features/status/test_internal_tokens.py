@@ -8,7 +8,7 @@ from support.command import meshnode
 from support.table_mesh import devices
 
 from meshnode import UsageError
-from meshnode.cli.commands.diagnose import verify
+from meshnode.cli.commands import verify
 
 SCHEMA = """
     CREATE TABLE recipes (id INTEGER PRIMARY KEY, title TEXT);

@@ -1,0 +1,75 @@
+"""Help and shell completion."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from pathlib import Path
+
+from meshnode.cli.arguments import argument
+from meshnode.cli.main import command_parser, main_parser, subcommands
+from meshnode.errors import UsageError
+
+SHELLS = ("bash", "zsh", "fish")
+
+
+@argument("words", nargs="*", metavar="COMMAND", help="command and optional subcommand (default: overview)")
+@argument("--man", metavar="DIR", type=Path, help="write the manual pages to this folder")
+def run_help(options: argparse.Namespace) -> None:
+    """Show help for a command, or write the manual pages.
+
+    `--man DIR` writes one page for the program and one per command. If DIR is a `man1` folder on the man path, such as
+    ~/.local/share/man/man1, read them with `man meshnode` or `man meshnode-up`.
+    """
+    if options.man is not None:
+        if options.words:
+            raise UsageError("--man writes all pages and cannot be combined with a command")
+        from meshnode.cli.help.manpages import write_pages
+
+        print(f"Wrote {write_pages(options.man)} manual pages to {options.man}.")
+        return
+    print(parser_of(options.words).format_help(), end="")
+
+
+def parser_of(words: list[str]) -> argparse.ArgumentParser:
+    """Return the parser of a command or subcommand. Raises UsageError if it does not exist."""
+    if not words:
+        return main_parser()
+    parser: argparse.ArgumentParser = command_parser(words[0])
+    for word in words[1:]:
+        choices = subcommands(parser)
+        if word not in choices:
+            known = f"choose from {', '.join(choices)}" if choices else "it has none"
+            raise UsageError(f"`{parser.prog}` has no subcommand {word!r}: {known}")
+        parser = choices[word]
+    return parser
+
+
+@argument("shell", nargs="?", choices=SHELLS, help="the shell to generate the script for")
+@argument("--words", help=argparse.SUPPRESS)  # called by the scripts to get candidates
+def run_completion(options: argparse.Namespace) -> None:
+    """Print a shell completion script for commands, options, tables and members.
+
+    Save it where your shell looks for completions:
+      bash  ~/.local/share/bash-completion/completions/meshnode
+      zsh   _meshnode, in a folder of $fpath
+      fish  ~/.config/fish/completions/meshnode.fish
+
+    Tables, members and conflicts are read from the node's database, or omitted if it is not immediately readable.
+    Completion never starts a node or waits for a lock. Regenerate the script after an upgrade.
+    """
+    if options.words is not None:  # a hidden option: the script calls back with, for example, `--words tables`
+        from meshnode.cli.completion.words import completion_words
+
+        home = options.home
+        if options.app is not None:
+            from meshnode.home.app_home import app_home
+
+            home = str(app_home(options.app))
+        sys.stdout.write("".join(f"{word}\n" for word in completion_words(options.words, home)))
+        return
+    if options.shell is None:
+        raise UsageError(f"specify a shell: {', '.join(SHELLS)}")
+    from meshnode.cli.completion.scripts import script
+
+    sys.stdout.write(script(options.shell))

@@ -1,0 +1,347 @@
+"""Starting and stopping the sync of an application's database."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import os
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from meshnode.api.interface import Operations
+from meshnode.api.views.adoption import AdoptedView
+from meshnode.api.views.common import SuspectView
+from meshnode.cli import connect
+from meshnode.cli.arguments import argument, class_name, flag, one_of, repeatable, table_name
+from meshnode.cli.output import cell, print_one, print_warnings, print_with, printable
+from meshnode.cli.progress import progress
+from meshnode.cli.prompts import ask, choose, read_answer
+from meshnode.errors import RegistrationError, UsageError
+from meshnode.model.formatting import pluralize, quoted
+
+_POLL_S = 0.2
+_FOR_ROWS = ("profile", "table", "local", "root", "reference", "rename", "id_block", "own_numbers", "table_class")
+_MODES = {
+    "whole": "Whole file, recommended. Safe for any application, if you use one device at a time",
+    "rows": "Rows. Changes merge, but that is right only if the schema states the application's rules",
+}
+_NO_PROFILE = (
+    "without a profile, merging rows is right only if the schema states the application's rules: `--whole` is safe "
+    "for any application, and `--rows` turns this warning off"
+)
+_ORIGINS = {
+    "replace": "New: the application has just created it. Back it up, and give it the mesh's rows",
+    "copy": "Copy of another device's file. Where they differ, the mesh wins",
+    "merge": "Separate database that was in use. Add its rows to the mesh's",
+    "edited": "Edited since it last synced. Sync those changes",
+}
+_WHOLE_ORIGINS = {
+    "replace": "New or out of date. Back it up, and replace it with their version",
+    "edited": "In use. If it differs, that is a conflict, and you choose which version to keep",
+}
+
+
+def _parse_rename(text: str) -> tuple[str, str]:
+    """Parse OLD=NEW. An empty NEW means that the migration drops the table or column."""
+    old, equals, new = text.partition("=")
+    if not (old and equals):
+        raise argparse.ArgumentTypeError(f"invalid rename {quoted(text)}: use TABLE=NEW or TABLE.COLUMN=NEW")
+    return old, new
+
+
+def _parse_root(text: str) -> tuple[str, str]:
+    name, _, folder = text.partition("=")
+    if not (name and folder):
+        raise argparse.ArgumentTypeError(f"invalid root {quoted(text)}: use NAME=DIR")
+    return name, os.path.abspath(os.path.expanduser(folder))  # a shell leaves the ~ in NAME=~/DIR
+
+
+@argument("database", metavar="FILE", help="the application's SQLite database")
+@one_of(
+    flag("--whole", "sync the file as a unit, and never merge", default=None),
+    argument("--rows", action="store_false", dest="whole", default=None, help="merge rows, without asking"),
+)
+@flag("--dry-run", "list what would sync and change, and change nothing")
+@argument(
+    "--profile",
+    metavar="FILE_OR_NAME",
+    help="the application's profile for every device, or none (default: the mesh's, or a shipped one that fits)",
+)
+@flag("--draft-profile", "print a draft of a profile for the file, and change nothing")
+@repeatable(
+    "--root",
+    "NAME=DIR",
+    "this device's folder for the paths that the profile stores relative to NAME (repeatable)",
+    type=_parse_root,
+)
+@repeatable("--table", "NAME", "table to adopt (repeatable; default: all)", type=table_name)
+@repeatable("--local", "NAME", "table to leave out (repeatable)")
+@argument("--schema", metavar="NAME", help="replicate the tables as NAME.table, to keep two files apart")
+@argument(
+    "--existing",
+    choices=("replace", "copy", "merge", "edited"),
+    help="the file is new and gets the mesh's rows, is an older copy, was used separately, or has later changes",
+)
+@argument(
+    "--missing",
+    choices=("delete", "restore"),
+    help="if a migration rebuilt a table without most of its rows: delete them everywhere, or put them back",
+)
+@argument(
+    "--version-check",
+    action=argparse.BooleanOptionalAction,
+    help="let changes from a newer version of the application wait until this file is migrated (default: on)",
+)
+@repeatable(
+    "--reference",
+    "TABLE.COLUMN=PARENT",
+    "a foreign key that the schema does not declare; an empty PARENT says that there is none (repeatable)",
+)
+@repeatable(
+    "--rename",
+    "OLD=NEW",
+    "a migration renames the TABLE or TABLE.COLUMN in OLD; an empty NEW says that it drops it (repeatable)",
+    type=_parse_rename,
+)
+@argument("--id-block", type=int, metavar="N", help="ids that a device takes at a time; use 1024 for 32-bit ids")
+@flag("--own-numbers", "the application chooses INTEGER keys that are unique across devices")
+@argument("--class", dest="table_class", metavar="CLASS", help="shared (the default), raw or private", type=class_name)
+def run_adopt(options: argparse.Namespace) -> int:
+    """Sync an application's SQLite database as it is, including writes that any program makes with SQL.
+
+    With --whole, the file syncs as a unit, for use on one device at a time. That is safe for any application, and
+    nothing is added to the file. Changes on two devices are one conflict, and do not merge. Only --schema and
+    --existing apply.
+
+    With --rows, changes merge. That is right only if the schema or a profile states the application's rules. For a file
+    without a profile, a terminal asks which you want, and a script gets rows with a warning.
+
+    To sync rows, the file is backed up, and gets capture triggers, two small tables and WAL mode. Tables that cannot
+    sync are listed with the reason. Run the command again to add tables, or to answer a question that `status` shows.
+
+    A profile states what an application assumes beyond its schema. Known applications get a shipped one, and a further
+    device gets the one that the others use. For another application, start from `--draft-profile`.
+
+    On a device that joined the mesh, a terminal asks whether a file with rows is new, a copy or separately used. Its
+    rows are compared with the mesh's once the node has caught up with a peer, and never overwrite newer data.
+    """
+    if options.draft_profile:
+        return _print_draft(options)
+    references = dict(map(_parse_reference, options.reference))
+    is_interactive = sys.stdin.isatty() and sys.stderr.isatty() and not options.as_json
+    view = (_adopt_asking if is_interactive and not options.dry_run else _adopt_once)(options, references)
+    print_with(_print_whole if view.whole else _print, view, options.output)
+    # A root is a named folder under which the paths stored in the database lie. Each device sets its own.
+    warnings = [
+        f"the root {quoted(root)} has no folder here: if it differs between devices, add `--root {root}=DIR` on each"
+        for root, folder in view.roots.items()
+        if not folder
+    ]
+    if view.readable_by_others:
+        warnings.append(f"other users of this device can read {view.database}: use chmod 600 to prevent that")
+    if view.whole_recommended and options.whole is None:
+        warnings.append(_NO_PROFILE)
+    print_warnings([*view.warnings, *warnings])
+    if view.waiting:
+        print(f"meshnode: the file does not sync yet: {printable(view.waiting)}", file=sys.stderr)
+    return 0
+
+
+def _print_draft(options: argparse.Namespace) -> int:
+    from meshnode.features.adoption.profiles.draft import draft_profile  # it needs no node, but loads the engine
+
+    draft = draft_profile(Path(options.database).absolute())
+    print(json.dumps({"profile": draft}) if options.as_json else draft.rstrip())
+    return 0
+
+
+def _parse_reference(text: str) -> tuple[str, str]:
+    column, equals, parent = text.partition("=")
+    if not equals or "." not in column:
+        raise UsageError(f"invalid reference {quoted(text)}: use TABLE.COLUMN=PARENT")
+    return column, parent
+
+
+def _adopt_once(options: argparse.Namespace, references: dict[str, str], **changed: bool) -> AdoptedView:
+    options = argparse.Namespace(**{**vars(options), **changed})
+    return connect.write(options, "adopt", lambda node: _adopt(node, options, references))
+
+
+def _preview_asking(options: argparse.Namespace, references: dict[str, str]) -> AdoptedView:
+    """Show the warnings of a dry run, and set `options.whole` to the user's choice if there is one to make."""
+    has_row_option = options.existing == "merge" or options.version_check is False
+    may_choose = options.whole is None and not (has_row_option or any(getattr(options, each) for each in _FOR_ROWS))
+    try:
+        preview = _adopt_once(options, references, dry_run=True)
+    except RegistrationError as error:
+        if not (may_choose and ask(f"{printable(str(error))}.\nSync the whole file instead?")):
+            raise
+        options.whole = True
+    else:
+        if not (may_choose and preview.whole_recommended):
+            print_warnings(preview.warnings)
+            return preview
+        print("This file has no profile. If you sync its rows:", file=sys.stderr)
+        local = (f"table {quoted(name)} stays on this device: {why}" for name, why in preview.local.items())
+        for each in (*local, *preview.warnings, "rules that exist only in the application's code are not kept"):
+            print(f"- {printable(each)}", file=sys.stderr)
+        options.whole = choose("How should it sync? Choose the same on every device.", _MODES) == "whole"
+    return _preview_asking(options, references) if options.whole else preview
+
+
+def _adopt_asking(options: argparse.Namespace, references: dict[str, str]) -> AdoptedView:
+    """Adopt the file, and again with the user's answer to each question that adoption returns.
+
+    The question `existing` asks where the file's rows came from. A dry run finds it before the file is changed.
+    `references` asks which columns are undeclared foreign keys.
+    """
+    preview = _preview_asking(options, references)
+    if options.existing is None and preview.question == "existing":
+        options.existing = (
+            choose("The other devices have a version of this database. What is this one?", _WHOLE_ORIGINS)
+            if options.whole
+            else _ask_origin("This database has rows, and so may the other devices'.", may_be_edited=False)
+        )
+    view = first = _adopt_once(options, references)
+    while not view.whole:  # a whole file's question is in its `waiting`, with both answers
+        if view.question == "existing" and options.existing is None:
+            options.existing = _ask_origin("This database does not match the mesh's rows.", may_be_edited=True)
+        elif view.question == "references":
+            references.update(_ask_references(view.suspects))
+        else:
+            break
+        view = _adopt_once(options, references)
+    # The first call changed the file. The later ones only passed on answers.
+    unseen = [each for each in view.warnings if each not in preview.warnings]
+    return replace(view, changes=first.changes, backup=view.backup or first.backup, warnings=unseen)
+
+
+def _ask_origin(reason: str, *, may_be_edited: bool) -> str:
+    """Ask where the file's rows came from, and return the answer as a value of --existing."""
+    choices = {name: meaning for name, meaning in _ORIGINS.items() if may_be_edited or name != "edited"}
+    return choose(f"{reason} What is it?", choices)
+
+
+def _ask_references(suspects: Sequence[SuspectView]) -> dict[str, str]:
+    """Ask about possible undeclared foreign keys. Return each column's parent table, or "" if it has none."""
+    print("Some rows must be hidden, merged or renumbered, and these columns may refer to them:", file=sys.stderr)
+    for suspect in suspects:
+        answer = f"refers to {suspect.likely}" if suspect.likely else "is no reference"
+        print(printable(f"  {suspect.column} {answer} ({suspect.evidence})"), file=sys.stderr)
+    answers = {suspect.column: suspect.likely for suspect in suspects}
+    if not ask("Is all of that right?"):
+        print("Name the table that each refers to, or - for none. Enter keeps the suggestion.", file=sys.stderr)
+        for column, likely in answers.items():
+            typed = read_answer(printable(f"  {column} [{likely or '-'}]:"))
+            answers[column] = "" if typed == "-" else typed or likely
+    return answers
+
+
+async def _adopt(node: Operations, options: argparse.Namespace, references: dict[str, str]) -> AdoptedView:
+    """Call `adopt_file`, and poll its progress for a bar on the terminal."""
+    path = Path(options.database).absolute()  # noqa: ASYNC240
+    adopting = asyncio.ensure_future(
+        node.adopt_file(
+            path,
+            whole=options.whole,
+            tables=options.table,
+            local=options.local,
+            schema=options.schema,
+            own_numbers=options.own_numbers,
+            table_class=options.table_class,
+            existing=options.existing,
+            references=references,
+            renames=dict(options.rename) or None,
+            id_block=options.id_block,
+            missing=options.missing,
+            check_versions=options.version_check,
+            profile=options.profile,
+            roots=dict(options.root) or None,
+            dry_run=options.dry_run,
+        )
+    )
+    try:
+        # `advance` takes the bar's position, its length, and the number of signed rows to display.
+        with progress(os.path.basename(path), "bytes" if options.whole else "rows signed") as advance:
+            total = 0
+            while sys.stderr.isatty():
+                await asyncio.wait([adopting], timeout=_POLL_S)
+                if adopting.done():
+                    break
+                for file in await node.adopted_files():
+                    if file.database == str(path) and file.whole and file.phase:
+                        total = file.total
+                        advance(file.done, total, file.done)
+                    elif file.database == str(path) and file.phase in ("reading", "signing"):
+                        done, total = min(file.done, file.total), file.total
+                        if file.phase == "reading":  # the first half of the bar
+                            advance(done, 2 * total, 0)
+                        else:
+                            advance(total + done, 2 * total, done)
+            view = await adopting
+            if not view.waiting:  # the file now syncs, so fill the bar
+                advance(1, 1, total)
+            return view
+    finally:
+        adopting.cancel()
+        await asyncio.wait([adopting])
+
+
+def _print_whole(view: AdoptedView) -> None:
+    verb = "Would sync" if view.dry_run else "Adopted" if view.waiting else "Syncing"
+    print(f"{verb} {printable(view.database)} as a whole file. Nothing is added to it.")
+    if view.mesh_file_name:
+        print(f"It syncs with the mesh's file {printable(quoted(view.mesh_file_name))}.")
+    print("Use it on one device at a time: `meshnode status` says when you may open it here.")
+    if view.dry_run and view.question:
+        print("The mesh has a version already. Without `--existing replace`, a file that differs is a conflict.")
+    if view.backup:
+        print(f"Backup: {printable(view.backup)}")
+
+
+def _print(view: AdoptedView) -> None:
+    if view.profile:
+        print(f"Using the profile {cell(view.profile)}.")
+    # `waiting` is set if the file was adopted but does not sync yet.
+    verb = "Would sync" if view.dry_run else "Adopted" if view.waiting else "Syncing"
+    names = ", ".join(map(cell, view.tables))
+    names = names or "it gets those that the application or other devices create"
+    print(f"{verb} {pluralize(len(view.tables), 'table')} of {printable(view.database)}: {names}")
+    for table, reason in view.local.items():
+        print(f"Table {cell(table)} stays local: {printable(reason)}.")
+    if view.changes:
+        print("Adoption would change the file:" if view.dry_run else "Changes to the file:")
+    for change in view.changes:
+        print(f"- {printable(change)}")
+    if view.backup:
+        print(f"Backup: {printable(view.backup)}")
+    if view.signed:
+        print(f"Signed {pluralize(view.signed, 'event')} for existing rows.")
+    if view.creates:
+        print(f"Other members may create tables named {' or '.join(map(cell, view.creates))} in the file.")
+    if view.folders:
+        print(f"meshnode does not sync the application's files in {' and '.join(map(printable, view.folders))}.")
+        print("Use a file-sync tool that can ignore the database. For Syncthing, put these lines in .stignore:")
+        print("\n".join(f"  {printable(line)}" for line in view.ignore))
+
+
+@argument("database", nargs="?", metavar="FILE", help="the database (default: the only adopted one)")
+def run_release(options: argparse.Namespace) -> None:
+    """Stop syncing an adopted database, and restore its original schema. Its rows stay as they are.
+
+    The node remains a member. Later writes from peers to the released tables are held, and applied if the tables are
+    adopted again.
+    """
+    path = None if options.database is None else Path(options.database).absolute()
+    view = connect.write(options, "release", lambda node: node.release_file(path))
+    if options.as_json:
+        print_one(view, options.output)
+    elif view.tables:
+        names = ", ".join(map(cell, view.tables))
+        print(f"Released {printable(view.database)}. Its rows are kept, and these tables no longer sync: {names}")
+    else:
+        print(f"{printable(view.database)} is not adopted any more.")

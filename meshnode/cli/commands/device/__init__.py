@@ -1,1 +1,0 @@
-"""Commands that manage the identity and stored history of this device."""

@@ -1,0 +1,188 @@
+"""Listing the members of the mesh, and changing their membership."""
+
+from __future__ import annotations
+
+import argparse
+from datetime import UTC, datetime
+from typing import Any
+
+from meshnode.api.times import TIME_FORMS, parse_time
+from meshnode.api.views.members import MemberView, RecordView, only_authority
+from meshnode.cli import connect
+from meshnode.cli.arguments import YES, argument, flag
+from meshnode.cli.output import print_many, print_one, print_result, print_table, print_warnings, printable
+from meshnode.cli.passphrase import RECOVERY, recovery_from_options
+from meshnode.cli.prompts import LAST_AUTHORITY_WARNING, require_yes
+from meshnode.errors import MeshError
+from meshnode.runtime.site_lookup import find_member_view
+
+_SITE = argument("site", metavar="SITE", help="the device: name, site id or short id")
+_ROLES = {"authority": "an authority", "member": "a member", "reader": "a reader"}
+
+
+def run_members(options: argparse.Namespace) -> None:
+    """List the current and former members of the mesh, including this device.
+
+    Authorities, which can add and retire devices, come first, in order of seniority. A junior authority cannot demote
+    or retire a senior one.
+    """
+    views = connect.read(options, lambda node: node.members())
+    if options.as_json:
+        print_many(views, options.output)
+    else:
+        print_table([_row(view) for view in views])
+        for view in views:
+            print_acknowledgements(view)
+
+
+def print_acknowledgements(view: MemberView | RecordView) -> None:
+    subject = f"Retirement of {printable(view.name)!r} ({view.short})"
+    if view.acknowledged:
+        print(f"{subject} acknowledged by: {printable(', '.join(view.acknowledged))}.")
+    if view.unacknowledged:
+        print(
+            f"{subject} not yet acknowledged by: {printable(', '.join(view.unacknowledged))}. "
+            "They may still sync with the retired device."
+        )
+
+
+def _row(view: MemberView) -> dict[str, Any]:
+    role = view.role if view.seniority is None else f"{view.role} {view.seniority}"  # only authorities have a seniority
+    return {
+        "site": view.short,
+        "name": view.name,
+        "role": f"retired by {view.retired_by}" if view.retired else role,
+        "by": f"{view.by}, {_minute(view.since_ms)[:10]}",
+        "last seen": "this device" if view.own else _seen(view),
+        "address": view.address or "",
+        "version": view.software,
+    }
+
+
+def _seen(view: MemberView) -> str:
+    if view.linked:
+        return "connected"
+    if view.via:  # the member that relayed its latest progress report
+        return f"through {view.via}"
+    return "never" if view.last_seen_ms is None else _minute(view.last_seen_ms)
+
+
+def _minute(at_ms: int) -> str:
+    """Format a time in UTC. A peer's timestamp may be outside the range of dates."""
+    try:
+        return datetime.fromtimestamp(at_ms / 1000, UTC).strftime("%Y-%m-%d %H:%MZ")
+    except (ValueError, OverflowError, OSError):
+        return f"{at_ms} ms"
+
+
+@_SITE
+@argument("role", choices=tuple(_ROLES), metavar="|".join(_ROLES), help="the new role")
+@RECOVERY
+@YES
+def run_role(options: argparse.Namespace) -> None:
+    """Change a member's role. An `authority` can add and retire devices, a `member` can write, and a `reader` cannot.
+
+    This device must be a more senior authority. Otherwise use --recovery to sign with the recovery key, which outranks
+    every device. `meshnode members` lists the devices.
+    """
+    if options.role != "authority":
+        views = connect.read(options, lambda node: node.members())
+        if find_member_view(options.site, views) == only_authority(views):
+            require_yes(options, f"Make {printable(options.site)!r} {_ROLES[options.role]}? {LAST_AUTHORITY_WARNING}")
+    view = connect.write(
+        options, "role", lambda node: node.set_role(options.site, options.role, **recovery_from_options(options))
+    )
+    text = f"{printable(view.name)!r} ({view.short}) is now {_ROLES[view.role]}, set by {printable(view.by)}."
+    print_result(view, options.output, text)
+
+
+@argument("site", metavar="SITE", help="the device: name, site id, short id, or public key as 64 hex digits")
+@argument("--name", default="", help="device name (default: unchanged)")
+@RECOVERY
+def run_vouch(options: argparse.Namespace) -> None:
+    """Add a device by its public key, or readmit one that lost membership when its inviter was retired.
+
+    New devices normally join with an invite.
+    """
+    view = connect.write(
+        options, "vouch", lambda node: node.vouch(options.site, name=options.name, **recovery_from_options(options))
+    )
+    text = f"{printable(view.by)} vouched for {printable(view.name)!r} ({view.short}), which is now a member."
+    print_result(view, options.output, text)
+
+
+@_SITE
+@argument("--at", metavar="TIME", help=f"the cutoff: {TIME_FORMS} (default: now)")
+@flag("--and-whom-it-let-in", "also remove devices that only it admitted after the cutoff, and their writes")
+@RECOVERY
+@YES
+def run_retire(options: argparse.Namespace) -> int:
+    """Permanently revoke a device that was lost, stolen or given away.
+
+    Its connections are closed. Every node drops its writes dated after the cutoff and reverts any already applied;
+    earlier writes are kept. It can rejoin only as a new device, with an invite.
+
+    A thief can backdate writes, so set `--at` to the time when you lost control of the device. Devices that only it
+    admitted after the cutoff would lose their membership and all their writes: `vouch` first for those that should
+    stay. --recovery signs with the recovery key, which outranks every device.
+    """
+    at_ms = None if options.at is None else parse_time(options.at)
+    views = connect.read(options, lambda node: node.members())
+    member = find_member_view(options.site, views)
+    alone = not options.and_whom_it_let_in  # refuse if devices that it admitted would lose their membership
+    authority_warning = f" {LAST_AUTHORITY_WARNING}" if only_authority(views) == member else ""
+    own_warning = " This is the local device: `meshnode leave` delivers its pending writes first." if member.own else ""
+    warnings = connect.run(_warnings(options, member.site, at_ms, alone=alone))
+    print_warnings(warnings)
+    require_yes(
+        options,
+        f"Retire {printable(member.name)!r} ({member.short}) as of {options.at or 'now'}? Its later writes will be "
+        f"dropped on every device. This cannot be undone.{authority_warning}{own_warning}",
+    )
+    view = connect.write(
+        options,
+        "retire",
+        lambda node: node.retire(member.site, at_ms=at_ms, alone=alone, **recovery_from_options(options)),
+    )
+    if options.as_json:
+        print_one(view, options.output)
+        return 0
+    print(f"{printable(view.name)!r} ({view.short}) was retired by {printable(view.by)}.")
+    print_acknowledgements(view)
+    print_warnings([each for each in view.warnings if each not in warnings])
+    if view.lost:
+        print(
+            "No longer members, because only the retired device had admitted them: "
+            f"{printable(', '.join(view.lost))}. Run `meshnode vouch SITE` to readmit one."
+        )
+    return 0
+
+
+async def _warnings(options: argparse.Namespace, site: str, at_ms: int | None, *, alone: bool) -> list[str]:
+    async with connect.open_for_reading(options) as operations:
+        try:
+            return (await operations.preview_retirement(site, at_ms=at_ms, alone=alone)).warnings
+        except MeshError as error:  # an older running node has no preview; a lost device must still be retired
+            return [f"could not check whether this retirement loses data: {error}"]
+
+
+@YES
+def run_leave(options: argparse.Namespace) -> None:
+    """Retire this device permanently. Its rows remain readable, but it can no longer write and its key is revoked.
+
+    A running node first delivers its pending writes to connected members, then waits until they acknowledge the
+    retirement.
+    """
+    sole_authority = only_authority(connect.read(options, lambda node: node.members()))
+    warning = f" {LAST_AUTHORITY_WARNING}" if sole_authority is not None and sole_authority.own else ""
+    require_yes(options, f"Leave the mesh permanently? This device can rejoin only with a new identity.{warning}")
+    view = connect.write(options, "leave", lambda node: node.leave())
+    if options.as_json:
+        print_one(view, options.output)
+        return
+    print(f"This device, {printable(view.name)!r} ({view.short}), has left the mesh; its rows can still be read.")
+    if view.untold:  # the members that do not know yet; those in `told` relay the retirement to them
+        advice = "Keep `meshnode up` running until one of them connects, or reads the sync folder if you use one."
+        if view.told:
+            advice = f"They will be notified through {printable(', '.join(view.told))}."
+        print(f"Not yet notified: {printable(', '.join(view.untold))}. {advice}")

@@ -1,0 +1,228 @@
+"""Following and prompting the delivery of changes."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import math
+import sys
+from collections.abc import Sequence
+from typing import Any
+
+from meshnode.api.views.common import WaitResult
+from meshnode.api.views.metrics import MetricView, Sample, exposition
+from meshnode.api.views.replication import SyncStateView
+from meshnode.cli import connect, status_report
+from meshnode.cli.arguments import ONLY_TABLE, argument, flag, one_of
+from meshnode.cli.output import (
+    cell,
+    print_confirmation,
+    print_many,
+    print_note,
+    print_one,
+    print_table,
+    print_warnings,
+    printable,
+)
+from meshnode.errors import UsageError
+from meshnode.model.formatting import pluralize
+
+_PEER_COLUMNS = ("short", "name", "state", "role", "linked", "transport", "address", "behind", "ahead", "via", "note")
+BEHIND = 2  # exit code
+_DEFAULT_TIMEOUT_S = 60.0  # seconds
+_POLL_S = 0.2  # polling interval while the node starts
+_STATE_COLUMNS = (
+    "peer",
+    "name",
+    "path",
+    "linked",
+    "cursor",
+    "staged",
+    "next inbound",
+    "behind",
+    "lag ms",
+    "requests",
+    "again",
+)
+_PEER = argument("--peer", metavar="SITE|NAME", help="show only this peer, given by name, site id or public key")
+
+
+def run_peers(options: argparse.Namespace) -> None:
+    """List the other members of the mesh, connected or not, with the same states as in `status`.
+
+    `behind` counts the events here that a member has not acknowledged. `ahead` counts what it has reported but this
+    node has not received. For a disconnected member, `via` names the member that relayed its signed progress report.
+
+    `transport` is `lan` for the QUIC endpoint, `hyperswarm` for a Hyperswarm tunnel, and `direct` or `relayed` for
+    iroh.
+    """
+    peers = connect.read(options, lambda node: node.peers())
+    if not options.as_json:
+        peers.sort(key=lambda peer: peer.retired)
+    print_many(peers, options.output, _PEER_COLUMNS)
+    # If an application runs the node without a control socket, its connections cannot be seen from here.
+    if note := connect.unreachable_note(options):
+        print_note(note)
+
+
+@one_of(
+    flag("--all", "wait for every member that is not retired (the default)"),
+    flag("--live", "wait only for connected members; at least one must connect"),
+)
+@argument("--timeout", type=float, default=_DEFAULT_TIMEOUT_S, metavar="S", help="timeout in seconds (default: 60)")
+def run_wait(options: argparse.Namespace) -> int:
+    """Wait until all members, and the adopted files of this device, are up to date.
+
+    Connected members must also show the same rows. A difference is repaired, or reported with exit code 2.
+    On timeout, list the members that are behind. If the node is not running yet, wait for it to start.
+    Differences between the devices' table definitions are listed too, but do not change the exit code.
+    """
+    if not math.isfinite(options.timeout) or options.timeout < 0:
+        raise UsageError("--timeout takes a number of seconds")
+    result = connect.run(_wait(options))
+    if options.as_json:
+        print_one(result, options.output)
+    else:
+        for line in status_report.mismatch_lines(result.mismatches, result.mismatches_more):
+            print_note(line)
+        print_warnings([*result.versions, *result.warnings])
+        if result.complete:
+            print_confirmation(f"Up to date with all {'connected ' if options.live else ''}devices.")
+    if result.complete:
+        return 0
+    print(f"meshnode: {_behind_text(result)}", file=sys.stderr)
+    return BEHIND
+
+
+async def _wait(options: argparse.Namespace) -> WaitResult:
+    """Ask the node to wait. Retry while none is running, because `meshnode up &` takes a moment."""
+    from meshnode.node.read_only import ReadOnlyNode
+
+    clock = asyncio.get_running_loop().time
+    end, announced = clock() + options.timeout, False
+    while True:
+        async with connect.open_for_reading(options) as operations:
+            result = await operations.wait(timeout_s=max(0.0, end - clock()), live_only=options.live)
+            running = not isinstance(operations, ReadOnlyNode)
+        if result.complete or running or clock() >= end:
+            return result
+        connect.check_reachable(options)  # raises if an application runs the node without a control socket
+        if not announced:
+            print("meshnode: waiting for a node to start; run `meshnode up` if needed", file=sys.stderr)
+            announced = True
+        await asyncio.sleep(min(_POLL_S, max(0.0, end - clock())))
+
+
+def _behind_text(result: WaitResult) -> str:
+    """Explain why the wait is incomplete: this node's own reason, then each member that is behind."""
+    parts = [result.reason] if result.reason else []
+    for each in result.behind:
+        who = f"{printable(each.name)!r} ({each.short}, {'connected' if each.linked else 'not connected'})"
+        parts.append(f"{who} is behind" + (f": {each.reason}" if each.reason else ""))
+    return printable("; ".join(parts) or "not complete")
+
+
+@_PEER
+def run_sync_state(options: argparse.Namespace) -> None:
+    """Show the delivery state of each peer: cursors, frames in flight, lag, requests and stalled streams.
+
+    A stream stalls if its stored state is unreadable, and is listed with the reason. After the database is repaired, it
+    resumes from the same cursor within 30 s, or immediately with `meshnode request-sync`.
+    """
+    states = connect.read(options, lambda node: node.sync_state(options.peer))
+    if options.as_json:
+        print_many(states, options.output)
+        return
+    print_table([_state_row(state) for state in states], _STATE_COLUMNS)
+    for state in states:
+        for line in _state_details(state):
+            print(f"{state.short} {line}")
+
+
+def _state_row(state: SyncStateView) -> dict[str, object]:
+    return {
+        "peer": state.short,
+        "name": state.name,
+        "path": state.path,
+        "linked": state.linked,
+        "cursor": state.cursor,
+        "staged": len(state.staged),
+        "next inbound": state.next_inbound,
+        "behind": state.lag_events + state.lag_records,
+        "lag ms": state.lag_ms,
+        "requests": f"{len(state.asked)} ours, {len(state.unanswered)} theirs",
+        "again": state.reoffers,  # length of the resend queue
+    }
+
+
+def _state_details(state: SyncStateView) -> list[str]:
+    """Return the details that do not fit in the table."""
+    frames = [
+        f"frame {each.no}: {each.items} {each.kind}, {pluralize(each.bytes, 'byte')}, "
+        f"resent {pluralize(each.attempts, 'time')}"
+        for each in state.staged
+    ]
+    asked = [f"requested from peer: {cell(each.what)}" for each in state.asked]
+    again = [f"resending to peer: {cell(each)}" for each in state.backfills]
+    stuck = [f"stalled: {cell(state.why)}"] if state.stuck else []
+    error = [f"last error: {cell(state.last_error)}"] if state.last_error and not state.stuck else []
+    return [*frames, *asked, *again, *stuck, *error]
+
+
+@_PEER
+def run_frontier(options: argparse.Namespace) -> None:
+    """Show the causal frontier: the number of batches that this node knows of from each site.
+
+    The frontier only records ordering. Membership determines trust, and event clocks determine cell values.
+    """
+    entries = connect.read(options, lambda node: node.frontier(options.peer))
+    print_many(entries, options.output, ("site", "name", "counter", "local"))
+    if not options.as_json:
+        print_note("Ordering evidence only: these counters do not measure trust or sync progress.")
+
+
+def run_metrics(options: argparse.Namespace) -> None:
+    """Print metrics in Prometheus text format: queues, windows, lag, verdicts, frames, bytes and timings.
+
+    Without a running node, only the metrics stored in the database are available. `--output table` shows one sample per
+    row. To scrape the metrics, set `metrics_port` in config.toml.
+    """
+    metrics = connect.read(options, lambda node: node.metrics())
+    if options.output is None:
+        sys.stdout.write(exposition(metrics))
+    else:
+        print_many(_metric_rows(metrics, for_people=not options.as_json), options.output, ("metric", "labels", "value"))
+
+
+def _metric_rows(metrics: Sequence[MetricView], *, for_people: bool) -> list[dict[str, Any]]:
+    """Return one row per sample. Table output omits histogram buckets."""
+    return [
+        {
+            "metric": metric.name + sample.suffix,
+            "kind": metric.kind,
+            "labels": _labels_text(sample) if for_people else sample.labels,
+            "value": sample.value,
+        }
+        for metric in metrics
+        for sample in metric.samples
+        if not (for_people and sample.suffix == "_bucket")
+    ]
+
+
+def _labels_text(sample: Sample) -> str:
+    return " ".join(f"{name}={value}" for name, value in sample.labels.items())
+
+
+@argument("peer", nargs="?", metavar="PEER", help="site id or name (default: every member)")
+@ONLY_TABLE
+def run_request_sync(options: argparse.Namespace) -> None:
+    """Request missing events from one or all members, and start a sync cycle now.
+
+    The request survives restarts, and offline peers answer when they connect. Peers send only the events needed for
+    each row's current state; use `rehydrate` for a table's full history.
+    """
+    receipt = connect.write(options, "request-sync", lambda node: node.request_sync(options.peer, table=options.table))
+    if options.output == "json":
+        print_one(receipt, options.output)
+    else:
+        print_many(receipt.asked, options.output, ("short", "name", "table", "linked", "id"))

@@ -1,1 +1,0 @@
-"""Commands that create, join and run a node."""

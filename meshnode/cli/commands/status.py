@@ -1,0 +1,190 @@
+"""The status report."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shlex
+
+from msgspec.structs import replace
+
+from meshnode.api.states import file_state
+from meshnode.api.views.common import (
+    IDENTITY_CHOICE_HINT,
+    AdoptedFileView,
+    AvailableDatabaseView,
+    BlobsView,
+    PeerView,
+    Status,
+)
+from meshnode.cli import connect, status_report
+from meshnode.cli.output import cell, print_one, print_table, printable
+from meshnode.home.config import DISABLED, ENABLE_HINT
+from meshnode.model.formatting import pluralize, transport_text
+
+
+def run_status(options: argparse.Namespace) -> None:
+    """Show whether this device is up to date, is syncing or needs you, and then the details.
+
+    If the node is not running, or runs in an application without a control socket, the status comes from the database
+    and shows each peer's last reported progress.
+    """
+    status = connect.read(options, lambda node: node.status())
+    if options.as_json:
+        print_one(status, options.output)
+        return
+    if not status.state:  # a node of an earlier release is still running
+        from meshnode.features.status.summary import with_states
+
+        status = with_states(replace(status, files=[replace(file, state=file_state(file)) for file in status.files]))
+    _print(status)
+
+
+def _discovery(status: Status) -> str:
+    # Skip interfaces that the discovery state already mentions.
+    others = (name for name in status.skipped_interfaces if f"{name}: " not in status.discovery)
+    skipped = ", ".join(map(printable, others))
+    without = f"; not on {skipped} (see `meshnode discover`)" if skipped else ""
+    off = f" ({printable(status.discovery_off)})" if status.discovery_off else ""
+    return f"discovery: {printable(status.discovery)}{off}{without}"
+
+
+def _print_table_problems(status: Status) -> None:
+    """Print the tables that cannot sync, those with held events (`waiting`), and those that differ on peers."""
+    for table, why in status.unusable.items():
+        print(f"table {cell(table)} cannot sync: {cell(why)}")
+    for table, held_count in status.waiting.items():
+        added = f"is added with `meshnode table add {cell(table)} …` or `meshnode adopt FILE`"
+        until = "is fixed" if table in status.unusable else added
+        print(f"events held until table {cell(table)} {until}: {held_count}")
+    for line in status_report.mismatch_lines(status.mismatches, status.mismatches_more):
+        print(line)
+
+
+def _print_file(file: AdoptedFileView, *, is_running: bool) -> None:
+    """Print an adopted file's state, with the rows that wait to be signed as events or written to the file."""
+    state = file.state if is_running else ""  # a stopped node has not seen the latest writes
+    counts = [f"{n} to {verb}" for n, verb in ((file.unsigned, "sign"), (file.pending, "write")) if n]
+    what = "whole file" if file.whole else pluralize(len(file.tables), "table")
+    facts = [what, file.profile and f"profile {file.profile}", state, *counts]
+    print(printable(f"adopted {file.database}: {', '.join(filter(None, facts))}"))
+    for table, why in file.local.items():
+        print(f"  table {cell(table)} stays local: {printable(why)}")
+    for line in file.versions:  # changes that wait because devices run different versions of the application
+        print(f"  {printable(line)}")
+    if file.problem:
+        print(f"  not current: {printable(file.problem)}")
+    if file.advice:
+        print(f"  {printable(file.advice)}")
+    if file.backup and os.path.exists(file.backup):
+        print(f"  its earlier content is kept in {printable(file.backup)}")
+
+
+def _print_available(database: AvailableDatabaseView) -> None:
+    """Describe a database that other members sync, and how to adopt it here."""
+    schema = "" if database.schema == "main" else f" --schema {shlex.quote(database.schema)}"
+    print(printable(f"{database.description}."))
+    if database.whole:
+        print(printable(f"  To sync it here, run `meshnode adopt FILE{schema} --whole --existing replace`."))
+        return
+    print(printable(f"  To sync it here, let its application create the file, and run `meshnode adopt FILE{schema}`."))
+
+
+def _print_blobs(blobs: BlobsView) -> None:
+    if blobs.stored or blobs.missing or blobs.on_demand:
+        quota = f" of a quota of {blobs.quota_bytes:,}" if blobs.quota_bytes else ""
+        print(f"large values and attachments: {blobs.stored} stored, {pluralize(blobs.used_bytes, 'byte')}{quota}")
+    if blobs.missing:
+        rows = f", for which {pluralize(blobs.waiting_rows, 'row')} must wait" if blobs.waiting_rows else ""
+        problem = f": {printable(blobs.problem)}" if blobs.problem else ""
+        print(f"  {pluralize(blobs.missing_bytes, 'byte')} to download{rows}{problem}")
+    if blobs.on_demand:
+        print(f"  {pluralize(blobs.on_demand, 'attachment')} on demand: not downloaded, so not relayed to others")
+
+
+def _state(status: Status) -> str:
+    if not status.running:
+        return "not running"
+    if not status.reachable:  # the node has no control socket
+        return f"running in an application, process {status.pid}"
+    return f"running, process {status.pid}" + (f", UDP port {status.port}" if status.enabled else "")
+
+
+def _print_peers(status: Status) -> None:
+    rows = [
+        {
+            "peer": peer.short,
+            "name": peer.name,
+            "state": peer.state,
+            "connection": transport_text(peer.transport),
+            "detail": _detail(peer),
+        }
+        for peer in status.peers
+        if not peer.retired
+    ]
+    if rows:
+        print()
+        # Without the node's control socket its connections are unknown, so leave out the state column.
+        print_table(rows, () if status.reachable else ("peer", "name", "detail"))
+
+
+def _detail(peer: PeerView) -> str:
+    """Join a peer's remaining work and the reason for a stall, leaving out an empty or repeated one."""
+    return "; ".join(filter(None, dict.fromkeys((peer.detail, peer.note))))
+
+
+def _print_notices(status: Status) -> None:
+    """Print the notices, except those that only record the effect of a user's command, such as a retirement."""
+    notices = [notice for notice in status.notices if not notice.is_expected]
+    for notice in notices:
+        label = " ".join(("notice", notice.kind, *filter(None, (notice.site[:8], notice.table))))
+        times = f" ×{notice.count}" if notice.count > 1 else ""
+        print(f"{cell(label)}{times}, {status_report.ago(notice.last_ms)}: {cell(notice.sample)}")
+    if notices:
+        print("`meshnode notices acknowledge --all` hides them until they recur.")
+
+
+def _print(status: Status) -> None:
+    print(printable(status.summary))
+    for database in status.available:
+        _print_available(database)
+    print()
+    role = "retired from" if status.retired else f"{status.role} of"
+    print(f"{printable(status.name)!r} ({status.short}), {role} mesh {status.mesh_tag}: {_state(status)}")
+    print(f"home {status.home}, database {status.database}{' (encrypted)' if status.encrypted else ''}")
+    shown = f"{'at least ' if status.rows_more else ''}{pluralize(status.shown_rows, 'row')}"
+    events = pluralize(status.events, "event")
+    print(f"{pluralize(status.tables, 'table')}, {shown}, {events}, {status.held} held")
+    _print_table_problems(status)
+    for file in status.files:
+        _print_file(file, is_running=status.running)
+    _print_blobs(status.blobs)
+    conflicts = status.conflicts.certain + status.conflicts.possible
+    if conflicts:
+        possible = f" ({status.conflicts.possible} possible)" if status.conflicts.possible else ""
+        print(f"{pluralize(conflicts, 'unresolved conflict')}{possible}: see `meshnode conflicts`")
+    if not status.reachable:  # an application runs the node without a control socket
+        print(connect.UNREACHABLE_NOTE)
+    elif not status.enabled:
+        print(f"{DISABLED}: to sync, {ENABLE_HINT}")
+    elif status.running:
+        print(_discovery(status) if status.online else "offline: connections are turned off")
+    if status.hyperswarm:
+        print(f"Hyperswarm: {printable(status.hyperswarm)}")
+    if status.restart_required:
+        print(f"restart to apply: {', '.join(status.restart_required)}")
+    if status.moved:  # the identity was exported to another device
+        print(f"Writing and sending are disabled: {printable(status.moved)}.")
+    elif not status.publishing:
+        print(f"Sending is paused because another copy of this device may be running: {IDENTITY_CHOICE_HINT}.")
+    for warning in status.warnings:
+        print(f"Warning: {printable(warning)}.")
+    for who in status.asking:
+        print(
+            f"{printable(repr(who.name))} (site {who.short}) has an invite and wants to join: "
+            f"run `meshnode invite approve {who.short}` or `deny`"
+        )
+    _print_peers(status)
+    for line in (*status_report.peer_lines(status.peers), *status_report.own_lines(status)):
+        print(line)
+    _print_notices(status)

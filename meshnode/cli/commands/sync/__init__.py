@@ -1,1 +1,0 @@
-"""Commands that control replication and settings."""
