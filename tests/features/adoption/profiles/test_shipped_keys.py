@@ -22,7 +22,9 @@ NEW_MODEL = "INSERT INTO models (name) VALUES ('D700');"
 IMPORT = "INSERT INTO images (filename, model_id) SELECT '{}', id FROM models; UPDATE images SET group_id = id;"
 SHOWN = "SELECT filename, name FROM images JOIN models ON models.id = model_id ORDER BY 1"
 
-AUTHORS = "CREATE TABLE authors (id INTEGER PRIMARY KEY, name UNIQUE); CREATE TABLE custom_columns (id PRIMARY KEY, label);"
+AUTHORS = (
+    "CREATE TABLE authors (id INTEGER PRIMARY KEY, name UNIQUE); CREATE TABLE custom_columns (id PRIMARY KEY, label);"
+)
 NOTES = """
 CREATE TABLE notes (id INTEGER PRIMARY KEY, item, colname, doc, UNIQUE (item, colname));
 CREATE TRIGGER index_note AFTER UPDATE ON notes BEGIN SELECT only_in_the_application(); END"""
@@ -83,7 +85,7 @@ def libraries(tmp_path):
 
 @pytest.mark.parametrize("dies_after", [None, *range(0, 40, 3)])
 def test_companion_follows_a_merge(libraries, dies_after):
-    a, b = libraries
+    _, b = libraries
     before = notes(b)
     b.is_caught_up = False
     b.adopt(existing=Existing.MERGE)
@@ -111,7 +113,7 @@ def test_companion_follows_a_row_that_both_devices_add(libraries):
 
 
 def test_rows_are_not_replaced_while_the_companion_refers_to_them(libraries):
-    a, b = libraries
+    _, b = libraries
     with pytest.raises(UsageError, match=r"the notes in \.calnotes/notes\.db would belong to other rows"):
         b.adopt(existing=Existing.NEW)
     notes(b, "DELETE FROM notes"), b.adopt(existing=Existing.NEW)
