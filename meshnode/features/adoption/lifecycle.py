@@ -172,9 +172,14 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
         options = replace(_with_tables(before, request, names, local), journal_mode=journal)
         if active is not None:
             _check_change(tx, active, options, local)
-        options = _with_renames(context, tx, options, active, added, tables, request.renames)
-        if known is None:
-            _check_not_foreign(context, path, file)
+        mesh = mesh_schema(context, tx)
+        options = bindings.with_members_renames(options, added, mesh.renamed(options.schema))
+        if request.renames:
+            bound = bindings.read_bindings(tx, active.no).values() if active else ()
+            options = renames.add_stated(options, request.renames, tables, bound, mesh)
+        has_store = known is None and file.store_mesh is not None
+        if has_store and (file.store_mesh != context.mesh_id or Home(path.parent, Config()).founded):
+            raise StoreError(f"the database {path} belongs to another node: release it there first")
         # The first file in the schema `main` also shows the tables of `meshnode table add`.
         primary = options.primary or (options.schema == "main" and adopted_files.primary(tx) is None)
         if not is_store:
@@ -195,6 +200,7 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
         # profile renumbers them.
         keyed = (table for table in tables if entries[table.name].name != plain_name(entries[table.name].name))
         numbered = [table for table in keyed if table.rowid_key and not table.has_moving_key]
+        answer_warnings = file.answer_warnings if state.existing == request.existing else ()
         return Proposal(
             options=replace(options, primary=primary),
             state=state,
@@ -202,43 +208,11 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
             destinations=[(entries[name].schema, entries[name].name) for name in request.tables or names],
             changes=_describe_changes(file, options, tables, numbered),
             is_new=active is None,
-            warnings=[
-                *profile_warnings,
-                *warnings,
-                *(file.answer_warnings if state.existing == request.existing else ()),
-            ],
+            warnings=[*profile_warnings, *warnings, *answer_warnings],
             is_undecided=state.existing is Existing.ASK and state.awaits_peer and not matched >= file.with_rows,
         )
 
     return host.transact(check_against_store)
-
-
-def _with_renames(
-    context: Context,
-    tx: Tx,
-    options: FileOptions,
-    file: AdoptedFile | None,
-    added: Sequence[str],
-    tables: Sequence[AppTable],
-    stated: Mapping[str, str] | None,
-) -> FileOptions:
-    """Return the options with the members' renames of the `added` tables, and the renames that the user has stated.
-
-    `file` is None if the file is not adopted yet.
-    """
-    mesh = mesh_schema(context, tx)
-    for name in added:
-        options = bindings.with_new_table(options, name, mesh.renamed(options.schema))
-    if not stated:
-        return options
-    bound = bindings.read_bindings(tx, file.no).values() if file else ()
-    return renames.add_stated(options, stated, tables, bound, mesh)
-
-
-def _check_not_foreign(context: Context, path: Path, file: _FileFacts) -> None:
-    """Raise StoreError if the file holds another node's store: one from another mesh, or one inside a node's home."""
-    if file.store_mesh is not None and (file.store_mesh != context.mesh_id or Home(path.parent, Config()).founded):
-        raise StoreError(f"the database {path} belongs to another node: release it there first")
 
 
 def _expect_matching(context: Context, tx: Tx, state: FileState, path: Path, added: Sequence[TableEntry]) -> None:
@@ -310,7 +284,8 @@ def release(host: Host, path: Path, file: AdoptedFile | None) -> list[str]:
             if is_own:
                 names.append(context.tables.numbered(tx, no).text)
                 announce.announce_removal(context, tx, no)
-            stop_showing(context, tx, no, unregister=is_own, mark=state.released_mark if is_own and is_current else 0)
+            mark = state.released_mark if is_own and is_current else 0
+            bindings.unbind(context, tx, no, unregister=is_own, keep_values=True, mark=mark)
         adopted_files.save(tx, file.path, file.options, state)
         return sorted(names), state.released_mark
 
@@ -344,14 +319,6 @@ def _released_state(context: Context, tx: Tx, file: AdoptedFile, checksum: int) 
         state.released_mark = setup.new_mark(context.env.random_bytes(4))
     state.gap = CaptureGap([*file.options.tables], now_ms, now_ms)  # in case the base is gone by then
     return state
-
-
-def stop_showing(context: Context, tx: Tx, table_no: int, *, unregister: bool, mark: int = 0) -> None:
-    """Detach a table from its file, but keep the conflicts that may have the only copy of a value.
-
-    With `unregister`, the table also stops replicating on this device. With a `mark`, its base is kept.
-    """
-    bindings.unbind(context, tx, table_no, unregister=unregister, keep_values=True, mark=mark)
 
 
 def _options(before: FileOptions, request: Request, *, is_new: bool) -> FileOptions:

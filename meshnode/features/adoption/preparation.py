@@ -23,7 +23,7 @@ from meshnode.api.states import LACKS_ROWS
 from meshnode.codec import cbor
 from meshnode.engine.core.missed_events import RESUMED
 from meshnode.engine.schema import schema_changes
-from meshnode.features.adoption import lifecycle, store_move, undeclared_references
+from meshnode.features.adoption import store_move, undeclared_references
 from meshnode.features.adoption.file import app_file, checkout_schema, id_blocks, ledgers, schema, setup
 from meshnode.features.adoption.file.app_file import Stamp
 from meshnode.features.adoption.file.setup import Catalog, Traces
@@ -55,7 +55,7 @@ class Preparation:
     def __init__(self, session: Session) -> None:
         self.warnings: list[str] = []
         self._needs_application = False  # the file is empty, and only the application can create its tables
-        self._problem = self._token_problem = self._lost_problem = ""
+        self._own_numbers_problem = self._token_problem = self._lost_problem = ""
         self._session = session
         self._prepared: tuple[Catalog, FileOptions] | None = None  # the schema and options that need no more work
         self._just_raised_sequences = False  # even if the application has since chosen other ids
@@ -66,11 +66,9 @@ class Preparation:
     @property
     def problem(self) -> str:
         """Why a table cannot sync, or an empty string: the application has yet to create it, or its key differs."""
-        # `_problem` is a key that differs by `--own-numbers`, and `_token_problem` one that a profile or a
-        # migration has changed.
         if self._needs_application:
             return table_set.RUN_APPLICATION
-        return self._problem or self._token_problem or self._lost_problem
+        return self._own_numbers_problem or self._token_problem or self._lost_problem
 
     def run(self, db: sqlite3.Connection, sign_captured: Callable[[], None]) -> None:
         """Leave the file with its triggers and an expected position. Raises FileChangedError.
@@ -291,10 +289,7 @@ class Preparation:
         session.ledgers = ledgers.find_queries(db, session.options)
         session.file_version = session.read_version(db)
         tables, unfit = schema.describe(db, session.options.tables, session.options.profile)
-        unnamed = {
-            repr(bytes(name)): schema.BAD_NAME for name in schema.application_tables(db) if not isinstance(name, str)
-        }
-        return tables, {**others, **unnamed, **unfit}
+        return tables, {**others, **schema.unreadable_tables(db), **unfit}
 
     def _follow_store(self, workspace: Workspace, state: FileState, present: set[str]) -> list[str]:
         """Apply the members' profile, answers and renames. Return the CREATE statements of the tables to add."""
@@ -331,7 +326,8 @@ class Preparation:
             sample = f"some devices adopted table {table.app.name!r} with `--own-numbers` and some without"
             if bindings.has_later_key_form(workspace.tx, table):  # the side that came second must change
                 way = "with" if table.token else "without"
-                self._problem = sample = f"{sample}: release this file, and adopt it again {way} `--own-numbers`"
+                sample += f": release this file, and adopt it again {way} `--own-numbers`"
+                self._own_numbers_problem = sample
             workspace.notice("schema-drift", table, sample)
 
     def _notice_new_inode(self, workspace: Workspace, state: FileState) -> None:
@@ -433,18 +429,13 @@ class Preparation:
             # Report a table that was chosen to sync but cannot, once for each new reason.
             for name, reason in local.items():
                 if name in session.options.tables and state.local.get(name) != reason:
-                    workspace.context.record_notice(
-                        workspace.tx,
-                        "table-unusable",
-                        None,
-                        f"table {name!r} of {session.path} no longer syncs: {reason}",
-                        table=name,
-                    )
+                    sample = f"table {name!r} of {session.path} no longer syncs: {reason}"
+                    workspace.context.record_notice(workspace.tx, "table-unusable", None, sample, table=name)
             state.local = local
             for no, binding in bindings.read_bindings(workspace.tx, session.file_no).items():
                 if session.options.profile.is_local(binding.name):  # by a new profile, or in answer to a question
                     announce.announce_removal(workspace.context, workspace.tx, no)
-                    lifecycle.stop_showing(workspace.context, workspace.tx, no, unregister=True)
+                    bindings.unbind(workspace.context, workspace.tx, no, unregister=True, keep_values=True)
             file = session.read_file(workspace.tx)
             return bindings.bind(workspace.context, workspace.tx, file, tables, unwatched, traces)
 

@@ -33,8 +33,7 @@ class RootChanges:
         if self._followed == (options, session.schema_version) and not is_scan_due:  # checked already
             return
         with session.verified(db):
-            names = [name for name in schema.application_tables(db) if isinstance(name, str)]
-            wanted = roots.wanted(db, names, options.profile, options.roots)
+            wanted = roots.wanted(db, schema.application_tables(db), options.profile, options.roots)
             if wanted == roots.recorded(db):
                 self._followed, self.problem = (options, session.schema_version), ""
                 return

@@ -171,9 +171,7 @@ def schema_problem(tx: Tx, db: sqlite3.Connection, file: AdoptedFile) -> str:
             return f"table {table.name!r} is new or has changed, and is not scanned yet: run the node"
     known = {*file.options.tables, *file.state.local}
     # In a file that was adopted whole, new tables sync too.
-    if file.options.whole and any(
-        isinstance(each, str) and each not in known for each in schema.application_tables(db)
-    ):
+    if file.options.whole and not known.issuperset(schema.application_tables(db)):
         return "the file has a new table: run the node"
     version = ledgers.read_version(db, ledgers.find_queries(db, file.options))
     return "the file was migrated: run the node" if file.state.version not in (None, version) else ""

@@ -49,10 +49,7 @@ def choose(
     `named` comes from `--table` and `left_out` from `--local`. `options.tables` sync already. Naming tables keeps the
     others local, unless the file was adopted as a `whole`.
     """
-    found = schema.application_tables(db)
-    # A name that is not valid UTF-8 is not returned as `str`.
-    names = {name for name in found if isinstance(name, str)}
-    local = {repr(bytes(name)): schema.BAD_NAME for name in found if not isinstance(name, str)}
+    names, local = set(schema.application_tables(db)), schema.unreadable_tables(db)
     recognized = ledgers.with_new_ledgers(db, options)
     for name in names - {*named, *options.tables}:
         if ledgers.is_tool_table(name, recognized):

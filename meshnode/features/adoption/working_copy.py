@@ -233,36 +233,30 @@ class WorkingCopy:
             self._erase(db)  # only after the last checkout, when the forgotten rows have left the file
         if plan.delayed:  # some rows wait for the rest of their changeset
             return Step.waiting(Wait.CHANGESET, more=plan.more)
-        drop_postponed = False
-        if not plan.more:  # a table that another member dropped can go only after its rows have
-            drop_postponed = not runtime_tables.drop_emptied(db)
+        # A table that another member dropped can go only after its rows have.
+        drop_postponed = not (plan.more or runtime_tables.drop_emptied(db))
         retry = (
             drop_postponed
             or plan.awaits_repair
             or session.has_deferred  # captured rows that cannot be signed yet
             or bool(session.state.recount)  # tables to check for rows that REPLACE removed without a note
         )
-        self._record_awaited_deletes(plan)
         problem = waiting_text(plan.awaited) if plan.awaited else self._preparation.problem
         return Step(
             more=plan.more,
             problem=runtime_tables.problem or problem or self._roots.problem,
             retry=retry,
-            expects_watermark=self._expects_watermark(),
+            expects_watermark=self._expects_watermark(plan),
         )
 
-    def _record_awaited_deletes(self, plan: Plan) -> None:
-        """Record since when each repair has waited for a watermark."""
-        now_ms, since_ms = self.session.now_ms, self._awaited_since_ms
-        self._awaited_since_ms = {delete: since_ms.get(delete, now_ms) for delete in plan.awaited_deletes}
-
-    def _expects_watermark(self) -> bool:
+    def _expects_watermark(self, plan: Plan) -> bool:
         """Return whether a watermark that a repair waits for may still arrive soon.
 
         A repair undoes a delete only once its author's watermark covers it. A peer may delay a watermark for
         `QUIET_WATERMARKS_MS`. After that, no connected peer has it, and the hidden row's conflict stays listed.
         """
-        now_ms = self.session.now_ms
+        now_ms, since_ms = self.session.now_ms, self._awaited_since_ms
+        self._awaited_since_ms = {delete: since_ms.get(delete, now_ms) for delete in plan.awaited_deletes}
         return any(now_ms - each < QUIET_WATERMARKS_MS for each in self._awaited_since_ms.values())
 
     # --- Capture

@@ -141,7 +141,6 @@ def _candidates(db: sqlite3.Connection, options: FileOptions) -> list[str]:
     return [
         name
         for name in application_tables(db)
-        if isinstance(name, str)  # skip names that are not UTF-8
         if fold_case(name) in _USUAL_NAMES
         or (options.profile.is_local(name) and _LOOKS_LIKE_LEDGER.search(fold_case(name)))
     ]

@@ -44,7 +44,7 @@ class _ColumnInfo(NamedTuple):
     is_generated: int
 
 
-def application_tables(db: sqlite3.Connection) -> list[str | UnreadableText]:
+def application_tables(db: sqlite3.Connection) -> list[str]:
     """List the ordinary tables, without views, virtual tables and their parts, and SQLite's and the node's own."""
     found = db.execute("SELECT name, type FROM pragma_table_list WHERE schema = 'main' ORDER BY name").fetchall()
     virtual = {name for name, kind in found if kind == "virtual"}
@@ -53,7 +53,13 @@ def application_tables(db: sqlite3.Connection) -> list[str | UnreadableText]:
         part = _SHADOW.match(name)  # SQLite recognizes the parts only of virtual tables whose module it has
         return fold_case(name).startswith(("sqlite_", "meshnode_")) or (part is not None and part[1] in virtual)
 
-    return [name for name, kind in found if kind == "table" and not (isinstance(name, str) and is_internal(name))]
+    return [name for name, kind in found if kind == "table" and isinstance(name, str) and not is_internal(name)]
+
+
+def unreadable_tables(db: sqlite3.Connection) -> dict[str, str]:
+    """Return the tables that `application_tables` leaves out because their names are not UTF-8, with that reason."""
+    found = db.execute("SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'table' ORDER BY name")
+    return {repr(bytes(name)): BAD_NAME for (name,) in found if not isinstance(name, str)}
 
 
 def describe(db: sqlite3.Connection, names: Collection[str], profile: Profile) -> tuple[list[AppTable], dict[str, str]]:
@@ -222,12 +228,10 @@ def _rowid_name(taken: Collection[str]) -> str:
 
 def _check_unreferenced(db: sqlite3.Connection, table: str, column: str, profile: Profile) -> None:
     """Raise RegistrationError if a table refers to an id that would differ between devices."""
-    children = (name for name in application_tables(db) if isinstance(name, str))
-    for key in (key for child in children for key in foreign_keys.of_table(db, child, profile)):
+    for key in (key for child in application_tables(db) for key in foreign_keys.of_table(db, child, profile)):
         # A foreign key that lists no parent columns refers to the primary key, which is `column`.
-        if fold_case(key.parent) == fold_case(table) and fold_case(column) in map(
-            fold_case, key.parent_columns or [column]
-        ):
+        targets = map(fold_case, key.parent_columns or [column])
+        if fold_case(key.parent) == fold_case(table) and fold_case(column) in targets:
             raise RegistrationError(
                 f"the profile's `key` cannot replace its id, because {key.table}.{key.columns[0]} refers to that"
             )
@@ -270,9 +274,8 @@ def _check_writable(db: sqlite3.Connection, table: AppTable) -> None:
     try:
         db.execute(f"EXPLAIN REINDEX main.{quote(table.name)}")  # looks up functions and collations, and runs nothing
     except sqlite3.OperationalError as error:
-        needed = (
-            newer_sqlite.needed_for(str(error).rpartition(" ")[2].removesuffix("()")) or "the application's own code"
-        )
+        function = str(error).rpartition(" ")[2].removesuffix("()")
+        needed = newer_sqlite.needed_for(function) or "the application's own code"
         raise RegistrationError(f"one of its indexes needs {needed} ({error})") from error
 
 

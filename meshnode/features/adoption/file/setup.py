@@ -152,7 +152,7 @@ def unwatched_tables(db: sqlite3.Connection) -> set[str]:
     """Return the application's tables that have no capture triggers. Unlike `is_watched`, this parses no SQL."""
     sql = "SELECT tbl_name FROM main.sqlite_master WHERE type = 'trigger' AND name GLOB 'meshnode_capture_*_insert'"
     watched = {name for (name,) in db.execute(sql)}
-    return {name for name in schema.application_tables(db) if isinstance(name, str) and name not in watched}
+    return set(schema.application_tables(db)) - watched
 
 
 def watch(db: sqlite3.Connection, tables: Sequence[AppTable]) -> None:
@@ -280,7 +280,7 @@ def restore_journal_mode(db: sqlite3.Connection, mode: str) -> None:
 @contextmanager
 def _editing_schema(db: sqlite3.Connection) -> Iterator[None]:
     """Allow edits that leave the stored rows valid (https://www.sqlite.org/lang_altertable.html §7)."""
-    ((version,),) = db.execute("PRAGMA schema_version").fetchall()
+    version = schema_version(db)
     db.execute("PRAGMA writable_schema = ON")
     try:
         yield

@@ -157,8 +157,7 @@ class Suspects:
 
     @cached_property
     def _tables(self) -> dict[str, _Table]:
-        """The application's tables by name, except those whose names are not UTF-8."""
-        return {name: _read_table(self._db, name) for name in application_tables(self._db) if isinstance(name, str)}
+        return {name: _read_table(self._db, name) for name in application_tables(self._db)}
 
     @cached_property
     def _found(self) -> list[tuple[Suspect, bool]]:
@@ -186,9 +185,7 @@ class Suspects:
 
     def _direct_clues(self, column: _Column) -> dict[str, _Clue]:
         """Return the clues from triggers and names, by table."""
-        table = column.table
-        naming = column.naming
-        values = column.values
+        table, naming, values = column.table, column.naming, column.values
         clues = {}
         is_primary = table.is_primary and column.name == table.key
         if is_primary and (naming.abbreviates(table.naming) or naming.match(table.naming)):  # the table's own id
@@ -306,9 +303,8 @@ def _best(column: _Column, clues: Mapping[str, _Clue]) -> tuple[Suspect, bool]:
     evidence = filter(None, [*best.evidence, f"it fits {' and '.join(tied[:3])} as well" * bool(tied)])
     likely_parent = parents[0] if best.is_likely and not tied else ""
     equally_likely = (parents[0], *tied) if best.is_likely and tied else ()
-    return Suspect(
-        column.table.name, column.name, (*parents,), likely_parent, ", ".join(evidence), equally_likely
-    ), best.is_plausible
+    suspect = Suspect(column.table.name, column.name, (*parents,), likely_parent, ", ".join(evidence), equally_likely)
+    return suspect, best.is_plausible
 
 
 def _matches_text(keys: Collection[Any], values: Collection[Any], parent: _Table) -> str:

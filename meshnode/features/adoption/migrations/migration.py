@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -24,7 +24,7 @@ from meshnode.features.adoption.migrations.versions import AppVersion
 from meshnode.features.adoption.profiles.selection import declare_merge_rules
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync import base_rows, bindings, limits
-from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Unsigned
+from meshnode.features.adoption.sync.base_rows import Action, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import NAME_BYTES
@@ -65,9 +65,8 @@ class Migration:
             known is not None and version is not None and AppVersion.of(known) != AppVersion.of(version)
         )
         self._with_new_columns = [table for table in session.tables if session.bindings[table.no].added]
-        # These names may be published, so leave out those that are too long or, as bytes, not UTF-8.
-        names = (name for name in schema.application_tables(db) if isinstance(name, str))
-        self._table_names = [name for name in names if 0 < len(name.encode()) <= NAME_BYTES]
+        # These names may be published, so leave out those that are too long.
+        self._table_names = [name for name in schema.application_tables(db) if 0 < len(name.encode()) <= NAME_BYTES]
 
     def study_new_columns(self) -> None:
         """Store the former name or the filler of each new column."""
@@ -126,9 +125,7 @@ class Migration:
     def _analyze_new_columns(self, table: BoundTable) -> None:
         """Store the former name of each of a table's new columns, or else the value that it was filled with."""
         session, binding = self._session, self._session.bindings[table.no]
-        # Base rows still have the values from before the migration.
-        page = session.run(lambda workspace: base_rows.page(workspace.tx, table.no, b"", renames.SAMPLE_ROWS))
-        sample = [base.file_row for _, base in page if not base.hidden]
+        sample = renames.sample_rows(session, table.no)
         stated = bindings.stated_columns(session.options, table.app.name)
         renamed = renames.find_columns(self._db, table, binding, sample, stated)
         known = session.run(lambda each: {name: each.provenance(table).fillers(name) for name in binding.added})
@@ -210,7 +207,8 @@ def _record_fillers(workspace: Workspace, table: BoundTable, until_ms: int) -> N
     fillers = {name: value for name, value in binding.fillers.items() if name in binding.added}
     # Both are counted separately for edited and unedited rows.
     rows, filled = Counter[bool](), Counter[tuple[bool, str]]()
-    for base in _shown_rows(workspace, table) if fillers else ():
+    bases = (base for page in base_rows.pages(workspace.tx, table.no, _PAGE_ROWS) for _, base in page)
+    for base in (each for each in bases if not each.hidden) if fillers else ():
         change, file_row = base.unsigned or Unsigned(Action.UPDATE), base.file_row
         if change.action is Action.UPDATE:  # an inserted or deleted row says nothing about the filler
             is_edited = not {*change.written, *change.unproven}.issubset(binding.added)
@@ -220,10 +218,3 @@ def _record_fillers(workspace: Workspace, table: BoundTable, until_ms: int) -> N
     all_edited = not rows[False]
     found = {name: (until_ms, rows.total() > 1 and filled[all_edited, name] == rows[all_edited]) for name in fillers}
     bindings.save(workspace.tx, table.no, workspace.file_no, replace(binding, filled={**binding.filled, **found}))
-
-
-def _shown_rows(workspace: Workspace, table: BoundTable) -> Iterator[BaseRow]:
-    after = b""
-    while page := base_rows.page(workspace.tx, table.no, after, _PAGE_ROWS):
-        yield from (base for _, base in page if not base.hidden)
-        after = page[-1][0]

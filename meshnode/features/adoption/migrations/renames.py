@@ -26,12 +26,14 @@ from meshnode.features.adoption.file import app_file
 from meshnode.features.adoption.file.row_checks import RowChecks
 from meshnode.features.adoption.file.tables import AppTable, Values, same_value
 from meshnode.features.adoption.migrations.mesh_schema import MeshSchema
+from meshnode.features.adoption.session import Session
+from meshnode.features.adoption.sync import base_rows
 from meshnode.features.adoption.sync.bindings import Binding, BoundTable
 from meshnode.model.formatting import quoted
 from meshnode.model.tokens import is_internal, plain_name, without_internal
 from meshnode.store.tables.adopted_files import FileOptions
 
-SAMPLE_ROWS: Final = 64
+_SAMPLE_ROWS: Final = 64
 _COLUMN_BITS: Final = 12  # the evidence that a column's rename needs
 _TABLE_BITS: Final = 24  # more, because unrelated tables often start with a row such as (1, 'General')
 _AGREEING: Final = 0.9  # the share of rows that must agree for their pattern to count
@@ -41,6 +43,12 @@ _SMALL_NUMBER: Final = 1000
 _STOCK_WORDS: Final = frozenset(("true", "false", "yes", "off", "none", "null", "default", "normal", "unknown"))
 
 _Rows: TypeAlias = Sequence[tuple[Values, Values]]  # each row before and after the migration
+
+
+def sample_rows(session: Session, table_no: int) -> list[Values]:
+    """Return some of a table's rows from before the migration, which its base still has."""
+    page = session.run(lambda workspace: base_rows.page(workspace.tx, table_no, b"", _SAMPLE_ROWS))
+    return [base.file_row for _, base in page if not base.hidden]
 
 
 def find_columns(

@@ -444,12 +444,12 @@ def _deletes(workspace: Workspace, table_no: int) -> Iterator[tuple[int, LocalCh
 
     Each comes with the time at which to sign it.
     """
-    tx, context, after = workspace.tx, workspace.context, b""
+    tx, context = workspace.tx, workspace.context
     entry = context.tables.numbered(tx, table_no)
     versions = workspace.mesh.versions
     is_behind = versions.any_ahead_of(workspace.version)  # a newer version's writes wait outside the queue
     queued = {key for no, key in pending_rows.of_file(tx, workspace.file_no) if no == table_no}
-    while page := base_rows.page(tx, table_no, after, PAGE_ROWS):
+    for page in base_rows.pages(tx, table_no, PAGE_ROWS):
         # A duplicate counts as shown, because another row stood for it in the file.
         shown = [key for key, base in page if base.hidden in (Hidden.NO, Hidden.DUPLICATE)]
         for key, (state, _) in row_states.load(tx, table_no, shown).items():
@@ -457,4 +457,3 @@ def _deletes(workspace: Workspace, table_no: int) -> Iterator[tuple[int, LocalCh
             may_have_unseen_write = not is_own and (is_behind or key in queued)
             if state.exists and not may_have_unseen_write:
                 yield workspace.now_ms, LocalChange(entry.schema, entry.name, key_of(key), None)
-        after = page[-1][0]

@@ -20,9 +20,9 @@ from meshnode.features.adoption.file.setup import Catalog
 from meshnode.features.adoption.file.tables import AppTable
 from meshnode.features.adoption.file.undeclared import missing_parents
 from meshnode.features.adoption.migrations import announce
-from meshnode.features.adoption.migrations.renames import SAMPLE_ROWS, has_rows_of
+from meshnode.features.adoption.migrations.renames import has_rows_of, sample_rows
 from meshnode.features.adoption.session import Session
-from meshnode.features.adoption.sync import base_rows, bindings
+from meshnode.features.adoption.sync import bindings
 from meshnode.features.adoption.sync.bindings import Binding, Scan
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.features.adoption.table_choice import ledger_warnings, stated_reason
@@ -47,7 +47,7 @@ def follow_tables(session: Session, db: sqlite3.Connection, catalog: Catalog) ->
     """Update the file's options to its present tables. Return why each table outside them stays local."""
     _follow_ledgers(session, db)
     options = session.options
-    names = {name for name in schema.application_tables(db) if isinstance(name, str)}
+    names = set(schema.application_tables(db))
     local = {name: _why_local(options, name) for name in sorted(names.difference(options.tables))}
     unknown = [name for name, reason in local.items() if reason is NOT_ADOPTED and not ledgers.is_scratch(name)]
     new, unfit = schema.describe(db, unknown, options.profile)
@@ -167,10 +167,6 @@ def _find_renames(
     options, renames = session.options, dict[str, str]()
     members_renames = session.run(lambda workspace: workspace.mesh.renamed(options.schema)) if new else {}
 
-    def is_copy(table: AppTable, table_no: int) -> bool:
-        page = session.run(lambda workspace: base_rows.page(workspace.tx, table_no, b"", SAMPLE_ROWS))
-        return has_rows_of(db, table, [base.file_row for _, base in page if not base.hidden])
-
     def is_traced(table: AppTable, old: str, replicated: str) -> bool:
         """Return whether a table is back under its replicated name, or has taken the old one's triggers along."""
         return table.name == replicated or setup.has_triggers_of(catalog, old, table)
@@ -183,7 +179,7 @@ def _find_renames(
         if old in options.stated_renames:
             return is_gone and options.stated_renames[old] == table.name
         if by_rows:
-            return is_gone and is_copy(table, no)
+            return is_gone and has_rows_of(db, table, sample_rows(session, no))
         # A rename that a member has published needs no evidence from this file, which may still have the old table.
         return members_renames.get(table.name) == replicated or (is_gone and is_traced(table, old, replicated))
 
@@ -241,7 +237,7 @@ def _adopt_new_tables(
         wanted = replace(options, tables=[*options.tables, table.name])
         has_synced_before = any(each.name == table.name for each in bound.values())
         if not has_synced_before:
-            wanted = bindings.with_new_table(wanted, table.name, members_renames)
+            wanted = bindings.with_members_renames(wanted, [table.name], members_renames)
             entry = bindings.choose_entry(context, tx, wanted, table)
             if entry.no in bound:
                 refused[table.name] = f"its name still identifies the table that is now {bound[entry.no].name!r}"

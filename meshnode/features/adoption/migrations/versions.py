@@ -73,7 +73,6 @@ class Versions:
 
     def __init__(self, changes: Iterable[Published[VersionChange]]) -> None:
         self.by_id: dict[bytes, AppVersion] = {}
-        self.count = 0
         self._periods: dict[tuple[bytes, int], list[Period]] = {}
         self._created: dict[tuple[bytes, int], set[str]] = {}
         for site, change in changes:
@@ -83,7 +82,6 @@ class Versions:
             if version is not None:
                 self.by_id[version.id] = version
             self._periods.setdefault((site, change.file), []).append(Period(version, change))
-            self.count += 1
         self.created = set[str]().union(*self._created.values())  # in any member's file
         self.has_migrations = any(each.change.migrated for periods in self._periods.values() for each in periods)
         # Alembic keeps only the latest revision, so its order is known only from the migrations that members ran.

@@ -56,7 +56,7 @@ def untested_tables(db: sqlite3.Connection, options: FileOptions) -> str:
     names = [
         quoted(name)
         for name in schema.application_tables(db)
-        if isinstance(name, str) and not (profile.is_local(name) or ledgers.has_tool_name(name))
+        if not (profile.is_local(name) or ledgers.has_tool_name(name))
         # A user's copy of the profile may have a section for the table, and `table add` creates tables too.
         if name not in (*options.chosen.profile.tables, *options.created)
         if all(match(pattern, name) is None for pattern in (*tested, *profile.create))

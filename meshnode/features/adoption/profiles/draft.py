@@ -47,9 +47,7 @@ _ABSOLUTE_PATH: Final = re.compile(r"(file://)?(/[^/\n]+/|/?[A-Za-z]:[\\/])[^\n]
 def draft_profile(path: Path) -> str:
     """Return a commented draft for a database, which is only read."""
     with app_file.open_file(path) as db, app_file.transaction(db):
-        found = schema.application_tables(db)
-        # Leave out the tables of migration tools, and names that are not UTF-8.
-        names = [name for name in found if isinstance(name, str) and not ledgers.has_tool_name(name)]
+        names = [name for name in schema.application_tables(db) if not ledgers.has_tool_name(name)]
         tables, unfit = schema.describe(db, names, Profile())
         described = {table.name: table for table in tables}
         suspects = Suspects(db, Profile()).plausible

@@ -56,7 +56,7 @@ def _columns(db: sqlite3.Connection, table: str) -> list[str]:
 
 def check_names(db: sqlite3.Connection, profile: Profile) -> list[str]:
     """Raise ProfileError for what cannot be true of the file's tables. Return warnings about absent ones."""
-    columns = {name: _columns(db, name) for name in schema.application_tables(db) if isinstance(name, str)}
+    columns = {name: _columns(db, name) for name in schema.application_tables(db)}
     for mistake in _misspellings(profile, columns):
         raise mistake
     tables = {each.name: each for each in schema.describe(db, columns, profile)[0]}

@@ -60,8 +60,7 @@ def select(
     adopted yet.
     """
     shipped, warnings = catalog.recognize(db), []
-    # A name that is not valid UTF-8 is not a `str`.
-    tables = [name for name in schema.application_tables(db) if isinstance(name, str)]
+    tables = schema.application_tables(db)
     if wanted is not None:
         if tables and (sign := fit.missing_sign(db, wanted.recognize)):
             warnings.append(f"the profile does not recognize this database: {sign}")

@@ -160,6 +160,13 @@ def page(tx: Tx, table_no: int, after: bytes, limit: int) -> list[tuple[bytes, B
     return [(key, unpack(row)) for key, row in tx.execute(sql, (table_no, after, limit)).fetchall()]
 
 
+def pages(tx: Tx, table_no: int, size: int) -> Iterator[list[tuple[bytes, BaseRow]]]:
+    after = b""
+    while found := page(tx, table_no, after, size):
+        yield found
+        after = found[-1][0]
+
+
 def unsigned_rows(tx: Tx, table_no: int) -> Iterator[tuple[bytes, BaseRow]]:
     """Yield the keys and base rows of a table that are queued for signing."""
     sql = "SELECT key, row FROM meshnode_unsigned CROSS JOIN meshnode_base USING (table_no, key) WHERE table_no = ?"

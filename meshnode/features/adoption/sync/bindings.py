@@ -19,6 +19,7 @@ from functools import cached_property, lru_cache
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from meshnode.api.views.common import parse_table
 from meshnode.codec import cbor
@@ -179,16 +180,14 @@ def set_scan(tx: Tx, file_no: int, scan: Scan, *, only: int | None = None) -> No
     """Schedule a scan of all of a file's tables, or of one."""
     for no, binding in read_bindings(tx, file_no).items():
         if only in (None, no):
-            save(tx, no, file_no, msgspec.structs.replace(binding, scan=scan))
+            save(tx, no, file_no, replace(binding, scan=scan))
 
 
 def finish_scans(tx: Tx, file_no: int, table_nos: Collection[int]) -> None:
     """Record that these tables were scanned, and queue all their rows for checkout."""
     for no, binding in read_bindings(tx, file_no).items():
         if no in table_nos:
-            scanned = msgspec.structs.replace(
-                binding, scan=Scan.NONE, added=[], dropped=[], traced={}, shared=[], has_new_roots=False
-            )
+            scanned = replace(binding, scan=Scan.NONE, added=[], dropped=[], traced={}, shared=[], has_new_roots=False)
             save(tx, no, file_no, scanned)
             pending_rows.add_table(tx, no)
 
@@ -206,11 +205,9 @@ def stated_columns(options: FileOptions, table: str) -> dict[str, str]:
     return {column: new for (its_table, _, column), new in parts if its_table in names}
 
 
-def with_new_table(options: FileOptions, name: str, renamed: Mapping[str, str]) -> FileOptions:
-    """Return the options with those for one more table. `renamed` has the tables that other members have renamed."""
-    if name not in renamed:
-        return options
-    return msgspec.structs.replace(options, renamed={**options.renamed, name: renamed[name]})
+def with_members_renames(options: FileOptions, new: Iterable[str], renamed: Mapping[str, str]) -> FileOptions:
+    """Return the options with the replicated names of those `new` tables that other members have `renamed`."""
+    return replace(options, renamed=options.renamed | {name: renamed[name] for name in new if name in renamed})
 
 
 def choose_entry(context: Context, tx: Tx, options: FileOptions, table: AppTable) -> TableEntry:
@@ -308,7 +305,7 @@ def bind(
             binding = _with_differences(binding, earlier, trace, unwatched=table.name in unwatched)
         else:
             # Without base rows, it is unknown whether these renames also converted the values.
-            binding = msgspec.structs.replace(binding, unchecked_renames={**binding.unchecked_renames, **trace})
+            binding = replace(binding, unchecked_renames={**binding.unchecked_renames, **trace})
         save(tx, bound.no, file.no, _with_stated(binding, stated))
     tx.adopted = context.adopted = pending_rows.adopted_tables(tx)  # refresh the cached set of bound tables
     return bound_tables
@@ -340,7 +337,7 @@ def _take_kept(context: Context, tx: Tx, file: AdoptedFile, no: int | None, tabl
         return None
     meta.remove(tx, KEPT_BINDING.format(no))
     tx.execute("UPDATE meshnode_unsigned SET file_no = ? WHERE table_no = ?", (file.no, no))  # it may have been moved
-    return msgspec.structs.replace(kept, scan=Scan.REBUILT)
+    return replace(kept, scan=Scan.REBUILT)
 
 
 def unbind(
@@ -348,7 +345,8 @@ def unbind(
 ) -> None:
     """Stop showing a replicated table in a file. With `unregister`, its later events are held.
 
-    With the `mark` of a released file, the base is kept until that file is adopted again.
+    `keep_values` spares the conflicts that may have the only copy of a value. With the `mark` of a released file, the
+    base is kept until that file is adopted again.
     """
     if mark:
         meta.write(tx, KEPT_BINDING.format(table_no), msgspec.msgpack.encode((mark, read_binding(tx, table_no))))
@@ -377,9 +375,8 @@ def clash(context: Context, tx: Tx, file_no: int | None, options: FileOptions, t
         # A table with a stored shape has replicated before, so it is not an unrelated local one.
         sql = "SELECT shape FROM meshnode_tables WHERE schema = ? AND name IN (?, ?)"
         known = any(shape for (shape,) in tx.execute(sql, (entry.schema, entry.name, token_name(entry.name))))
-        return (
-            "the node's database has another table with this name" if table_exists(tx, entry.text) and not known else ""
-        )
+        is_taken = table_exists(tx, entry.text) and not known
+        return "the node's database has another table with this name" if is_taken else ""
     # Compare the keys without the token, which comes last.
     key = [column.name for column in destination.key][: len(destination.key) - destination.has_token]
     # A table that shows a file, here or at a member, can be rebuilt with the new key.
@@ -411,7 +408,7 @@ def _new_binding(table: AppTable, earlier: Binding | None) -> Binding:
         for field in ("renamed", "unchecked_renames", "fillers", "rewritten_by", "filled")
     }
     present = {*table.columns, *table.local}
-    return msgspec.structs.replace(
+    return replace(
         binding,
         once_dropped=sorted({*earlier.once_dropped, *(name for name in earlier.columns if name not in present)}),
         once_renamed={new: old for new, old in (earlier.once_renamed | earlier.renamed).items() if new not in present},
@@ -430,7 +427,7 @@ def _with_differences(new: Binding, old: Binding, trace: Mapping[str, str], *, u
     present = {*new.columns, *new.local}
     dropped = [name for name in (*old.dropped, *old.columns) if name not in present]
     traced = {**old.traced, **{name: old.traced.get(former, former) for name, former in trace.items()}}
-    return msgspec.structs.replace(
+    return replace(
         new,
         scan=Scan.REBUILT if unwatched else old.scan or scan,
         added=added,
@@ -452,7 +449,7 @@ def _with_stated(binding: Binding, stated: Mapping[str, str]) -> Binding:
     renamed.update({new: old for old, new in carried_out.items() if new in binding.columns})
     if renamed == binding.renamed:
         return binding
-    return msgspec.structs.replace(binding, renamed=renamed, scan=binding.scan or Scan.COMPARE)
+    return replace(binding, renamed=renamed, scan=binding.scan or Scan.COMPARE)
 
 
 def save(tx: Tx, table_no: int, file_no: int, binding: Binding) -> None:

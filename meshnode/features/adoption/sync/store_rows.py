@@ -76,20 +76,14 @@ def has_edited_dropped(tx: Tx, table: BoundTable, stored: StoreRow, site: bytes)
     return own > stored.newest([]) or any(each.rank < own for _, each in events)  # otherwise it is the insert
 
 
-def needs_order(table: BoundTable) -> bool:
-    """Return whether a table's base rows must record when they got their unique values, to decide clashes.
-
-    They need not if the key has a token, which gives a row's age, and all other clashes merge into the older row.
-    """
-    return not table.token or any(each not in table.app.merges for each in table.app.uniques[1:])
-
-
 def claim_order(table: BoundTable, row: StoreRow) -> bytes:
     """Return the clock at which a row got its unique values, or empty bytes if its table does not need it.
 
     Of two rows with the same value, a file shows the earlier one.
     """
-    return row.newest(table.app.claimed)[:CLOCK_BYTES] if needs_order(table) else b""
+    # A token gives a row's age, which is enough if all other clashes merge into the older row.
+    is_needed = not table.token or any(each not in table.app.merges for each in table.app.uniques[1:])
+    return row.newest(table.app.claimed)[:CLOCK_BYTES] if is_needed else b""
 
 
 def author(tx: Tx, row: RowId) -> bytes:

@@ -4,7 +4,7 @@ Device A fetches an article and marks it read. B fetches it later, as unread, an
 writes its value again, and names the conflict as settled. If the default loses anyway, its author settles the conflict,
 because only the loser's file has a checkout to make.
 
-`contest.py` decides the same for an unsigned row, and `merged_rows.py` for rows with different keys.
+`comparison.py` decides the same for an unsigned row, and `merged_rows.py` for rows with different keys.
 """
 
 from __future__ import annotations

@@ -166,12 +166,8 @@ def _has_conflict(workspace: Workspace, row: RowId) -> bool:
         return True
     # A duplicate leaves nothing to decide: an equal or merged row stands for it.
     found = (each for each in file_conflicts.of_row(workspace.tx, row) if each.detail.kind != Hidden.DUPLICATE)
-    for conflict in found:
-        is_open, hides_row = conflict.status is Status.OPEN, conflict.active
-        # An open conflict that hides the row does not count, because the move is what ends it.
-        if (is_open and not hides_row) or (hides_row and not is_open):
-            return True
-    return False
+    # An open conflict that hides the row does not count, because the move is what ends it.
+    return any((each.status is Status.OPEN) != bool(each.active) for each in found)
 
 
 def _children(workspace: Workspace, row: RowId, old: Values, new: Values) -> Iterator[tuple[RowId, Reference]]:

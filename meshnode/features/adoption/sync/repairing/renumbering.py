@@ -43,11 +43,8 @@ def plan(
     by_series, numbers = defaultdict(list), dict[bytes, int]()
     for base in hidden.values():
         # Only an integer can be renumbered, and a row without a claim is outside the rule.
-        if (
-            _needs_number(table, rule, base)
-            and type(base.file_row.get(rule.counter)) is int
-            and rule.claim_in(base.claims)
-        ):
+        has_number = type(base.file_row.get(rule.counter)) is int and rule.claim_in(base.claims)
+        if has_number and _needs_number(table, rule, base):
             # With the counter set to 0, all rows of a series have the same claim.
             by_series[rule.claim_in(table.checks.claims({**base.file_row, rule.counter: 0}))].append(base.file_row)
     for rows in by_series.values():

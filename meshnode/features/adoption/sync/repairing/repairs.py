@@ -171,7 +171,7 @@ class Repairs:
             wanted = {
                 (table.no, key): {rule.counter: number}
                 for key, number in numbers.items()
-                if self._can_repair((table.no, key), None)
+                if self._can_repair((table.no, key))
                 if not table.checks.problem({**bases[key].file_row, rule.counter: number})
             }
             changes = moves.move_if_safe(workspace, wanted)
@@ -198,7 +198,7 @@ class Repairs:
                 continue
             if not merge.is_ready:  # the file lacks the latest version of one of the two rows
                 self.postponed.add(row)
-            elif self._can_repair(row, None):
+            elif self._can_repair(row):
                 self._merged.add(row)
                 changes.update(merge.carry_over())
         return changes
@@ -228,7 +228,7 @@ class Repairs:
         parent = renamed.get((workspace.parent_table(reference).no, claim)) or moved_parent(workspace, reference, base)
         if parent is None or None in map(parent.get, reference.parent_columns):  # a null cannot be referred to
             return {}
-        if not self._wrote_reference(row, reference) or not self._can_repair(row, None):
+        if not self._wrote_reference(row, reference) or not self._can_repair(row):
             return {}
         self._followed.add((row, reference.cell))
         return moves.pointing_to(workspace, table, reference, parent)
@@ -241,7 +241,7 @@ class Repairs:
         for table_no, keys in by_table(row for row in hidden if workspace.tables[row[0]].has_blocks).items():
             table = workspace.tables[table_no]
             movable = id_clashes.renumberable(workspace, table, {key: verdicts[table_no, key].base for key in keys})
-            rows = [(table_no, key) for key in movable if self._can_repair((table_no, key), None)]
+            rows = [(table_no, key) for key in movable if self._can_repair((table_no, key))]
             yield from zip(rows, id_clashes.unused_ids(workspace, table), strict=False)
 
     def _wrote_reference(self, row: RowId, reference: Reference) -> bool:
@@ -267,7 +267,7 @@ class Repairs:
                 return
             base = BaseRow({**base.mesh_row, **earlier})
         cells = valid_cells(table, base, stored.values)
-        if stored.newest(cells)[SITE_OF_RANK] == workspace.context.site and self._can_repair(row, None):
+        if stored.newest(cells)[SITE_OF_RANK] == workspace.context.site and self._can_repair(row):
             changes = [table.change(base.values, part) for part in limits.payloads(cells, len(row[1]))]
             view = FileView(workspace, row, stored, changes, base)
             # Each replaced value becomes a conflict. Cells that a delete has cleared need none here if every device
@@ -345,9 +345,8 @@ class Repairs:
             # Only a conflict without a column is one between an edit and a delete.
             if conflict.derived or conflict.column is not None or conflict.status is not Status.OPEN:
                 continue
-            write, delete = (
-                (conflict.ours, conflict.theirs) if conflict.ours.is_write else (conflict.theirs, conflict.ours)
-            )
+            sides = conflict.ours, conflict.theirs
+            write, delete = sides if conflict.ours.is_write else sides[::-1]
             edits = load_side(tx, sites, write, None).value
             if isinstance(edits, dict):
                 for name in differing(edits, restored, [name for name in edits if name in restored]):
@@ -381,10 +380,10 @@ class Repairs:
         if self._before[row] is None:  # then the file has no value to lose
             return
         is_free = row not in self._repaired and row not in self._changes
-        if is_free and (changes := initial_values.overrule(self._workspace, row)) and self._can_repair(row, None):
+        if is_free and (changes := initial_values.overrule(self._workspace, row)) and self._can_repair(row):
             self._changes[row] = changes
 
-    def _can_repair(self, row: RowId, cause: tuple[int, Rank] | None) -> bool:
+    def _can_repair(self, row: RowId, cause: tuple[int, Rank] | None = None) -> bool:
         """Return whether a row can be repaired now, and postpone it if not.
 
         `cause` is the table and rank of a delete that the repair would undo. It may have overtaken its author's earlier

@@ -61,7 +61,6 @@ class Plan(msgspec.Struct):
     """What one checkout writes to the file."""
 
     edits: list[Edit] = []
-    rows: int = 0  # taken off the queue
     more: bool = False  # further rows are ready
     delayed: bool = False  # other rows wait for the rest of a changeset
     awaits_repair: bool = False  # this device has a row to repair, and cannot do it yet
@@ -80,7 +79,10 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits
     deletes may have gone unnoticed. `tables` says which rows wait for a table that the file lacks.
     """
     tx = workspace.tx
-    _queue_rows_hidden_by_older_rules(tx)
+    # After an upgrade, decide hidden rows again, so that all devices come to hide the same ones.
+    if meta.read(tx, meta.VISIBILITY_RULES) != visibility.RULES:
+        pending_rows.add(tx, file_conflicts.active_rows(tx))
+        meta.write(tx, meta.VISIBILITY_RULES, visibility.RULES)
     batch = next_batch(workspace, tables)
     incoming = Incoming(workspace, rejected)
     affected = AffectedRows(workspace)
@@ -96,7 +98,6 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits
     edits = FileEdits(workspace, affected.before, affected.after)
     result = Plan(
         edits.all(),
-        rows=len(batch.rows),
         more=batch.more,
         delayed=batch.delayed,
         awaits_repair=bool(repairs.postponed),
@@ -119,13 +120,6 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits
         shown = (row for row, base in affected.after.items() if base is not None and not base.hidden)
         missed_deletes.record(workspace, gap, (row for row in shown if affected.before[row] is None))
     return result
-
-
-def _queue_rows_hidden_by_older_rules(tx: Tx) -> None:
-    """Decide hidden rows again after an upgrade, so that all devices come to hide the same ones."""
-    if meta.read(tx, meta.VISIBILITY_RULES) != visibility.RULES:
-        pending_rows.add(tx, file_conflicts.active_rows(tx))
-        meta.write(tx, meta.VISIBILITY_RULES, visibility.RULES)
 
 
 def _record_hidden(workspace: Workspace, affected: AffectedRows, postponed: Collection[RowId], result: Plan) -> None:
