@@ -28,4 +28,6 @@ application's schema, and `profiles/` reads what is known about the application.
 | run-time table | One that the application creates during use, such as a table for each user-defined field        |
 | ledger         | The table in which a migration tool lists what it has run                                       |
 | root           | A named folder that differs between devices. Paths under it sync in relative form               |
+
+An argument `local` maps each local table to the reason, and `present` has the folded names in the file's schema.
 """

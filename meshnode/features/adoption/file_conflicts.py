@@ -51,10 +51,7 @@ def keep_deleted_row(tx: Tx, row: RowId, values: dict[str, Any]) -> None:
 def set_problem(
     tx: Tx, row: RowId, detail: Detail | None, now_ms: int, *, status: Status = Status.OPEN, awaits_repair: bool = False
 ) -> None:
-    """Record why a row is hidden or invalid, or with None that it no longer is. A user's decision on it is kept.
-
-    `awaits_repair` says that an automatic repair of the row has been postponed.
-    """
+    """Record why a row is hidden or invalid, or with None that it no longer is. A user's decision on it is kept."""
     known = {each.id: each for each in conflict_store.select(tx, "table_no = ? AND key = ? AND active", *row)}
     if detail is not None:
         active = _AWAITS_REPAIR if awaits_repair else _ACTIVE
@@ -85,7 +82,6 @@ def _update_problem(tx: Tx, before: Conflict | None, new: Conflict) -> None:
 
 
 def reopen(tx: Tx, row: RowId) -> None:
-    """Open the conflict of a hidden row again, if it was resolved."""
     for each in conflict_store.select(tx, "table_no = ? AND key = ? AND active AND status = 'resolved'", *row):
         conflict_store.set_status(tx, each.id, Status.OPEN)
 
@@ -117,7 +113,6 @@ def hides_remainder(tx: Tx, row: RowId) -> bool:
 
 
 def any_active(tx: Tx) -> bool:
-    """Return whether any file hides a row."""
     return tx.execute("SELECT 1 FROM meshnode_conflicts WHERE active LIMIT 1").fetchone() is not None
 
 
@@ -133,7 +128,6 @@ def hidden_keys(tx: Tx, table_no: int) -> dict[bytes, bool]:
 
 
 def awaiting_repair(tx: Tx) -> list[RowId]:
-    """Return the rows that this device will repair as soon as it can."""
     return list(tx.execute(f"SELECT table_no, key FROM meshnode_conflicts WHERE active = {_AWAITS_REPAIR}"))  # noqa: S608
 
 

@@ -65,7 +65,6 @@ def keep(session: Session, db: sqlite3.Connection, edits: Sequence[Edit]) -> Non
 
 
 def _save(found: list[tuple[Edit, list[str], Values]], workspace: Workspace) -> None:
-    """Save, for each edit, the old values of some columns that no event can carry, and the row's local columns."""
     tx, now_ms = workspace.tx, workspace.now_ms
     for edit, unsyncable, local in found:
         row, before = edit.row, {name: presentable(each) for name, each in {**(edit.before or {}), **local}.items()}

@@ -149,7 +149,6 @@ class Follower:
                 self._written.update(self.copy.written)
                 self.copy.written.clear()
                 self._runtime.storage.changed.notify()
-        # A routine problem ends with ordinary use, such as a wait for a peer or for the file to be closed.
         if step.problem and step.problem != self.last_step.problem and not step.is_routine:
             log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work=f"syncing {self.path}", reason=step.problem)
         self.last_step = step
@@ -167,12 +166,10 @@ class Follower:
         return step
 
     def _quiet_in_s(self) -> float | None:
-        """Return how much longer a closed file must stay untouched before a round may use it, or None if it is open."""
         left = self.copy.session.access.quiet_in_s
         return None if left is None else left + _CLOCK_TICK_S
 
     async def _run_rounds(self, deadline: float, *, thorough: bool) -> Step:
-        """Run rounds until none has more to do at once, or until the deadline. Return the last result."""
         while (step := await self.step(thorough=thorough)).more and time.monotonic() < deadline:
             pass
         return step
@@ -236,7 +233,6 @@ class Follower:
                 thorough = is_idle or poll_s >= _POLLS_S[-1]
 
     def _next_poll_s(self, watch: DatabaseWatch, step: Step, polls: int) -> float:
-        """Return the time until the next round, after `polls` rounds without a change."""
         if self.copy.session.access.is_alone:  # the application had closed the file, so no commit is on its way
             return CAPTURE_RETRY_S if step.retry else _IDLE_S
         uncertain = watch.has_wal() or step.retry  # in a WAL, a commit can become visible without a file event
@@ -278,7 +274,6 @@ class Follower:
         return watch.stamp(), self.host.store_version()
 
     async def _relay_store_changes(self, wake: asyncio.Event) -> None:
-        """Set `wake` whenever the store has a change that may concern the file."""
         version = self.host.store_version()
         while True:
             await self._runtime.storage.changed.listen().wait()

@@ -107,8 +107,6 @@ class Proposal(msgspec.Struct, frozen=True):
 
 
 class _FileFacts(msgspec.Struct, frozen=True):
-    """What one snapshot of a file says about adopting it."""
-
     catalog: Catalog
     journal: str
     choice: Choice
@@ -167,7 +165,6 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
     def check_against_store(context: Context, tx: Tx) -> Proposal:
         matched = _matched_tables(tx, active)
         _check_local(request.local, matched, known={*names, *local, *mesh_schema(context, tx).table_names()})
-        # The options keep the journal mode that the file had before it was adopted.
         journal = before.journal_mode if active else file.journal
         options = replace(_with_tables(before, request, names, local), journal_mode=journal)
         if active is not None:
@@ -216,7 +213,6 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
 
 
 def _expect_matching(context: Context, tx: Tx, state: FileState, path: Path, added: Sequence[TableEntry]) -> None:
-    """Prepare a file's state for new tables, whose rows have yet to be matched with the mesh's."""
     # An earlier answer about existing rows does not cover the new tables, unless it describes the whole file:
     # NEW (the mesh's rows replace the file's) or UNIDENTIFIED (this may not be the file that synced).
     if state.existing not in (Existing.NEW, Existing.UNIDENTIFIED):
@@ -228,10 +224,7 @@ def _expect_matching(context: Context, tx: Tx, state: FileState, path: Path, add
 def _read_file(
     path: Path, options: FileOptions, request: Request, released: Sequence[AdoptedFile], *, is_store: bool
 ) -> _FileFacts:
-    """Read all that `propose` needs from one snapshot of the file.
-
-    `is_store` says that the file is the node's own database.
-    """
+    """Read all that `propose` needs from one snapshot of the file."""
     with app_file.open_file(path, _BUSY_S) as db, app_file.transaction(db):
         catalog, stamp = app_file.read_catalog(db), app_file.read_stamp(db)
         setup.check_names_free(catalog)
@@ -246,7 +239,6 @@ def _read_file(
             catalog=catalog,
             journal=setup.journal_mode(db),
             choice=choice,
-            # An unused file's initial rows do not count.
             with_rows=set() if fit.is_new(db, options.profile) else with_rows,
             store_mesh=store_mesh,
             stamp_mesh=stamp.mesh_id if stamp else None,
@@ -257,7 +249,6 @@ def _read_file(
 
 def _has_mark(db: sqlite3.Connection, catalog: Catalog, released: AdoptedFile) -> bool:
     """Return whether the file still has the random mark that it got when it was released."""
-    # Each schema change adds one to the mark, so a migrated file may have a slightly higher number.
     is_migrated = setup.schema_checksum(catalog, released.options.created) != released.state.released_schema
     return setup.has_mark(db, released.state.released_mark, is_migrated=is_migrated)
 
@@ -370,7 +361,6 @@ def _with_tables(options: FileOptions, request: Request, names: Sequence[str], l
 
 
 def _matched_tables(tx: Tx, file: AdoptedFile | None) -> set[str]:
-    """Return the tables of a file whose existing rows have been matched with the store's."""
     if file is None:
         return set()
     bound = bindings.read_bindings(tx, file.no).values()
@@ -378,13 +368,9 @@ def _matched_tables(tx: Tx, file: AdoptedFile | None) -> set[str]:
 
 
 def _check_change(tx: Tx, file: AdoptedFile, after: FileOptions, local: Mapping[str, str]) -> None:
-    """Raise UsageError unless every table that syncs can go on with the new options, or is meant to stop.
-
-    `local` has the tables that would not sync under `after`, with reasons.
-    """
+    """Raise UsageError unless every table that syncs can go on with the new options, or is meant to stop."""
     reason = selection.refusal(file.options, after, bindings.read_bindings(tx, file.no).values())
     if file.options.chosen != after.chosen:  # the profile has changed
-        # `file.state.local` has the tables that already do not sync.
         stopped = (name for name in after.tables if name in local and name not in file.state.local)
         reason = reason or next((f"table {name!r} would stop syncing, because {local[name]}" for name in stopped), "")
     if reason:
@@ -421,10 +407,7 @@ def _check_clashes(
     tables: Sequence[AppTable],
     local: Mapping[str, str],
 ) -> None:
-    """Raise RegistrationError if the node or another file already uses the name of one of the file's tables.
-
-    `local` has the file's unsynced tables if it is to be the *primary* file, which also shows the node's own tables.
-    """
+    """Raise RegistrationError if the node or another file already uses the name of one of the file's tables."""
     clashes = {table.name: bindings.clash(context, tx, file_no, options, table) for table in tables}
     for name in local:  # the primary file would show the node's table under that name
         entry = context.tables.entry(tx, "main", name)
@@ -490,15 +473,11 @@ def _record_answers(state: FileState, request: Request, *, has_unmatched: bool) 
 def _describe_changes(
     file: _FileFacts, options: FileOptions, tables: Sequence[AppTable], numbered: Sequence[AppTable]
 ) -> list[str]:
-    """Describe to the user what adoption will change in the file.
-
-    `numbered` has the tables whose new ids will come from this device's blocks.
-    """
+    """Describe to the user what adoption will change in the file."""
     catalog, profile = file.catalog, options.profile
     without_triggers = [table for table in tables if not setup.is_watched(catalog, table)]
     no_autoincrement = [table.name for table in numbered if setup.lacks_autoincrement(table)]
     renumbered = [table for table in numbered if table in without_triggers]
-    # A key is loose if no UNIQUE index covers it.
     unindexed = [table.name for table in without_triggers if table.has_loose_key]
     recorded = {root for table in tables for root in table.paths.roots.values()}
     named = {root for table in tables for root in profile.table(table.name).paths.values()}

@@ -87,14 +87,12 @@ class Preparation:
                 session.resolve_plan(committed=stamp is not None and stamp.position == session.state.planned)
             expected = is_expected(db, session.state)
             is_migrating = expected and self._is_migrating(db, catalog)
-            # The usual case: nothing has changed.
             if expected and not (to_create or is_migrating) and self._prepared == (catalog, session.options):
                 return
             tables, local = ([], {}) if is_migrating or to_create else self._describe(db, catalog)
         if is_migrating:
             self._await_migration(db)
         self._prepared = None
-        # The file's version or tables may have changed, so they must be published again.
         session.is_announced = False
         if to_create and not is_migrating:
             with app_file.transaction(db, write=True):
@@ -123,10 +121,7 @@ class Preparation:
         session.saw_migration = was_capturing and not session.access.is_alone
 
     def _sign_previous_file(self, tables: list[AppTable], local: dict[str, str], sign: Callable[[], None]) -> None:
-        """Sign the writes captured from the file that was at this path, before its base is discarded.
-
-        `local` says why each of the other tables does not sync.
-        """
+        """Sign the writes captured from the file that was at this path, before its base is discarded."""
         session = self._session
         if not session.tables:  # the node has just started, and signing needs bound tables
             matched = {each.name for each in session.bindings.values() if each.scan is not Scan.MATCH}
@@ -144,10 +139,7 @@ class Preparation:
         *,
         has_base: bool,
     ) -> None:
-        """Bind the tables. If triggers, id sequences or a position are missing, add them and raise FileChangedError.
-
-        `local` says why each of the other tables does not sync.
-        """
+        """Bind the tables. If triggers, id sequences or a position are missing, add them and raise FileChangedError."""
         session = self._session
         unwatched = [table.name for table in tables if not setup.is_watched(catalog, table)]
         # Without triggers, deletes leave no note. If the file was ahead of the store, no base shows them either.
@@ -157,7 +149,6 @@ class Preparation:
             self._bind(tables, unwatched, local, setup.renamed_columns(catalog))
         else:  # every row will be matched anyway
             self._bind(tables, [], local, {})
-        # Leave out a table whose ids are too high to have room for blocks above them.
         numbered = [each.app for each in session.numbered if id_blocks.can_number(id_blocks.largest_id(db, each.app))]
         if has_base and setup.is_installed(catalog, tables, numbered) and not self._has_wrong_sequence(db, numbered):
             self._lost_problem = session.update(partial(_lost_problem, catalog))
@@ -200,7 +191,6 @@ class Preparation:
         if not (has_writes and session.state.awaits_peer):
             return Wait.NONE
 
-        # The wait for a peer has just ended.
         def job(_workspace: Workspace, state: FileState) -> None:
             state.awaits_peer = False
             if state.existing is Existing.CURRENT:  # the store has moved on while the file waited
@@ -217,11 +207,9 @@ class Preparation:
         whenever it changes.
         """
         session, state = self._session, self._session.state
-        # `existing_if_used` keeps the answer to go back to.
         is_presumed = state.existing is Existing.NEW and state.existing_if_used is not None
         if not is_presumed and state.existing not in (Existing.ASK, Existing.UNIDENTIFIED):
             return
-        # No table has synced yet, the file is unused, and the mesh has rows to replace its own.
         is_new = (
             all(session.bindings[table.no].scan is Scan.MATCH for table in session.tables)
             and fit.is_new(db, session.options.profile)
@@ -273,7 +261,6 @@ class Preparation:
             session.update(partial(save, mode))
 
     def _is_migrating(self, db: sqlite3.Connection, catalog: Catalog) -> bool:
-        """Return whether the application has changed the schema or the version since the last round."""
         session = self._session
         if self._prepared is None:  # there is no prepared schema to compare with
             return False
@@ -283,7 +270,6 @@ class Preparation:
         return catalog != prepared_catalog or session.read_version(db) != session.file_version
 
     def _describe(self, db: sqlite3.Connection, catalog: Catalog) -> tuple[list[AppTable], dict[str, str]]:
-        """Read the file's version, and return its synced tables and why each of the others stays local."""
         session = self._session
         others = table_set.follow_tables(session, db, catalog)
         session.ledgers = ledgers.find_queries(db, session.options)
@@ -303,11 +289,7 @@ class Preparation:
         return self._missing_tables(workspace, present)
 
     def _handle_key_mismatch(self, workspace: Workspace, table: BoundTable) -> None:
-        """Handle a table whose key has a birth token on some devices and not on others, so that it does not sync.
-
-        This switches to the members' form of the key if it can, and otherwise reports what the user must do.
-        """
-        # `rowid` is set only if the profile states the key. A moving key is one that a rule renumbers.
+        """Handle a table whose key has a birth token on some devices and not on others, so that it does not sync."""
         has_key_from_profile = table.app.rowid and not table.app.has_moving_key
         if not has_key_from_profile and _has_migrated_key(workspace, table):
             if _is_other_form_in_use(workspace, table):
@@ -372,7 +354,6 @@ class Preparation:
         is_ahead_of_store = (
             stamp is not None and stamp.position.file_id == known.file_id and stamp.position.count > known.count
         )
-        # Whether an earlier matching is unfinished: one of the file's tables still has no base.
         matching = not is_ahead_of_store and any(
             each.scan is Scan.MATCH and ("table", each.name) in catalog for each in session.bindings.values()
         )
@@ -401,14 +382,10 @@ class Preparation:
         """Return whether the file may have been released from this mesh, at a time that the store does not know."""
         was_set_back = meta.read(workspace.tx, RESUMED) is not None  # for example, restored from a backup
         may_be_ours = was_set_back or state.existing in (Existing.UNIDENTIFIED, Existing.EDITED)
-        # `meshnode release` marks a file by giving it a very high schema version.
         return may_be_ours and setup.has_any_mark(self._session.schema_version)
 
     def _is_copy(self, known: Position, catalog: Catalog, stamp: Stamp | None, tables: list[AppTable]) -> bool:
-        """Return whether the file is known to be a copy of the mesh's data, in which every later write has a note.
-
-        `known` is the position that the store has for the file.
-        """
+        """Return whether the file is known to be a copy of the mesh's data, in which every later write has a note."""
         if stamp is not None:
             position = stamp.position
             if (position.file_id, position.count) == (known.file_id, known.count) and position != known:
@@ -418,15 +395,10 @@ class Preparation:
         return setup.has_traces(catalog) and all(setup.is_watched(catalog, table) for table in tables)
 
     def _bind(self, tables: list[AppTable], unwatched: list[str], local: dict[str, str], traces: Traces) -> None:
-        """Bind the tables that sync, and report or unbind those that have stopped. `local` has the reasons.
-
-        `unwatched` has the tables whose triggers may have missed writes, and `traces` the columns that ALTER TABLE has
-        renamed.
-        """
+        """Bind the tables that sync, and report or unbind those that have stopped. `local` has the reasons."""
         session = self._session
 
         def job(workspace: Workspace, state: FileState) -> list[BoundTable]:
-            # Report a table that was chosen to sync but cannot, once for each new reason.
             for name, reason in local.items():
                 if name in session.options.tables and state.local.get(name) != reason:
                     sample = f"table {name!r} of {session.path} no longer syncs: {reason}"
@@ -457,10 +429,7 @@ class Preparation:
         return dense
 
     def _has_wrong_sequence(self, db: sqlite3.Connection, numbered: list[AppTable]) -> bool:
-        """Return whether a new or rebuilt table would take another device's ids, or one with dense ids would jump.
-
-        `numbered` has the tables whose ids come from blocks.
-        """
+        """Return whether a new or rebuilt table would take another device's ids, or one with dense ids would jump."""
         session = self._session
         if self._dense_tables_with_blocks(db):
             return True
@@ -473,10 +442,7 @@ class Preparation:
         )
 
     def _install(self, db: sqlite3.Connection, catalog: Catalog, numbered: list[AppTable], stamp: Stamp | None) -> None:
-        """Add the triggers and set the id sequences. With `stamp`, also give the file a position.
-
-        This also drops the tables of a store that has moved out of the file, and sets `warnings`.
-        """
+        """Add the triggers and set the id sequences. With `stamp`, also give the file a position."""
         session = self._session
         tables = [table.app for table in session.tables]
         largest = session.run(session.largest_ids)
@@ -518,10 +484,7 @@ def _lost_problem(catalog: Catalog, workspace: Workspace, state: FileState) -> s
 
 
 def _token_problem(workspace: Workspace, table: BoundTable) -> str:
-    """Return what to do if only some members' files have the form of a table's key that a profile needs.
-
-    The result is empty if no active member has to change.
-    """
+    """Return what to do if only some members' files have the form of a table's key that a profile needs."""
     start, advice = f"table {table.app.name!r} does not sync with", "release the file and adopt it again"
     # A profile changes a key by adding a token column for renumbering, or by naming other columns (`rowid` is then
     # set).
@@ -534,7 +497,6 @@ def _token_problem(workspace: Workspace, table: BoundTable) -> str:
 
 
 def _other_form(workspace: Workspace, table: BoundTable) -> MeshTable:
-    """Return the members' definitions of a table under the key form that this file does not use."""
     return workspace.mesh.table(table.schema, plain_name(table.name) if table.token else token_name(table.name))
 
 
@@ -555,7 +517,6 @@ def _is_other_form_in_use(workspace: Workspace, table: BoundTable) -> bool:
 
 
 def _has_had_id(table: BoundTable, row_id: int, workspace: Workspace) -> bool:
-    """Return whether the store has a live or deleted row with this id."""
     return bool(table.keys_like(workspace.tx, {table.key_names[0]: row_id}))
 
 

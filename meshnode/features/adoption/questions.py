@@ -34,7 +34,6 @@ def about_existing_rows(evidence: str, existing: Existing) -> QuestionError:
 
 
 def about_table_clash(tables: Sequence[str]) -> QuestionError:
-    """Ask whether the run-time tables that two devices created under one name mean the same."""
     text = (
         f"this device and another have each created {', '.join(map(repr, tables))}, perhaps for different things. If "
         "so, export that data here, remove it with the application, and add it again after syncing. If they "
@@ -54,7 +53,6 @@ def about_table_named_by_id(table: str, parent: str) -> QuestionError:
 
 
 def about_renewed_table(table: str) -> QuestionError:
-    """Ask the user to drop a run-time table that the node may not."""
     text = (
         f"another device has replaced table {table!r} with a new one, and this device may not sign its changes to the "
         "old one, or has not accepted the profile's `create`: remove the table with the application"
@@ -63,7 +61,6 @@ def about_renewed_table(table: str) -> QuestionError:
 
 
 def about_second_root(table: str) -> QuestionError:
-    """Ask what to do about a merge that would give every file two root rows."""
     text = (
         f"the file and the mesh each have one root row in table {table!r}, and merging would give every device both, "
         "which the application may not be able to open: run `meshnode adopt` again with `--existing replace` to take "
@@ -86,7 +83,6 @@ def about_references(table: str, suspects: Sequence[Suspect]) -> QuestionError:
 
 
 def about_missing_rows(table: str, missing: int, total: int) -> QuestionError:
-    """Ask whether a rebuild was meant to leave out most of a table."""
     text = (
         f"table {table!r} was rebuilt without {missing} of its {total} rows: run `meshnode adopt` again with "
         "`--missing delete` to delete them on every device, or with `--missing restore` to put them back"

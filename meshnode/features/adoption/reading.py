@@ -70,7 +70,6 @@ class FileReader:
         """
         session, db = self._session, self._db
         scans = session.scans
-        # `recount` has the tables that must still be checked for rows that REPLACE removed.
         if newest == session.state.note and not scans and not session.state.recount and session.is_announced:
             return False
         # A migration is possible only if the schema has yet to be published to the members, or a scan is due.
@@ -116,14 +115,9 @@ class FileReader:
         return True
 
     def _read_tables(self, scans: Mapping[int, Scan]) -> list[int]:
-        """Capture every table. Return those whose rows must be counted later, to find any that REPLACE has removed.
-
-        A table without a base is matched with the store's rows, or gives up its own if the user has called the file
-        new.
-        """
+        """Capture every table. Return those whose rows must be counted later, to find any that REPLACE has removed."""
         session, db = self._session, self._db
         matched = {table.no: table for table in session.tables if scans.get(table.no) is Scan.MATCH}
-        # By table, the id of a tree's root row that both sides have. Raises if the mesh might get a second root.
         roots = RootRows(session, db, self._suspects).check(matched.values()) if matched else {}
         if session.state.existing is Existing.NEW and any(app_file.has_rows(db, each.app) for each in matched.values()):
             self._back_up()
@@ -152,7 +146,6 @@ class FileReader:
         return recount
 
     def _read_notes(self, table: BoundTable, after: int) -> None:
-        """Capture the rows named in the notes after number `after`, and link the two halves of each key change."""
         changes = app_file.key_changes(self._db, table.app, after)
         moved = {key for each in changes for key in (each.key, *each.former)}
         self.capture_rows(table, app_file.noted_rows(self._db, table.app, after), moved)
@@ -160,7 +153,6 @@ class FileReader:
             self._session.run(partial(key_changes.record, table=table, changes=changes))
 
     def _scan(self, table: BoundTable, reason: Scan) -> None:
-        """Compare every row of a table with its base."""
         self._follow_new_roots(table)
         if self._released_edits_ms and table.is_numbered and self._migrated is None and setup.reuses_ids(table.app):
             for page in self._pages(app_file.all_rows(self._db, table.app, last_first=True)):
@@ -174,10 +166,7 @@ class FileReader:
             self._put_back_missing(table)
 
     def _report_repeated_key(self, table: BoundTable, after: int | None) -> None:
-        """Record a notice if several rows have one key, which can happen if the profile states a key without an index.
-
-        With `after`, only the keys in the notes after that number are checked.
-        """
+        """Record a notice if several rows have one key, which can happen if that key is loose."""
         if key := repeated_keys.find(self._db, table.app, after):
             sample = repeated_keys.text(table.app, key)
             self._session.run(lambda workspace: workspace.notice(repeated_keys.REPEATED_KEY, table, sample))
@@ -208,10 +197,7 @@ class FileReader:
         return Capture(workspace, table, self._migrated, self._released_edits_ms)
 
     def capture_rows(self, table: BoundTable, rows: Iterable[FileRow], moved: Collection[Key] = ()) -> None:
-        """Capture rows, and then the deletion of those that REPLACE has removed to make room for them.
-
-        `moved` has the keys that a row has left or taken in an UPDATE.
-        """
+        """Capture rows, and then the deletion of those that REPLACE has removed to make room for them."""
 
         def read(workspace: Workspace, rows: list[FileRow]) -> list[FileRow]:
             rows = [path_spellings.as_in_base(workspace, table, row) for row in rows]
@@ -284,10 +270,7 @@ class FileReader:
         session.run(lambda workspace: workspace.context.record_notice(workspace.tx, REPLACED, None, sample))
 
     def _match(self, table: BoundTable, root_id: Any) -> None:
-        """Match a table that has no base with the store's rows. Raises QuestionError.
-
-        `root_id` is the id of a root row that both sides have and that must not be renumbered, or None.
-        """
+        """Match a table that has no base with the store's rows. Raises QuestionError."""
         session, db = self._session, self._db
         stamp = app_file.read_stamp(db)  # has the time of the last checkout; None if the file lacks the node's tables
         largest = 0
@@ -313,7 +296,6 @@ class FileReader:
         # it becomes a conflict once that row arrives.
         if matcher.lacks_deleted_row and stamp is not None:
             session.update(partial(missed_deletes.note_gap, [table.app.name], stamp.at_ms))
-        # Ask the user if a renumbered id is also in a table's name, or in a column that may be an undeclared reference.
         check_moved_ids(session.state, table.app.name, matcher.moved)
         check_references(session, self._suspects, {table.app.name: matcher.moved})
 
@@ -332,7 +314,6 @@ class FileReader:
             self._session.run(reader.finish)
 
     def _pages(self, rows: Iterable[FileRow]) -> Iterator[list[FileRow]]:
-        """Split rows into pages of limited count and size, and report progress after each full page."""
         page: list[FileRow] = []
         size = 0
         for row in rows:

@@ -38,7 +38,6 @@ def changes_for(workspace: Workspace, conflict: Conflict, *, prefer_first: bool)
     table, base = workspace.tables[row[0]], base_rows.get(workspace.tx, row)
     if detail.kind == file_conflicts.VALUE:
         value = (detail.first if prefer_first else detail.second).value
-        # Without a column, the value is a whole row, or None for a delete.
         cells = value if detail.column is None else {detail.column: value}
         changes = write_version(workspace, row, cells, detail.deleted_row)
         if cells is None and base is not None and base.hidden:
@@ -64,7 +63,6 @@ def changes_for(workspace: Workspace, conflict: Conflict, *, prefer_first: bool)
 
 
 def _show_hidden_row(workspace: Workspace, table: BoundTable, conflict: Conflict, base: BaseRow) -> list[LocalChange]:
-    """Return the changes that remove the reason for which a row is hidden."""
     row, kind = conflict.row, conflict.detail.kind
     if new_number := renumbering.next_free_number(workspace, table, base):  # the profile has a rule for this clash
         return _move(workspace, {row: new_number})
@@ -105,7 +103,6 @@ def keep_former_values(workspace: Workspace, row: RowId, chosen: Rank, cells: Va
         # A former name that the table uses again belongs to another column.
         if former in table.app.columns or former not in cells:
             continue
-        # Find the column's value after the choice. The old value carries over only if this file follows the rename.
         shown = cells.get(name, cells[former] if name in followed else current.get(name))
         if not (same_value(shown, cells[former]) or _was_carried_over(workspace.tx, row, name, former, cells[former])):
             old, new = Version(chosen, cells[former]), Version(chosen, shown)
@@ -134,10 +131,7 @@ def require_column(workspace: Workspace, row: RowId, column: str) -> None:
 
 
 def share_choice(workspace: Workspace, conflict: Conflict, *, prefer_first: bool) -> None:
-    """Tell the members which row of a UNIQUE clash stays hidden, once the decision's changes are signed.
-
-    `prefer_first` says that the user chose the hidden row over its rival.
-    """
+    """Tell the members which row of a UNIQUE clash stays hidden, once the decision's changes are signed."""
     row, rival = conflict.row, conflict.detail.rival
     if conflict.detail.kind != Hidden.UNIQUE or rival is None or base_rows.get(workspace.tx, row) is None:
         return
@@ -279,7 +273,6 @@ def restore_parents(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
 
 
 def _renumber(workspace: Workspace, table: BoundTable, row: RowId) -> list[LocalChange]:
-    """Return the changes that give a row an unused id. Raises UsageError if none is left."""
     new_id = next(id_clashes.unused_ids(workspace, table), None)
     if new_id is None:
         raise UsageError(f"table {table.app.name!r} has no ids left: change the id of the visible row")
@@ -287,5 +280,4 @@ def _renumber(workspace: Workspace, table: BoundTable, row: RowId) -> list[Local
 
 
 def _move(workspace: Workspace, wanted: dict[RowId, Values]) -> list[LocalChange]:
-    """Return the changes that give rows the `wanted` values, and make the rows that refer to them follow."""
     return [change for changes in moves.move(workspace, wanted).values() for change in changes]

@@ -24,10 +24,7 @@ class RootChanges:
         self._followed: object = None  # the options and schema version with which nothing was left to do
 
     def follow(self, db: sqlite3.Connection) -> None:
-        """Rewrite the file's paths if their roots have changed, and raise FileChangedError to restart the round.
-
-        If the rewritten paths would clash, set `problem` instead.
-        """
+        """Rewrite the file's paths if their roots have changed, and raise FileChangedError to restart the round."""
         session, options = self._session, self._session.options
         is_scan_due = bool(session.scans)
         if self._followed == (options, session.schema_version) and not is_scan_due:  # checked already

@@ -78,11 +78,7 @@ class RootRows:
         return ours[table.key_names[0]]
 
     def _ask_if_separate(self, table: AppTable, keys: Sequence[Any], *, is_single: bool, are_seeds: bool) -> None:
-        """Raise QuestionError if top rows whose keys the mesh lacks look like the initial rows of another database.
-
-        `is_single` says that each side has one top row. `are_seeds` says that the file's top rows have generated keys,
-        and twins in the mesh.
-        """
+        """Raise QuestionError if top rows whose keys the mesh lacks look like the initial rows of another database."""
         if is_single and (is_time_or_random(keys[0]) or self._has_children(table)):
             found = f"each have one root row in table {table.name!r}"
         elif are_seeds and not self._parents(table):  # a row with a parent is no root
@@ -111,7 +107,6 @@ class RootRows:
         return ours, self._session.run(lambda workspace: read(workspace.tx, table.text)) if ours else []
 
     def _knows_any(self, table: BoundTable, keys: Sequence[Any]) -> bool:
-        """Return whether the mesh has ever had one of these keys."""
         column = table.key_names[0]
 
         def is_known(workspace: Workspace, key: Any) -> bool:
@@ -127,13 +122,11 @@ class RootRows:
         return {*(each.parent for each in table.references), *likely} - {table.name, ""}
 
     def _has_children(self, table: AppTable) -> bool:
-        """Return whether any table refers to this one, or is likely to."""
         declared = (each.parent for child in self._session.tables for each in child.app.references)
         return table.name in {*declared, *(each.likely for each in self._suspects.plausible)}
 
 
 def _tree_columns(table: AppTable) -> list[str]:
-    """Return the columns by which a row refers to its parent in the same table."""
     declared = [each.columns[0] for each in table.references if each.parent == table.name and each.target.is_key]
     naming = TableName(table.name)
     # Without a foreign key, go by name. Within its own table, only a name such as `parent_id` is a whole match.
@@ -151,7 +144,6 @@ def _content(table: AppTable, row: Values) -> tuple[Any, ...]:
 
 
 def _share_unique_value(table: AppTable, ours: Sequence[Values], theirs: Sequence[Values]) -> bool:
-    """Return whether one of the file's rows, `ours`, has the same UNIQUE value as one of the store's, `theirs`."""
     uniques = [each for each in table.indexes if each.columns]  # a partial or expression index has none
     claims = [
         {each.claim([row[name] for name in each.columns or ()]) for row in rows for each in uniques}

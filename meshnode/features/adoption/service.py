@@ -214,10 +214,7 @@ class AdoptionService:
         return reasons
 
     async def flush_tables(self, tables: Iterable[tuple[str, str]]) -> None:
-        """Sync the files with the store around a write to these tables, each given as its schema and name.
-
-        This does nothing if no file can have one of them.
-        """
+        """Sync the files with the store around a write to these tables, each given as its schema and name."""
         context = self._runtime.storage.engine.context if self._followers else None
         if context is None or all(_is_only_in_store(context, *each) for each in tables):
             return
@@ -276,7 +273,6 @@ class AdoptionService:
             if writes or (not follower.copy.session.tables and not step.problem):
                 step = await follower.settle(time.monotonic() + FLUSH_S)
             session = follower.copy.session
-            # `bindings` has every table adopted from this file, and `tables` only those that it has now.
             if table_no in session.bindings:
                 if not any(table.no == table_no for table in session.tables) or step.is_unread:
                     raise BusyError(f"{follower.path} cannot be used now: {step.problem or 'it lacks the table'}")
@@ -290,9 +286,7 @@ class AdoptionService:
     # --- Adopting
 
     async def _adopt(self, path: Path, request: Request, *, dry_run: bool) -> AdoptedView:
-        """Describe the adoption, and unless it is a dry run, back up the file, record it and sync it once."""
         host = self._adopting[path] = self._host()
-        # `in_store` means that the file is the node's own database, which the store must leave first.
         known, in_store = await self._find(path), self._is_store(path)
         if in_store:
             await self._runtime.storage.read(store_move.check_movable)
@@ -361,7 +355,6 @@ class AdoptionService:
     # --- Followers
 
     async def _refresh(self) -> None:
-        """Give every adopted file a follower, and a task if the node runs in the background."""
         self._runtime.files = self  # replaces the stub that other services call while no file is adopted
         for file in await self._runtime.storage.read(adopted_files.read_all):
             follower = self._follower(file)
@@ -369,14 +362,12 @@ class AdoptionService:
                 self._tasks[file.no] = asyncio.create_task(follower.follow(), name="meshnode-adopted")
 
     def _follower(self, file: AdoptedFile) -> Follower:
-        """Return a file's follower, creating it on first use."""
         if file.no not in self._followers:
             path = self._runtime.home.path / file.path
             self._followers[file.no] = Follower(self._runtime, file.no, path, self._host(), self.written[file.no])
         return self._followers[file.no]
 
     async def _stop_following(self, file_no: int) -> None:
-        """Cancel a file's background task, if the node runs any, and close its follower."""
         follower = self._followers.pop(file_no, None)
         if self._tasks is not None:
             await cancel_and_wait(self._tasks.pop(file_no, None))
@@ -392,7 +383,6 @@ class AdoptionService:
         return await self._runtime.storage.read(lambda tx: adopted_files.find(tx, home, path, released=True))
 
     async def _only_file(self) -> Path:
-        """Return the path of the one adopted file. Raises UsageError if there are none or several."""
         files = await self._runtime.storage.read(adopted_files.read_all)
         if len(files) != 1:
             found = "several databases are" if files else "no database is"

@@ -4,9 +4,7 @@ Only the store's writer may use the store, so the file's thread sends it jobs an
 the file's record alone. `update` also saves the state that the job has changed, and refreshes the copies here. A
 `postponed` job shares the next transaction, and is dropped if the round fails first.
 
-The file and the store cannot commit together, so each holds the same position, which every checkout renews. The store
-also remembers the last captured note. A file that lacks either one has been restored or replaced, and its base no
-longer describes it.
+A file that lacks the store's position or its last captured note was restored or replaced, so its base is invalid.
 """
 
 from __future__ import annotations
@@ -111,21 +109,17 @@ class Session:
 
     @property
     def numbered(self) -> list[BoundTable]:
-        """The tables whose ids come from this device's blocks."""
         return [table for table in self.tables if table.has_blocks]
 
     @property
     def scans(self) -> dict[int, Scan]:
-        """The scans that are due, by table number."""
         return {table.no: scan for table in self.tables if (scan := self.bindings[table.no].scan)}
 
     @property
     def is_matching(self) -> bool:
-        """Whether a table has yet to be matched with the store."""
         return Scan.MATCH in self.scans.values()
 
     def run(self, job: Callable[[Workspace], T]) -> T:
-        """Run a job in one transaction of the store."""
         if self.postponed:  # those jobs may change the file's state, which only `update` saves
             return self.update(lambda workspace, _state: job(workspace))
         return self._transact(job)
@@ -173,10 +167,7 @@ class Session:
         raise NotFoundError(f"{self.path} is no longer adopted")
 
     def record_problem(self, problem: str, wait: Wait, asked: QuestionError | None) -> None:
-        """Store why the file is not current, for `status` and `wait`.
-
-        `wait` is the problem as a code, if it ends without the user. `asked` is the question that pauses the file.
-        """
+        """Store why the file is not current, for `status` and `wait`."""
 
         def job(_workspace: Workspace, state: FileState) -> None:
             state.problem, state.wait, state.question = problem, wait, asked.question if asked else Question.NONE
@@ -203,7 +194,6 @@ class Session:
             yield
 
     def read_version(self, db: sqlite3.Connection) -> FileVersion | None:
-        """Return the version of the snapshot, or None if versions are not checked."""
         return ledgers.read_version(db, self.ledgers) if self.options.check_versions else None
 
     def next_position(self, workspace: Workspace, after: Position) -> Position:
@@ -253,7 +243,6 @@ class RecentCommits:
             self.spans.clear()
 
     def signed(self, span: Span) -> None:
-        """Note that the captured writes have been signed."""
         if self._is_one:
             self.spans.append(span)
         self._is_one = False

@@ -51,12 +51,10 @@ _VERSION_TEXTS: Final = {
 
 
 def file_views(tx: Tx, home: Path) -> list[AdoptedFileView]:
-    """Describe each adopted file as the store knows it."""
     return [_view(tx, home, file) for file in adopted_files.read_all(tx)]
 
 
 def suspect_views(state: FileState) -> list[SuspectView]:
-    """Describe the columns that may be undeclared foreign keys, about which a paused file asks the user."""
     return [SuspectView(column=column, likely=likely, evidence=evidence) for column, likely, evidence in state.suspects]
 
 
@@ -70,7 +68,6 @@ def schema_gaps(tx: Tx, home: Path) -> list[tuple[str, str]]:
         # A file that cannot be opened is reported elsewhere.
         with suppress(MeshError), access.open_adopted(path, file) as db, app_file.transaction(db):
             synced = set(options.tables).difference(file.state.local)
-            # The tables that stay local although the user did not ask for that.
             unasked = [name for name in file.state.local if not options.profile.is_local(name)]
             local = [name for name in unasked if not ledgers.is_tool_table(name, options)]
             usable = [each.name for each in schema.describe(db, local, options.profile)[0] if each.has_nullable_key]
@@ -170,7 +167,6 @@ def schema_problem(tx: Tx, db: sqlite3.Connection, file: AdoptedFile) -> str:
         if binding is None or binding.scan or (binding.key, binding.columns) != ([*table.key_names], [*table.columns]):
             return f"table {table.name!r} is new or has changed, and is not scanned yet: run the node"
     known = {*file.options.tables, *file.state.local}
-    # In a file that was adopted whole, new tables sync too.
     if file.options.whole and not known.issuperset(schema.application_tables(db)):
         return "the file has a new table: run the node"
     version = ledgers.read_version(db, ledgers.find_queries(db, file.options))
@@ -204,7 +200,6 @@ def _view(tx: Tx, home: Path, file: AdoptedFile) -> AdoptedFileView:
 
 
 def _uncaptured(tx: Tx, path: Path, file: AdoptedFile) -> str:
-    """Return why the file may have changes that the store has not read, or an empty string."""
     try:
         with access.open_adopted(path, file) as db, app_file.transaction(db):
             return position_problem(db, file) or schema_problem(tx, db, file)
@@ -224,7 +219,6 @@ def version_differences(tx: Tx, file: AdoptedFile) -> dict[str, Order]:
     site = meta.read_bytes(tx, meta.SITE)
     others: dict[bytes, AppVersion] = {}  # of the members' files that share a table with this one
     for table in mesh.tables.values():
-        # Each member has its own number for the file that contains this table.
         files = {member: each.file for member, _, each in table.in_files()}
         if files.get(site) == file.no:
             others.update({member: version for member in files if (version := table.version_at(member))})

@@ -56,7 +56,6 @@ def check_movable(tx: Tx) -> None:
 def move_store_out(home: Home) -> None:
     """Give the store a file of its own. The home must be locked, and no node may be writing."""
     old = home.database_path
-    # `setting` is the old file's path as configured, under which it is recorded as adopted.
     setting = str(Path(home.config.database or DATABASE).expanduser())
     if is_encrypted(old):
         raise StoreError(
@@ -70,7 +69,6 @@ def move_store_out(home: Home) -> None:
 
 
 def _build_store(old: Path, new: Path, setting: str) -> None:
-    """Create a store at `new` from the one inside the file `old`, which it records as adopted at the path `setting`."""
     for leftover in database_files(new):
         leftover.unlink(missing_ok=True)
     create_private(new)
@@ -103,10 +101,7 @@ def _capture_again(old: Path, rows: Sequence[tuple[int, _Key]]) -> None:
 
 
 def _is_free(path: Path, old: Path, setting: str) -> bool:
-    """Return whether the new store can go to `path`: it is unused, or has only what an interrupted move left there.
-
-    `old` is the file that the store is leaving, and `setting` is that file's path as the config has it.
-    """
+    """Return whether the new store can go to `path`: it is unused, or has only what an interrupted move left there."""
     if not path.exists():
         return True
     if path.samefile(old):
@@ -208,7 +203,6 @@ def _copy_signed_rows(source: Tx, tx: Tx, table: ReplicatedTable, horizon: Hlc) 
 
 
 def _too_large(row: Values, key: _Key) -> list[str]:
-    """Return the columns whose values were too large to sync up to format 7."""
     room = _OLD_CELL_BYTES - limits.size_of(key)
     return [name for name, value in row.items() if limits.size_of((name, value)) > room]
 

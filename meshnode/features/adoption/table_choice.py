@@ -60,10 +60,8 @@ def choose(
             local[name] = schema.NOT_CHOSEN
     tables, reasons = schema.describe(db, {*names, *named} - local.keys(), options.profile)
     local.update(reasons)
-    # Fail if a table that the user has named cannot sync, or if none can.
     if refused := [f"table {name!r}: {why}" for name, why in local.items() if name in named or not tables]:
         raise RegistrationError(f"nothing was adopted; {'; '.join(refused)}. {_PROFILE_ADVICE}")
-    # Also fail if a stand-in collation sorts an index differently, or if a virtual table needs a newer SQLite.
     index_order.check(db, options.profile.collations)
     newer_sqlite.check_virtual_tables(db, path, (table.name for table in tables))
     warnings = _check_parents(db, options, tables, local, left_out)
@@ -88,10 +86,7 @@ def _check_parents(
     local: dict[str, str],
     left_out: Collection[str],
 ) -> list[str]:
-    """Raise RegistrationError if a new table's parent cannot sync. Only warn about parents kept local on purpose.
-
-    `local` maps each table that does not sync to the reason. `left_out` has those given with `--local`.
-    """
+    """Raise RegistrationError if a new table's parent cannot sync. Only warn about parents kept local on purpose."""
     lacking = missing_parents(db, [table.name for table in tables], local, options.profile)
     unsyncable = {
         name: why for name, why in local.items() if why not in (schema.NOT_CHOSEN, BY_PROFILE) and name not in left_out
@@ -110,7 +105,6 @@ def _check_parents(
 
 
 def stated_reason(options: FileOptions, name: str) -> str:
-    """Return why a table that could sync stays local."""
     return schema.NOT_CHOSEN if options.flags.is_local(name) else BY_PROFILE
 
 
@@ -143,7 +137,6 @@ def replace_warnings(db: sqlite3.Connection, choice: Choice, options: FileOption
 
 
 def _missing_parents_text(lacking: Sequence[MissingParent], children: Sequence[str], reasons: Mapping[str, str]) -> str:
-    """Explain that some tables refer to others which cannot sync, and name the flags that get past that."""
     parents = sorted({each.parent for each in lacking})
     found = [*(each.text for each in lacking), *(f"table {name!r} cannot sync: {reasons[name]}" for name in parents)]
     text = (

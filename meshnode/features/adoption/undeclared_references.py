@@ -1,8 +1,7 @@
 """Ask before a row loses its key while a column without a foreign key may refer to it.
 
 Matching may give a row another key, and a checkout may hide it. Only declared references follow, so any other would be
-left pointing to nothing, or to another row. A column that looks like such a reference is a *suspect*, and so is
-one that has the key inside its text or blobs.
+left pointing to nothing, or to another row. `file/undeclared.py` finds the suspects.
 """
 
 from __future__ import annotations
@@ -44,7 +43,6 @@ def check_references(session: Session, suspects: Suspects, keys: ValueSets) -> N
     # Ask about the other suspects too, so that the file pauses only once.
     others = (each for each in suspects.plausible if each.parents[0] in synced)
     table = next(parent for parent in affected[0].parents if parent in keys)
-    # `likely` is the suggested answer, so clear it unless it is a synced table with a one-column key.
     asked = {each.name: each for each in (*others, *affected)}.values()
     answerable = (each if each.likely in synced else each._replace(likely="") for each in asked)
     raise questions.about_references(table, sorted(answerable))
@@ -56,10 +54,7 @@ def check_checkout(session: Session, db: sqlite3.Connection, edits: Iterable[Edi
 
 
 def hidden_keys(workspace: Workspace, plan: Plan) -> dict[str, set[Any]]:
-    """Return the keys of the rows that a plan hides or moves, and of hidden rows that its new values may refer to.
-
-    The result is by table name. Composite keys are left out, because a single column cannot refer to one.
-    """
+    """Return the keys of the rows that a plan hides or moves, and of hidden rows that its new values may refer to."""
     rows = set(plan.hidden)
     if plan.edits and (conflict_rows := file_conflicts.active_rows(workspace.tx)):
         written = {value for values in _incoming(plan.edits).values() for value in values}

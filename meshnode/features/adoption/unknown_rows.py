@@ -31,13 +31,11 @@ class UnknownRows:
     def exist(self, db: sqlite3.Connection, tables: Iterable[BoundTable]) -> bool:
         """Return whether a table with integer ids has a row that the store lacks."""
         numbered = [table for table in tables if table.is_numbered]
-        # Check the rows that were found last time first, which usually avoids a scan.
         return any(self._is_still_unknown(db, each) for each in numbered) or any(
             self._scan(db, each) for each in numbered
         )
 
     def _is_still_unknown(self, db: sqlite3.Connection, table: BoundTable) -> bool:
-        """Return whether the row that the last scan found is still in the file, and still missing from the store."""
         row_id = self._found.get(table.no)
         if row_id is None or app_file.read_row(db, table.app, [row_id]) is None:
             return False

@@ -99,7 +99,6 @@ class Step(NamedTuple):
 
     @classmethod
     def waiting(cls, reason: Wait | str, *, more: bool = False) -> Step:
-        """Return the result of a round that cannot finish yet."""
         if isinstance(reason, Wait):
             return cls(more, WAIT_TEXTS[reason], retry=True, wait=reason)
         return cls(more, reason, retry=True)
@@ -143,7 +142,6 @@ class WorkingCopy:
 
     @property
     def warnings(self) -> list[str]:
-        """Triggers of the application that cannot run at checkout."""
         return self._preparation.warnings
 
     def step(self, *, store_unchanged: bool = False) -> Step:
@@ -159,7 +157,6 @@ class WorkingCopy:
             with self.session.access.open(self.session.options.profile.access) as db:
                 step = self._step(db, store_unchanged=store_unchanged)
         except FileChangedError:
-            # The file or its tables changed during the round, so start another.
             return Step(more=True)
         except InUseError:
             step = Step.waiting(Wait.CLOSE)
@@ -175,7 +172,6 @@ class WorkingCopy:
         return step
 
     def _step(self, db: sqlite3.Connection, *, store_unchanged: bool) -> Step:
-        """Run one round on the open file, in the order of the table above."""
         session = self.session
         define_collations(db, session.options.profile.collations)
         # With an unchanged store and the same file, only the application's writes can be new, so skip the preparation.
@@ -191,7 +187,6 @@ class WorkingCopy:
                 return Step()
             if problem := self._preparation.matching_problem(db):
                 return Step.waiting(problem)
-            # `identify` fails while the deletes of an earlier run-time table with the same name may still arrive.
             if not (only_writes or self._runtime_tables.identify(db)):
                 return Step.waiting(Wait.PEER)
             changed = self._capture(db, newest)
@@ -208,7 +203,6 @@ class WorkingCopy:
             session.wait_until_quiet(db, RECENT_MS / 1000)
             return Step(more=True)
         if session.schema_generation != session.state.schema_generation:  # a member has published a schema change
-            # If both files' migrations rewrote a column, keep the overwritten results as conflicts.
             session.run(late_versions.keep_first_results)
             self._may_have_unsigned |= session.update(follow_up.retry_waiting)
         if not only_writes and self._sign():  # ordinary writes are signed in the checkout's transaction instead
@@ -300,10 +294,7 @@ class WorkingCopy:
         return reader.changed if captured else None
 
     def _check_index_order(self, db: sqlite3.Connection) -> None:
-        """Raise StoreError if the node's replacement for an application's collation sorts an index differently.
-
-        Only the synced tables that may have been written since the last check are read.
-        """
+        """Raise StoreError if the node's replacement for an application's collation sorts an index differently."""
         session, stand_ins = self.session, self.session.options.profile.collations
         if not stand_ins:
             return
@@ -337,7 +328,6 @@ class WorkingCopy:
         return signed
 
     def _count_signed(self, signed: Signed) -> None:
-        """Update the counters and the progress report once a page of signed rows has committed."""
         self._may_have_unsigned = signed.more
         self.signed += signed.events
         if signed.span is not None:
@@ -351,13 +341,9 @@ class WorkingCopy:
     # --- Checkout
 
     def _check_out(self, db: sqlite3.Connection, *, force: bool, only_writes: bool) -> Plan:
-        """Write the next batch of the store's changes to the file. The write lock is taken only if there are any.
-
-        With `force`, the file gets a new position in any case.
-        """
+        """Write the next batch of the store's changes to the file. The write lock is taken only if there are any."""
         session = self.session
         plan, largest = self._plan(db, force=force, only_writes=only_writes)
-        # There is nothing to write. `_rejected` applies to one checkout only.
         if session.state.planned is None:
             self._rejected.clear()
             return plan
@@ -414,7 +400,6 @@ class WorkingCopy:
             follow_up.restore_edits(workspace, state)
             if only_writes and not (force or pending_rows.exist(workspace.tx, session.file_no)):
                 return signed, Plan(), {}  # the last round left no repair or changeset waiting either
-            # Restarts the round if a member has created or dropped a table since it began.
             self._runtime_tables.verify(workspace, state)
             waits = TableWaits(workspace, session.options, session.present | self._runtime_tables.gone)
             plan = checkout.plan(workspace, self._rejected, waits, state.gap)
@@ -455,7 +440,6 @@ class WorkingCopy:
             checkout_schema.load(db, tables)
         file_only_values.keep(session, db, plan.edits)
         edits = [edit.in_file() for edit in plan.edits]
-        # Rows of local tables follow their synced parents. In the `unlinked` tables, a parent's fate is unknown.
         with local_children.following_parents(db, edits, tables, session.options.profile) as unlinked:
             rejected = writer.write_edits(db, edits)
         if rejected:
@@ -464,7 +448,6 @@ class WorkingCopy:
             self._rejected.update(rejected)
             return False
         companion.follow_ids(db, edits, tables, session.options.profile)
-        # Record a notice if the edits have paths under a root folder that this device has not set.
         self._roots.report_missing(plan.edits)
         if unlinked:
             session.run(partial(_report_unlinked, sorted(unlinked)))
@@ -498,7 +481,6 @@ class WorkingCopy:
 
         # VACUUM must copy all triggers, but a checkout gives `db` a private schema that lacks some of them.
         with app_file.open_file(self._path) as other:
-            # Do not rewrite the file if the node's stand-ins for the application's collations sort differently.
             index_order.check(other, self.session.options.profile.collations)
             try:
                 other.execute("VACUUM")

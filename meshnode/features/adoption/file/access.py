@@ -25,8 +25,6 @@ EXCLUSIVE_S: Final = 300.0  # how long an exclusive lock is remembered, since it
 
 
 class Timing(NamedTuple):
-    """The delays around the use of a closed file."""
-
     quiet_s: float = 1.0  # an application often opens its file again right after closing it
     lease_s: float = 5.0  # the longest that the node delays an application which opens the file
 
@@ -80,10 +78,7 @@ class FileAccess:
         return None if self._is_open else max(0.0, self._since + self._timing.quiet_s - time.monotonic())
 
     def open(self, access: Access) -> AbstractContextManager[sqlite3.Connection]:
-        """Open the file for one sync round. `LIVE` access may share it with the application. Raises InUseError.
-
-        Sets `is_alone` to whether this round needs the application to have closed the file.
-        """
+        """Open the file for one sync round. `LIVE` access may share it with the application. Raises InUseError."""
         # If the application locks it exclusively, even a `LIVE` file must wait. Check whether it still does.
         if access is Access.LIVE and self._is_open and time.monotonic() >= self._since + self._timing.quiet_s:
             self._check_still_exclusive()
@@ -103,7 +98,6 @@ class FileAccess:
 
     @contextmanager
     def _open_when_quiet(self) -> Iterator[sqlite3.Connection]:
-        """Open the file if it has been closed and unchanged for `quiet_s`. Otherwise raise InUseError."""
         with ExitStack() as stack:
             stack.callback(self._remember_stamp)  # after closing, so that the node's own writes do not count
             try:
@@ -118,7 +112,6 @@ class FileAccess:
 
     def _observe(self, *, is_open: bool) -> None:
         """Restart the quiet period if the file was opened or closed, or was written between two looks."""
-        # The stamp changes with every write to the file. It is None before the first look.
         was_written = not is_open and self._stamp not in (None, database_stamp(self._path))
         if was_written or is_open != self._is_open:
             self._is_open, self._since = is_open, time.monotonic()

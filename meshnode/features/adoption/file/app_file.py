@@ -166,7 +166,6 @@ def inode(path: Path) -> int:
 
 
 def has_table(db: sqlite3.Connection, name: str) -> bool:
-    """Return whether the file has a table, ignoring case."""
     sql = "SELECT 1 FROM main.sqlite_master WHERE type = 'table' AND name = ? COLLATE NOCASE"
     return bool(db.execute(sql, (name,)).fetchall())
 
@@ -219,7 +218,6 @@ def has_bulk_update(db: sqlite3.Connection, after: int) -> bool:
 
 
 def noted_tables(db: sqlite3.Connection, after: int) -> set[int]:
-    """Return the numbers of the tables that have notes after this one."""
     return {number for (number,) in db.execute("SELECT DISTINCT tbl FROM meshnode_notes WHERE seq > ?", (after,))}
 
 
@@ -274,7 +272,6 @@ def has_rows(db: sqlite3.Connection, table: AppTable) -> bool:
 
 
 def count_without_key(db: sqlite3.Connection, table: AppTable) -> int:
-    """Count the rows that have a null in their key."""
     where = " OR ".join(f"{quote(name)} IS NULL" for name in table.key_names)
     return int(db.execute(f"SELECT count(*) FROM {table.quoted} WHERE {where}").fetchall()[0][0])  # noqa: S608
 
@@ -285,7 +282,6 @@ def count_rows(db: sqlite3.Connection, table: AppTable) -> int:
 
 
 def placeholder(value: Any) -> str:
-    """Return the SQL parameter that stores a value with its type."""
     return "CAST(? AS TEXT)" if isinstance(value, UnreadableText) else "?"
 
 

@@ -28,8 +28,6 @@ _PASS: Final = dict.fromkeys(("ABORT", "ROLLBACK"), "NULL")
 
 
 class _Copy(NamedTuple):
-    """A trigger as it runs during a checkout."""
-
     rowid: int
     name: str
     table: str
@@ -78,7 +76,6 @@ def _copy_triggers(db: sqlite3.Connection, synced: Mapping[str, AppTable]) -> tu
         can_stop = trigger.is_after or trigger.table not in synced  # stopping earlier would skip the row itself
         steps, writes = [], False
         for written_table, step in trigger.steps:
-            # Keep the steps that write local data, and those that can stop the triggers which follow.
             if written_table is not None and (local := _local_part(step, synced.get(written_table))):
                 steps.append(sql_text.replace_raises(local, _STOP if can_stop else _CONTINUE))
                 writes = True
@@ -98,7 +95,6 @@ def _local_part(step: str, synced: AppTable | None) -> str | None:
 
 
 def _load(db: sqlite3.Connection, definitions: Mapping[str, str], triggers: Iterable[_Copy]) -> None:
-    """Load the schema with these definitions of some tables, and with only these triggers."""
     db.execute("SAVEPOINT meshnode_schema")
     try:
         db.execute("PRAGMA writable_schema = ON")

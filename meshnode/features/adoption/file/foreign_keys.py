@@ -39,12 +39,8 @@ def declared(db: sqlite3.Connection, table: str) -> list[ForeignKey]:
 
 
 def of_table(db: sqlite3.Connection, table: str, profile: Profile) -> list[ForeignKey]:
-    """Return the declared foreign keys that the profile does not contradict, and then those that it states.
-
-    This version of the table may lack a stated column. An *alternative* is one of several parents for one column.
-    """
+    """Return the declared foreign keys that the profile does not contradict, and then those that it states."""
     section = profile.table(table)
-    # A `references` value that is not the parent's own name stands for several possible parents.
     stated = [
         ForeignKey(table, (column,), parent, is_alternative=section.references[column] != parent)
         for column, parent in parents_of(section)

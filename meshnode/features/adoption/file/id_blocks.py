@@ -31,7 +31,6 @@ class IdBlocks(msgspec.Struct, frozen=True):
         return row_id // self.size % SLOTS == self.slot
 
     def next_block(self, row_id: int) -> int:
-        """Return the start of the first block above an id."""
         block = row_id // self.size + 1
         return (block + (self.slot - block) % SLOTS) * self.size
 
@@ -78,16 +77,12 @@ def has_overflowed(db: sqlite3.Connection, table: AppTable, blocks: IdBlocks) ->
 
 
 def raised_sequence(db: sqlite3.Connection, table: AppTable, blocks: IdBlocks) -> int | None:
-    """Return the table's sequence if it is above every id and just below a block, as `raise_sequence` leaves it.
-
-    Otherwise return None. A table that switches to consecutive ids must have such a sequence reset.
-    """
+    """Return the table's sequence if it is above every id and just below a block, as `raise_sequence` leaves it."""
     largest = largest_id(db, table)
     return largest if largest and (largest + 1) % blocks.size == 0 and not read_row(db, table, [largest]) else None
 
 
 def reset_sequence(db: sqlite3.Connection, table: AppTable) -> None:
-    """Let SQLite continue after the table's largest id."""
     db.execute("DELETE FROM sqlite_sequence WHERE name = ?", (table.name,))
 
 

@@ -28,7 +28,6 @@ def tables_using(db: sqlite3.Connection, stand_ins: Mapping[str, Collation]) -> 
         " pragma_index_xinfo(i.name, 'main') WHERE t.type = 'table' AND t.rootpage AND key"
     ).fetchall()
     names = {name.upper(): name for name in stand_ins}
-    # A name that is not UTF-8 is not a `str`, and such a table cannot sync.
     return {table: names[collation] for table, collation in found if collation in names and isinstance(table, str)}
 
 

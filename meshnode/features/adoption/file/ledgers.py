@@ -125,13 +125,11 @@ def may_be_ledger(db: sqlite3.Connection, table: str) -> bool:
 def find_queries(db: sqlite3.Connection, options: FileOptions) -> list[str]:
     """Return a query for the migration names of each ledger."""
     local = (name for name in _candidates(db, options) if name not in options.tables)
-    # `ledgers` is None in a file that an earlier release adopted, where every unsynced candidate counts.
     queries = (_query(db, name) for name in local if options.ledgers is None or name in options.ledgers)
     return [query for query in queries if query]
 
 
 def read_version(db: sqlite3.Connection, queries: Iterable[str]) -> FileVersion:
-    """Return the file's version. `queries` select the migration names from its ledgers."""
     ((number,),) = db.execute("PRAGMA main.user_version").fetchall()
     return _version(number, tuple(row for query in queries for row in db.execute(query)))
 
@@ -186,7 +184,6 @@ def _column_types(db: sqlite3.Connection, table: str) -> dict[str, str]:
 def _query(db: sqlite3.Connection, table: str) -> str:
     """Return a query for a ledger's migration names, or an empty string if no column has them."""
     columns = [*map(fold_case, _column_types(db, table))]
-    # Use the name columns of a known tool, or else the table's only column.
     names = next((each for each in _NAME_COLUMNS if set(each) <= set(columns)), columns if len(columns) == 1 else ())
     return f"SELECT {', '.join(map(quote, names))} FROM main.{quote(table)}" if names else ""  # noqa: S608
 

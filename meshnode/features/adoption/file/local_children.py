@@ -27,8 +27,6 @@ _CLEARS: Final = ("SET NULL", "SET DEFAULT")
 
 
 class _Link:
-    """A reference from a local table to a synced one."""
-
     def __init__(self, db: sqlite3.Connection, key: ForeignKey, parent: AppTable) -> None:
         self.key, self.parent, self._db = key, parent, db
         names = {fold_case(name): name for name in parent.names}
@@ -90,8 +88,6 @@ def following_parents(
     Yield the names of the local tables with rows whose parent is gone, and may have been either deleted or rekeyed.
     """
     edits = [edit for edit in edits if _loses_value(edit)]
-    # A row that leaves the file may have a `successor` to take its children. One that was hidden has no `before`, but
-    # its children still refer to its `predecessor` values.
     changes = [
         (link, edit, old, edit.after or edit.successor)
         for link in (_links(db, synced, profile) if edits else ())
@@ -118,10 +114,7 @@ def following_parents(
 
 
 def _loses_value(edit: Edit) -> bool:
-    """Return whether an edit takes away a key or unique value that a local row could refer to.
-
-    A row that is only hidden, and that no other replaces, keeps its children.
-    """
+    """Return whether an edit takes away a key or unique value that a local row could refer to."""
     table = edit.table
     old = edit.before or edit.predecessor
     new = edit.after or edit.successor
@@ -143,7 +136,6 @@ def _links(db: sqlite3.Connection, synced: Sequence[AppTable], profile: Profile)
     for key in (each for each in local_keys if each.parent in parents):
         parent = parents[key.parent]
         targets = key.parent_columns or tuple(map(fold_case, parent.key_names))
-        # Skip a malformed key, or one to columns that do not sync.
         if len(targets) == len(key.columns) and {*targets} <= {*map(fold_case, parent.names)}:
             links.append(key._replace(parent_columns=targets))
     for link in links:  # the loop also visits the links that it appends, and so follows whole chains

@@ -79,11 +79,9 @@ class ColumnName:
 
 
 def split_words(name: str) -> list[str]:
-    """Split a name at underscores and capitals, and lower-case it."""
     return [fold_case(word) for word in re.findall(r"[A-Z]+(?![a-z])|[A-Z]?[^\W_A-Z]+", name)] or [name or "_"]
 
 
 def singulars(word: str) -> set[str]:
-    """Return a word with the forms that it may have in the singular."""
     regular = (word.removesuffix("s"), word.removesuffix("es"), re.sub("ies$", "y", word))
     return {word, _IRREGULAR.get(word, word), *regular} - {""}

@@ -49,7 +49,6 @@ def sync_tool_warnings(path: Path, also_ignored: Iterable[str] = ()) -> list[str
 
 
 def _file_sync_tool(path: Path) -> tuple[str, Path] | None:
-    """Return the tool that seems to sync a folder above the database, and that folder."""
     for folder in path.resolve().parents:
         for tool, pattern in _SYNC_FOLDERS.items():
             if re.fullmatch(pattern, folder.name):
@@ -85,10 +84,7 @@ def named_files(db: sqlite3.Connection, path: Path, tables: Iterable[AppTable]) 
 
 
 def _named_file(text: str, folder: Path, below: dict[str, str]) -> str | None:
-    """Return the file that a value is the path of, or mentions by name as a page does its images.
-
-    `below` maps the names of files under `folder` to their relative paths. Return None if the value names no file.
-    """
+    """Return the file that a value is the path of, or mentions by name as a page does its images."""
     text = unquote(text.removeprefix("file://")) if text.startswith("file://") else text
     slashed = text.replace("\\", "/").removeprefix(folder.as_posix() + "/").removeprefix("./")
     # Only what lies below the folder is looked at: any other path could lead to a network share.

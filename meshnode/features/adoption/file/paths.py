@@ -44,7 +44,6 @@ class Root(NamedTuple):
         return _ESCAPE + path if self._is_ambiguous(path) else path
 
     def _in_file(self, path: str) -> str:
-        """Undo `_in_mesh`."""
         return self._resolved(path) or (path.removeprefix(_ESCAPE) if self._is_ambiguous(path) else path)
 
     def _is_ambiguous(self, path: str) -> bool:
@@ -104,7 +103,6 @@ class Paths:
 
 
 def is_relative_to(value: Any, name: str) -> bool:
-    """Return whether a value of the mesh is a path under the root with this name."""
     return bool(Root.at(name, "/any").in_file(value) != value)
 
 

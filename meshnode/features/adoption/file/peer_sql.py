@@ -28,7 +28,6 @@ class RefusedError(Exception):
 
 
 def matches(patterns: Iterable[str], name: str) -> bool:
-    """Return whether one of the patterns covers a table."""
     return any(match(pattern, name) is not None for pattern in patterns)
 
 
@@ -38,7 +37,6 @@ def read_objects(db: sqlite3.Connection, tables: Collection[str]) -> dict[str, t
     for kind, name, table, sql in _schema(db):
         owners = sql_text.names_in(sql) if kind == "view" else {fold_case(table)}
         for owner in found.keys() & owners:
-            # Leave out the marked AUTOINCREMENT that adoption added, to get the application's own statement.
             found[owner].append(SchemaObject(name, sql.replace(AUTOINCREMENT, "")))
     return {name: tuple(found[fold_case(name)]) for name in tables}
 
@@ -114,7 +112,6 @@ def _check_body(db: sqlite3.Connection, name: str, patterns: Collection[str], pr
 
 
 def _run(db: sqlite3.Connection, table: str, statement: SchemaObject) -> None:
-    """Run a peer's statement, allowing it to create only the object that it names. Raises RefusedError."""
     if not _START.match(statement.sql) or "\0" in statement.sql or fold_case(statement.name).startswith(_RESERVED):
         raise RefusedError(f"{statement.name!r} is not a plain table, index, trigger or view")
     db.set_authorizer(partial(_authorize, table, statement.name))

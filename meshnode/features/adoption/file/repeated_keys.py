@@ -41,9 +41,7 @@ def text(table: AppTable, key: Sequence[Any]) -> str:
 
 def note_successors(db: sqlite3.Connection, edits: Sequence[Edit], now_ms: int) -> bool:
     """Start syncing the next row with each key whose first row these edits remove. Return whether there are any."""
-    # Paths in a key are absolute in the file and relative in the mesh, hence `in_file` and `key_in_mesh`.
     loose_edits = [edit.in_file() for edit in edits if edit.table.has_loose_key]
-    # An edit has no `after` if the row leaves the file, and no `before` if it enters.
     new_keys = {(each.table.name, each.table.key_of(each.after)) for each in loose_edits if each.after}
     old_keys = ((each.table, each.table.key_of(each.before)) for each in loose_edits if each.before)
     freed = ((table, table.key_in_mesh(key)) for table, key in old_keys if (table.name, key) not in new_keys)

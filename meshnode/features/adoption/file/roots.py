@@ -43,10 +43,7 @@ def recorded(db: sqlite3.Connection) -> Roots:
 
 
 def wanted(db: sqlite3.Connection, tables: Sequence[str], profile: Profile, folders: Mapping[str, str]) -> Roots:
-    """Return the root of each path column, by table and column. `folders` maps root names to this device's folders.
-
-    The profile names the path columns. A foreign key to one of them gets the same root.
-    """
+    """Return the root of each path column, by table and column. `folders` maps root names to this device's folders."""
     by_column: dict[tuple[str, str], Root] = {}
     names = {}  # the spelling of each table and column, by their case-folded names
     keys = {}  # the key columns of each table
@@ -63,7 +60,6 @@ def wanted(db: sqlite3.Connection, tables: Sequence[str], profile: Profile, fold
         for key in foreign_keys.of_table(db, table, profile)
         for column, target in zip(key.columns, key.parent_columns or keys.get(fold_case(key.parent), ()), strict=False)
     ]
-    # Also through chains of references.
     while more := {
         child: by_column[parent] for child, parent in links if parent in by_column and child not in by_column
     }:

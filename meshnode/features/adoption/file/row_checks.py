@@ -71,7 +71,6 @@ class RowChecks:
         return claims
 
     def _claims(self, row: Mapping[str, Any]) -> list[bytes]:
-        """Encode a row's value in each unique index. SQLite evaluates partial indexes and those on expressions."""
         claims, loaded = [], False
         for unique in self._table.uniques:
             values: Any = None
@@ -128,7 +127,6 @@ class RowChecks:
                 db.execute(self._table.sql)
                 return db
             except sqlite3.OperationalError as error:
-                # SQLite reports one missing function or collation at a time. The groups are its kind and its name.
                 missing = _MISSING.fullmatch(str(error))
                 if missing is None or missing[2] in self._stubbed:
                     raise

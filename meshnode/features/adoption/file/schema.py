@@ -71,7 +71,6 @@ def describe(db: sqlite3.Connection, names: Collection[str], profile: Profile) -
     tables = {}
     reasons = {}
     ordinary = set(application_tables(db))
-    # The file records the root folder of each path column, by table.
     recorded = roots.recorded(db)
     for name in sorted(names):
         try:
@@ -81,16 +80,12 @@ def describe(db: sqlite3.Connection, names: Collection[str], profile: Profile) -
         except RegistrationError as error:
             reasons[name] = str(error)
     linked = {each.name: replace(each, references=_references(db, each, tables, profile)) for each in tables.values()}
-    # Add the profile's rules for which columns are unique, and what happens when two rows clash.
     linked = _with_rules(linked, profile)
     return [linked[name] for name in _parents_first(linked)], reasons
 
 
 def _describe(db: sqlite3.Connection, name: str, profile: Profile) -> AppTable:
-    """Read a table's columns, key and constraints. Raises RegistrationError if it cannot sync.
-
-    The profile can replace an automatic id by another key, keep columns local, and name stand-ins for collations.
-    """
+    """Read a table's columns, key and constraints. Raises RegistrationError if it cannot sync."""
     (sql,) = db.execute("SELECT sql FROM sqlite_master WHERE type = 'table' AND name = ?", (name,)).fetchone()
     if isinstance(sql, UnreadableText):
         raise RegistrationError("its definition is not UTF-8")
@@ -106,7 +101,6 @@ def _describe(db: sqlite3.Connection, name: str, profile: Profile) -> AppTable:
         each.upper(): stand_in for each, stand_in in profile.collations.items() if each.upper() not in BUILT_IN
     }
 
-    # Choose the key that identifies a row on every device.
     uniques = list(_uniques(db, name, stored, stand_ins))
     rowid_key = bool(declared_key) and not any(each.is_key for each in uniques)  # only a rowid alias has no index
     rowid = ""  # the rowid's name, if the profile's key replaces it
@@ -213,13 +207,11 @@ def _stated_key(columns: tuple[str, ...], uniques: Sequence[Unique], stored: Map
     """Return the profile's key, as the unique index on those columns if there is one."""
     if missing := [name for name in columns if name not in stored]:
         raise RegistrationError(f"the profile's `key` names {missing[0]!r}, which is not one of its ordinary columns")
-    # Without such an index, the key's columns are compared exactly, with the BINARY collation.
     loose = Unique(tuple(map(quote, columns)), ("BINARY",) * len(columns), columns)
     return replace(next((each for each in uniques if {*(each.columns or ())} == {*columns}), loose), is_key=True)
 
 
 def _rowid_name(taken: Collection[str]) -> str:
-    """Return an alias of the rowid that is not among the column names `taken`. Raises RegistrationError."""
     for name in _ROWID_NAMES:
         if name not in taken:
             return name
@@ -229,7 +221,6 @@ def _rowid_name(taken: Collection[str]) -> str:
 def _check_unreferenced(db: sqlite3.Connection, table: str, column: str, profile: Profile) -> None:
     """Raise RegistrationError if a table refers to an id that would differ between devices."""
     for key in (key for child in application_tables(db) for key in foreign_keys.of_table(db, child, profile)):
-        # A foreign key that lists no parent columns refers to the primary key, which is `column`.
         targets = map(fold_case, key.parent_columns or [column])
         if fold_case(key.parent) == fold_case(table) and fold_case(column) in targets:
             raise RegistrationError(
@@ -296,7 +287,6 @@ def _references(
         for target in parent.uniques:
             if target.columns and set(map(fold_case, target.columns)) == by_target.keys():
                 columns = tuple(by_target[fold_case(name)] for name in target.columns)
-                # A numeric parent column turns '7' into 7, so a child's value must be converted likewise to match.
                 integers = tuple(parent_columns[name].affinity in _NUMERIC for name in target.columns)
                 reference = Reference(columns, parent.name, target, key.on_delete, integers, key.is_alternative)
                 found.setdefault(reference.cell, reference)
@@ -337,11 +327,7 @@ def _with_rules(tables: Mapping[str, AppTable], profile: Profile) -> dict[str, A
 
 
 def _with_stated(table: AppTable, stated: TableProfile, targets: Iterable[Unique]) -> AppTable:
-    """Attach each of the profile's rules to the unique index on its columns, or add it as an undeclared one.
-
-    `targets` are the indexes that other tables refer to.
-    """
-    # Skip rules on columns that this version of the table lacks.
+    """Attach each of the profile's rules to the unique index on its columns, or add it as an undeclared one."""
     rules = [each for each in stated.unique if {*each.columns, *each.where} <= {*table.names}]
     if stated.ids is Ids.DENSE and table.rowid_key:
         rules.append(UniqueRule(table.key_names, OnClash.RENUMBER))
@@ -372,7 +358,6 @@ def _with_stated(table: AppTable, stated: TableProfile, targets: Iterable[Unique
 
 
 def _inherits_key(table: AppTable, tables: Mapping[str, AppTable]) -> bool:
-    """Return whether a table's key includes that of a parent whose key can be renumbered."""
     return any(each.target.is_key and tables[each.parent].has_moving_key for each in table.key_references)
 
 

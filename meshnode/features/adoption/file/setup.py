@@ -6,10 +6,8 @@ DROP COLUMN would fail, and uses only syntax from SQLite 3.8, because every prog
 SQLite runs a table's newest trigger first, and RAISE(IGNORE) or a failure with FAIL skips the remaining ones although
 the row stays written. So the capture triggers are created again whenever the application has added a trigger.
 
-One more trigger on each table does nothing, and only records renames. It lists the columns twice: in UPDATE OF, which
+Each table's *trace* trigger does nothing, and only records renames. It lists the columns twice: in UPDATE OF, which
 RENAME COLUMN rewrites and DROP COLUMN ignores, and in a string, which neither touches.
-
-That is the *trace* trigger.
 """
 
 from __future__ import annotations
@@ -244,10 +242,7 @@ def has_any_mark(cookie: int) -> bool:
 
 
 def schema_checksum(catalog: Catalog, without: Collection[str]) -> int:
-    """Return a checksum of the application's own schema, which adopting and releasing leave as it is.
-
-    `without` names further objects to leave out: the tables that the node created in the file.
-    """
+    """Return a checksum of the application's own schema, which adopting and releasing leave as it is."""
     own = (
         sql.replace(AUTOINCREMENT, "")
         for (_, name), sql in catalog.items()
@@ -295,7 +290,6 @@ def _create(name: str) -> str:
 
 
 def _key_indexes(catalog: Catalog) -> dict[str, str]:
-    """Return the SQL, by name, of the indexes that the node has added for keys without one."""
     return {name: sql for (kind, name), sql in catalog.items() if kind == "index" and _KEY_INDEX.fullmatch(str(name))}
 
 
@@ -309,7 +303,6 @@ def _wanted_indexes(tables: Sequence[AppTable]) -> dict[str, str]:
 
 
 def _set_key_indexes(db: sqlite3.Connection, catalog: Catalog, tables: Sequence[AppTable]) -> None:
-    """Add an index for each of these tables' keys that has none, and drop the node's other indexes."""
     present = _key_indexes(catalog).items()
     wanted = _wanted_indexes(tables).items()
     for name, _ in sorted(present - wanted):
@@ -370,7 +363,6 @@ def _triggers(table: AppTable) -> dict[str, str]:
 
 
 def _note(table: AppTable, row: str, kind: int) -> str:
-    """Return the trigger statement that records a write. `row` is NEW or OLD."""
     places = ", ".join(f"k{at}" for at in range(len(table.key)))
     values = ", ".join(f"{row}.{quote(name)}" for name in table.key_names)
     return f"INSERT INTO {NOTES} (tbl, kind, at, {places}) VALUES ({table.number}, {kind}, julianday(), {values})"  # noqa: S608

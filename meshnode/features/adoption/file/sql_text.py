@@ -54,7 +54,6 @@ def names_in(sql: str) -> set[str]:
 
 
 def strings_in(sql: str) -> list[str]:
-    """Return the values of a statement's string literals."""
     return [_unquoted(sql[token.start : token.end]) for token in _tokens(sql) if token.word[0] == "'"]
 
 
@@ -126,7 +125,6 @@ def only_assigning(statement: str, columns: Collection[str]) -> str | None:
 
 
 def raises(sql: str) -> set[str]:
-    """Return the kinds of RAISE in a statement: IGNORE, FAIL, ABORT or ROLLBACK."""
     return {kind for kind, _, _ in _raises(sql)}
 
 
@@ -157,7 +155,6 @@ def equated_columns(
     """
     tokens = _tokens(sql)
     names = [token.name for token in tokens] + [""] * 4  # padding for looking ahead
-    # The tables that the statement reads or updates, by token index.
     sources = {
         at + 1: names[at + 1]
         for at, token in enumerate(tokens)
@@ -217,7 +214,6 @@ def _tokens(sql: str) -> list[_Token]:
 
 
 def _raises(sql: str) -> list[tuple[str, int, int]]:
-    """Return the kind, start and end of each RAISE."""
     tokens = _tokens(sql) if "RAISE" in sql.upper() else []
     return [
         (tokens[at + 2].word, token.start, tokens[_closing(tokens, at + 1)].end)
@@ -244,12 +240,10 @@ def _unquoted(text: str) -> str:
 
 
 def _closing(tokens: Sequence[_Token], opening: int) -> int:
-    """Return the index of the parenthesis that closes the one at index `opening`."""
     return next(at for at in range(opening + 1, len(tokens)) if tokens[at].depth == tokens[opening].depth)
 
 
 def _split(tokens: Sequence[_Token], separator: str, depth: int) -> Iterator[list[_Token]]:
-    """Split tokens at each separator that is inside exactly `depth` parentheses."""
     part: list[_Token] = []
     for token in tokens:
         if token.word == separator and token.depth == depth:
@@ -266,7 +260,6 @@ def _text(sql: str, tokens: Sequence[_Token]) -> str:
 
 
 def _written_table(step: Sequence[_Token]) -> str | None:
-    """Return the folded name of the table that a trigger's statement writes, or None."""
     if step[0].word == "UPDATE":
         return step[3 if step[1].word == "OR" else 1].name  # as in UPDATE OR IGNORE name
     if step[0].word in ("INSERT", "REPLACE", "DELETE"):

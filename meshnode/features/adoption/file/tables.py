@@ -66,7 +66,6 @@ class Unique:
 
     @cached_property
     def prefix(self) -> bytes:
-        """The start of each of this index's claims."""
         definition = repr((self.terms, self.collations, self.condition)).encode()
         return KEY_CLAIMS if self.is_key else b"\x01" + zlib.crc32(definition).to_bytes(4, "big")
 
@@ -78,11 +77,9 @@ class Unique:
         return self.prefix + (claim if len(claim) <= _CLAIM_BYTES else blake3_256(claim))
 
     def claim_in(self, claims: Sequence[bytes]) -> bytes | None:
-        """Return the one of a row's claims that belongs to this index, or None."""
         return next((each for each in claims if each.startswith(self.prefix)), None)
 
     def covers(self, row: Mapping[str, Any]) -> bool:
-        """Return True, since an index with `columns` covers every row. `Rule` overrides this."""
         return True
 
 
@@ -103,14 +100,10 @@ class Rule(Unique):
 
     @cached_property
     def names(self) -> tuple[str, ...]:
-        """The columns that the rule reads, including those of its `where`."""
         return (*(self.columns or ()), *dict(self.where))
 
     def covers(self, row: Mapping[str, Any]) -> bool:
-        """Return whether the rule applies to a row, as it always does if SQLite enforces it.
-
-        Otherwise the row must have the values in `where`, and must not be marked as exempt in the hidden `cell`.
-        """
+        """Return whether the rule applies to a row, as it always does if SQLite enforces it."""
         return self.is_declared or (not row.get(self.cell) and all(row.get(name) == each for name, each in self.where))
 
 
@@ -175,12 +168,10 @@ class AppTable:
 
     @cached_property
     def names(self) -> tuple[str, ...]:
-        """All synced columns, key first."""
         return (*self.key_names, *self.columns)
 
     @cached_property
     def select(self) -> str:
-        """A query for `names`."""
         return f"SELECT {', '.join(map(quote, self.names))} FROM {self.quoted}"  # noqa: S608
 
     @cached_property
@@ -189,10 +180,7 @@ class AppTable:
 
     @cached_property
     def key_condition(self) -> str:
-        """A WHERE condition that finds a row by its key, with the key's own collations.
-
-        If no index keeps the key unique, it finds only the first such row, which is the one that syncs.
-        """
+        """A WHERE condition that finds a row by its key, with the key's own collations."""
         key = self.uniques[0]
         terms = zip(key.terms, key.collations, strict=True)
         equal = " AND ".join(f"{term} = ? COLLATE {quote(name)}" for term, name in terms)
@@ -227,30 +215,24 @@ class AppTable:
         return {column.name: blank(column) for column in required}
 
     def named(self, key: Sequence[Any]) -> Values:
-        """Return a key's values by column."""
         return dict(zip(self.key_names, key, strict=True))
 
     def key_in_file(self, key: Sequence[Any]) -> tuple[Any, ...]:
-        """Return a key with its paths as the file has them."""
         return self.key_of(self.paths.in_file(self.named(key))) if self.paths else tuple(key)
 
     def key_in_mesh(self, key: Sequence[Any]) -> tuple[Any, ...]:
-        """Return a key of the file with its paths as the mesh has them."""
         return self.key_of(self.paths.in_mesh(self.named(key))) if self.paths else tuple(key)
 
     @cached_property
     def key_references(self) -> list[Reference]:
-        """The references that share a column with the key."""
         return [each for each in self.references if not set(each.columns).isdisjoint(self.key_names)]
 
     @cached_property
     def rules(self) -> list[Rule]:
-        """The unique constraints for which the application's profile says how a clash is handled."""
         return [each for each in self.uniques if isinstance(each, Rule)]
 
     @cached_property
     def undeclared(self) -> list[Rule]:
-        """The profile's unique rules that no index enforces."""
         return [each for each in self.rules if not each.is_declared]
 
     @cached_property
@@ -260,12 +242,10 @@ class AppTable:
 
     @cached_property
     def merges(self) -> list[Rule]:
-        """The rules under which two rows that clash become one."""
         return [each for each in self.rules if each.on_clash is OnClash.MERGE]
 
     @cached_property
     def renumbers(self) -> list[Rule]:
-        """The rules under which the later of two rows that clash gets another number."""
         return [each for each in self.rules if each.counter]
 
     @cached_property
@@ -284,7 +264,6 @@ class AppTable:
         return (*(each.cell for each in self.references), *dict.fromkeys(marks))
 
     def is_merged(self, claims: Sequence[bytes], others: Sequence[bytes]) -> bool:
-        """Return whether two rows, given by their claims, clash under a profile rule that merges them into one."""
         return any(each.claim_in(claims) in others for each in self.merges)
 
     def key_of(self, row: Mapping[str, Any]) -> tuple[Any, ...]:
@@ -292,7 +271,6 @@ class AppTable:
 
 
 def blank(column: Column) -> Any:
-    """Return the empty value of a column's type."""
     return _BLANKS.get(column.affinity, 0)
 
 

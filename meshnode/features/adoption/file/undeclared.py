@@ -91,8 +91,6 @@ class _Column(NamedTuple):
 
 
 class _Clue(NamedTuple):
-    """Why a column may refer to one table."""
-
     score: tuple[float, ...]
     evidence: list[str]
     is_likely: bool
@@ -117,12 +115,10 @@ class Suspects:
 
     @property
     def all(self) -> list[Suspect]:
-        """Every column that has a clue."""
         return [each for each, _ in self._found]
 
     @property
     def plausible(self) -> list[Suspect]:
-        """The suspects that are worth a question."""
         return [each for each, is_plausible in self._found if is_plausible]
 
     def referring_to(self, keys: ValueSets, only_if_likely: Collection[str] = ()) -> list[Suspect]:
@@ -184,13 +180,11 @@ class Suspects:
                 yield _Column(table, column, ColumnName(column), set(values[:_SAMPLE_VALUES]))
 
     def _direct_clues(self, column: _Column) -> dict[str, _Clue]:
-        """Return the clues from triggers and names, by table."""
         table, naming, values = column.table, column.naming, column.values
         clues = {}
         is_primary = table.is_primary and column.name == table.key
         if is_primary and (naming.abbreviates(table.naming) or naming.match(table.naming)):  # the table's own id
             return {}
-        # The tables with whose key a trigger or view compares this column.
         compared = self._comparisons.get((table.name, fold_case(column.name)), {})
         for name, parent in self._tables.items():
             match = naming.match(parent.naming, is_own=parent is table)
@@ -213,11 +207,9 @@ class Suspects:
         return clues
 
     def _value_clues(self, column: _Column) -> dict[str, _Clue]:
-        """Return the clues for a column whose name points to no table, by table."""
         table = column.table
         if table.is_primary and column.name == table.key:
             return {}  # a primary key overlaps other tables' keys by chance
-        # The tables of migration tools are never parents.
         keyed = (each for each in self._tables.values() if each.key and not ledgers.has_tool_name(each.name))
         parents = (each for each in keyed if (each, each.key) != (table, column.name))
         judge = self._role_clue if column.naming.is_role else self._value_clue
@@ -226,7 +218,6 @@ class Suspects:
     def _role_clue(self, column: _Column, parent: _Table) -> _Clue | None:
         """Judge a possible parent for a column whose name says that it holds ids, but not whose."""
         table, naming, values = column.table, column.naming, column.values
-        # The column may hold '7' or 7.0 for the key 7.
         keys = self._keys_among(parent, {*map(as_integer, values), *values})
         if not (keys or _is_comparable(column, parent)):
             return None
@@ -268,7 +259,6 @@ class Suspects:
         found: dict[tuple[str, str], dict[str, str]] = defaultdict(dict)
         sql = "SELECT type, name, tbl_name, sql FROM main.sqlite_master WHERE type IN ('trigger', 'view') ORDER BY 1, 2"
         for kind, name, own_table, text in self._db.execute(sql).fetchall():
-            # Text that is not UTF-8 is not a `str`.
             is_readable = all(isinstance(each, str) for each in (name, own_table, text))
             for pair in sql_text.equated_columns(text, fold_case(own_table), columns) if is_readable else ():
                 # Either side of `=` can be the key. If both are keys, neither is known to be the parent.
@@ -278,25 +268,21 @@ class Suspects:
         return found
 
     def _keys_among(self, parent: _Table, values: set[Any]) -> set[Any]:
-        """Return the values that are keys of a table."""
         if parent.key is None or not values:
             return set()
         found = values & parent.sample.get(parent.key, set())
-        # A row that the file does not show can be a parent too.
         found |= {each for each in values if each in self._hidden.get(parent.name, ())}
         if not parent.is_complete:  # the sample lacks some rows
             found |= values.intersection(_present(self._db, parent.name, parent.key, values - found))
         return found
 
     def _holds(self, suspect: Suspect, keys: Collection[Any]) -> bool:
-        """Return whether a column has one of these keys in the file, or is about to get one."""
         if any(each in keys or as_integer(each) in keys for each in self._incoming.get(suspect.name, ())):
             return True
         return next(_present(self._db, suspect.table, suspect.column, keys), None) is not None
 
 
 def _best(column: _Column, clues: Mapping[str, _Clue]) -> tuple[Suspect, bool]:
-    """Return a column as a suspect with its best parent first, and whether that is plausible. `clues` are by table."""
     parents = sorted(clues, key=lambda name: (clues[name].is_plausible, clues[name].score), reverse=True)
     best = clues[parents[0]]
     tied = [name for name in parents[1:] if clues[name].score == best.score]
@@ -308,7 +294,6 @@ def _best(column: _Column, clues: Mapping[str, _Clue]) -> tuple[Suspect, bool]:
 
 
 def _matches_text(keys: Collection[Any], values: Collection[Any], parent: _Table) -> str:
-    """Say how many of a column's `values` are `keys` of a table. Empty if there was nothing to compare."""
     return f"{len(keys)} of {len(values)} values are keys of {parent.name}" if values and parent.key else ""
 
 
@@ -324,7 +309,6 @@ def _is_comparable(column: _Column, parent: _Table) -> bool:
 
 
 def _present(db: sqlite3.Connection, table: str, column: str, values: Collection[Any]) -> Iterator[Any]:
-    """Yield those of the values that a column holds."""
     remaining, name = iter(values), f"{quote(column)} COLLATE BINARY"
     with suppress(sqlite3.OperationalError):  # even reading the table needs the application's own collation
         while page := list(islice(remaining, _PARAMETERS)):
@@ -341,7 +325,6 @@ def _long_values(db: sqlite3.Connection, table: _Table, column: str, skip: Colle
 
 
 def _read_table(db: sqlite3.Connection, name: str) -> _Table:
-    """Read a table's columns and a sample of its rows, and choose the column that a reference would name."""
     rows = db.execute("SELECT name, type, pk FROM pragma_table_info(?, 'main')", (name,)).fetchall()
     types = {column: fold_case(str(declared)) for column, declared, _ in rows if isinstance(column, str)}
     primary = [column for column, _, in_key in rows if in_key and column in types]
@@ -352,7 +335,6 @@ def _read_table(db: sqlite3.Connection, name: str) -> _Table:
     ).fetchall()
     indexed = {*primary, *(column for column, _ in indexes)}
     unique = [column for column, is_unique_alone in indexes if is_unique_alone and column in types]
-    # Without a primary key, take a unique column, or else one called `id`.
     keys = (
         primary or [*unique, *(column for column in types if fold_case(column) == "id" and column not in indexed)][:1]
     )
@@ -365,7 +347,6 @@ def _read_table(db: sqlite3.Connection, name: str) -> _Table:
         declared={fold_case(column) for key in foreign_keys.declared(db, name) for column in key.columns},
         indexed=indexed,
     )
-    # Values that are too long to be keys are read as null.
     short = ", ".join(f"CASE WHEN length({quote(each)}) <= {_KEY_LENGTH} THEN {quote(each)} END" for each in types)
     with suppress(sqlite3.OperationalError):  # reading it may need the application's own collation
         sample = db.execute(f"SELECT {short} FROM main.{quote(name)} LIMIT {_SAMPLE_ROWS}").fetchall()  # noqa: S608
@@ -430,7 +411,6 @@ def missing_parents(
         return []
     keys = [key for table in children for key in foreign_keys.of_table(db, table, profile)]
     found = [MissingParent(key.table, key.columns[0], key.parent) for key in keys]
-    # Add the columns that look like references, although no foreign key says so.
     for each in Suspects(db, profile).all:
         # If several tables fit equally well and all are local, it does not matter which is the parent.
         is_local_anyway = each.tied and all(fold_case(name) in parents for name in each.tied)

@@ -129,10 +129,7 @@ def _delete(db: sqlite3.Connection, edit: Edit) -> None:
 
 
 def _update(db: sqlite3.Connection, edit: Edit) -> None:
-    """Write a row's changed columns.
-
-    If no index enforces the key, only the first row with each key syncs, so a row with a new key must become that.
-    """
+    """Write a row's changed columns."""
     table = edit.table
     before = edit.before or {}
     after = edit.after or {}
@@ -166,7 +163,6 @@ def _put_first(db: sqlite3.Connection, edit: Edit, rowid: int) -> None:
     table, name = edit.table, quote(edit.table.rowid)
     first = read_local(db, edit._replace(before=edit.after), [table.rowid]).get(table.rowid, rowid)
     if first != rowid:
-        # Swap the two rowids by way of an unused one.
         ((spare,),) = db.execute(f"SELECT min({name}) - 1 FROM {table.quoted}").fetchall()  # noqa: S608
         for old, new in ((first, spare), (rowid, first), (spare, rowid)):
             _execute(db, f"UPDATE {table.quoted} SET {name} = ? WHERE {name} = ?", (new, old))  # noqa: S608
@@ -175,7 +171,6 @@ def _put_first(db: sqlite3.Connection, edit: Edit, rowid: int) -> None:
 def _restore_local(db: sqlite3.Connection, edit: Edit) -> None:
     """Undo what triggers have done to the local values of a row that they took for a new one."""
     table, local = edit.table, edit.local or {}
-    # `read_local` finds the row by the key in `before`, and the row now has the key in `after`.
     current = read_local(db, edit._replace(before=edit.after), table.local)
     if names := differing(current, local, current.keys() & local.keys()):
         _assign(db, table, edit.after or {}, {name: local[name] for name in names})

@@ -55,10 +55,7 @@ def end_migration(workspace: Workspace, written_ms: int) -> None:
 
 
 def announce_tables(workspace: Workspace, options: FileOptions, creations: Mapping[str, Creation]) -> None:
-    """Publish the definitions of the file's tables, or their removal. `publish` skips those that have not changed.
-
-    `creations` has, by name, the SQL and identity of each table that the application created at run time.
-    """
+    """Publish the definitions of the file's tables, or their removal. `publish` skips those that have not changed."""
     carrier = _profile_carrier(workspace, options)  # only one definition includes the profile
     for no, binding in read_bindings(workspace.tx, workspace.file_no).items():
         # A binding remains after its table is gone.
@@ -81,7 +78,6 @@ def announce_tables(workspace: Workspace, options: FileOptions, creations: Mappi
 
 
 def announce_removal(context: Context, tx: Tx, table_no: int) -> None:
-    """Publish that this device no longer has a table."""
     entry = context.tables.numbered(tx, table_no)
     if latest := schema_records.definition_by(tx, context.site, entry.schema, entry.name):
         publish(context, tx, replace(latest, removed=True))

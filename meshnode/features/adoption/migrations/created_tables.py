@@ -57,10 +57,7 @@ class TableWaits:
         return bool(self._created or self._defined)
 
     def delays_changeset(self, rows: Iterable[RowId]) -> bool:
-        """Return whether one of these rows was written together with a table that the file lacks.
-
-        If so, add that table to `awaited`.
-        """
+        """Return whether one of these rows was written together with a table that the file lacks."""
         if not self._created:
             return False
         for table, stored in filter(None, map(self._load_if_changed, rows)):
@@ -74,10 +71,7 @@ class TableWaits:
         return False
 
     def delays(self, row: RowId) -> bool:
-        """Return whether a row was written together with a table that the file lacks, or names one.
-
-        If so, add that table to `awaited`.
-        """
+        """Return whether a row was written together with a table that the file lacks, or names one."""
         return self.any_missing and (self.delays_changeset([row]) or self._names_table(row))
 
     def _names_table(self, row: RowId) -> bool:
@@ -92,7 +86,6 @@ class TableWaits:
         return self._record_wait(identifiers[word] for word in words if word in identifiers)
 
     def _record_wait(self, tables: Iterable[str]) -> bool:
-        """Remember that a row waits for these tables, and return whether there are any."""
         found = set(tables)
         self.awaited |= found
         return bool(found)
@@ -110,7 +103,6 @@ class TableWaits:
         return None if is_same else (table, stored)
 
     def _identifiers_in(self, table: BoundTable) -> dict[str, str]:
-        """Map the values by which a row of this table may name a missing table to that table. Cached."""
         if table.no not in self._identifiers:
             self._identifiers[table.no] = identifiers_in(table.app.name, self._created | self._defined)
         return self._identifiers[table.no]
@@ -123,7 +115,6 @@ class TableWaits:
                 if site == context.site or fold_case(file.name) in present:
                     continue
                 order = workspace.mesh.versions.compare(defined.version_at(site), workspace.version)
-                # A bound table already belongs to an adopted file on this device.
                 is_bound = context.tables.entry(workspace.tx, schema, name).no in context.adopted
                 if order in (Order.SAME, Order.UNKNOWN) and not is_bound and is_same_file(workspace, site, file.file):
                     yield file.name

@@ -34,7 +34,6 @@ _PAGE: Final = 256
 def keep_first_results(workspace: Workspace) -> None:
     """Record conflicts for the columns that this file and another both rewrote on their way to the same version."""
     versions, own_site = workspace.mesh.versions, workspace.context.site
-    # `own` and `other` are upgrades of this file and of `site`'s that ran some of the same migrations.
     for own, site, other in versions.shared_upgrades(own_site, workspace.file_no):
         if workspace.now_ms - own.change.until_ms > LATE_MS:  # only this file's recent upgrades are examined
             continue
@@ -87,7 +86,6 @@ def _unconverted(workspace: Workspace, table: BoundTable, site: bytes, upgrade: 
 
 
 def _events_before(workspace: Workspace, site: bytes, upgrade: Period) -> Iterator[Event]:
-    """Yield the events that a member signed shortly before a version change, latest first."""
     site_no = workspace.context.sites.find(workspace.tx, site)
     change = upgrade.change
     below = change.issued._replace(logical=U64_MAX)  # include every event in the millisecond of the change
@@ -100,16 +98,12 @@ def _events_before(workspace: Workspace, site: bytes, upgrade: Period) -> Iterat
 
 
 def _updated_in_turn(workspace: Workspace, table: BoundTable, key: bytes, column: str, rank: Rank) -> bool:
-    """Return whether the event at `rank` updated an existing cell, and the only later write changed it again.
-
-    The answer is False if a conflict already keeps that event's value.
-    """
+    """Return whether the event at `rank` updated an existing cell, and the only later write changed it again."""
     events = [each for _, each in event_log.of_row(workspace.tx, table.no, key, annotations=True)]
     writes = [(each.rank, each.columns[column]) for each in events if each.columns and column in each.columns]
     if len(writes) < 3:  # the original value and two conversions
         return False
     (first_rank, first_result), (_, second_result) = writes[-2:]
-    # An event records a conflict by carrying the losing value in a cell with this name.
     lost = lost_name(column)
     later = (each.columns or {} for each in events if each.rank > rank)
     if any(lost in cells and same_value(cells[lost], first_result) for cells in later):
@@ -140,7 +134,6 @@ def _keep(workspace: Workspace, table: BoundTable, key: bytes, column: str, rank
     first = next(each.columns or {} for each in whole_rows.history(workspace.tx, table.no, key) if each.rank == rank)
     if isinstance(first[column], LargeValue):  # only its hash is in the event, and the content is gone
         return []
-    # There is no edit to sign. The view is used only to build the events that record the conflict.
     view = FileView(workspace, (table.no, key), stored, [])
     second = Version(stored.state.columns[column], stored.values[column])
     view.add_conflict(column, Version(rank, first[column]), second, [column])

@@ -80,10 +80,7 @@ class MeshTable:
         return None if file is None else self._versions.period(site, file, hlc_of_rank(rank))
 
     def created_with(self, rank: Rank) -> set[str]:
-        """Return the tables that were created in the capture that produced an event, if its author still has them.
-
-        The version change that starts a period lists its new tables.
-        """
+        """Return the tables that were created in the capture that produced an event, if its author still has them."""
         period = self.period(rank)
         if period is None or hlc_of_rank(rank).physical > period.change.until_ms:
             return set()  # the event is not part of the capture that announced the version change
@@ -96,7 +93,6 @@ class MeshTable:
         return period and period.version
 
     def _file_of(self, site: bytes) -> int | None:
-        """Return the number of the adopted file in which a member has or had the table, or None."""
         definition = self.by_site.get(site)
         return None if definition is None or definition.file is None else definition.file.file
 
@@ -123,7 +119,6 @@ class MeshSchema:
                 self._renamed.setdefault(schema, {})[file.name] = name
 
     def table(self, schema: str, name: str) -> MeshTable:
-        """Return a table's definitions, of which there may be none."""
         return self.tables.get((schema, name)) or MeshTable(self.versions)
 
     def digest(self) -> bytes:

@@ -69,7 +69,6 @@ class Migration:
         self._table_names = [name for name in schema.application_tables(db) if 0 < len(name.encode()) <= NAME_BYTES]
 
     def study_new_columns(self) -> None:
-        """Store the former name or the filler of each new column."""
         for table in self._with_new_columns:
             self._analyze_new_columns(table)
 
@@ -108,7 +107,6 @@ class Migration:
             return (), ()
         announced = workspace.mesh.versions.created_in(workspace.context.site, session.file_no)
         dropped = tuple(sorted(announced.intersection(state.table_names).difference(self._table_names)))
-        # Without `whole`, the tables that the application adds do not sync.
         if self.changes_version or not (options.whole and options.check_versions):
             return (), dropped  # rows wait for the new version instead, or the user has opted out of waiting
         if options.table_class not in (None, TableClass.SHARED):
@@ -123,7 +121,6 @@ class Migration:
         return tuple(name for name in new if not ledgers.is_tool_table(name, options)), dropped
 
     def _analyze_new_columns(self, table: BoundTable) -> None:
-        """Store the former name of each of a table's new columns, or else the value that it was filled with."""
         session, binding = self._session, self._session.bindings[table.no]
         sample = renames.sample_rows(session, table.no)
         stated = bindings.stated_columns(session.options, table.app.name)
@@ -139,10 +136,7 @@ class Migration:
         session.update(lambda workspace, _state: bindings.save(workspace.tx, table.no, session.file_no, after))
 
     def _filler(self, table: BoundTable, name: str, known: list[Any]) -> Any:
-        """Return a new column's filler, or else its default, which tells the members that rows may predate it.
-
-        `known` has the column's fillers on other devices. Return None if there is no value small enough to publish.
-        """
+        """Return a new column's filler, or else its default, which tells the members that rows may predate it."""
         filler = _find_filler(self._db, table.app, name, known, is_fresh=self._session.saw_migration)
         default = table.checks.defaults.get(name)
         return default if filler is None and limits.fits_definition(default) else filler
@@ -163,7 +157,6 @@ def _date_early(workspace: Workspace, table: BoundTable) -> None:
 
 
 def _record_rewrites(workspace: Workspace, table: BoundTable, version: AppVersion) -> None:
-    """Remember the columns whose values the migration to `version` has changed."""
     binding, changed = bindings.read_binding(workspace.tx, table.no), Counter[str]()
     for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
         if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
@@ -205,7 +198,6 @@ def _record_fillers(workspace: Workspace, table: BoundTable, until_ms: int) -> N
     """
     binding = bindings.read_binding(workspace.tx, table.no)
     fillers = {name: value for name, value in binding.fillers.items() if name in binding.added}
-    # Both are counted separately for edited and unedited rows.
     rows, filled = Counter[bool](), Counter[tuple[bool, str]]()
     bases = (base for page in base_rows.pages(workspace.tx, table.no, _PAGE_ROWS) for _, base in page)
     for base in (each for each in bases if not each.hidden) if fillers else ():

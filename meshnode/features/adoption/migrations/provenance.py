@@ -32,7 +32,6 @@ class Provenance:
         self._any_ahead = versions.any_ahead_of(own)
 
     def order(self, rank: Rank) -> Order:
-        """Return how an event's version relates to the file's."""
         return self._versions.compare(self._version(rank), self._own)
 
     def waiting_cells(self, state: RowState) -> list[str] | None:
@@ -117,6 +116,5 @@ class Provenance:
         return [each.filler for _, each in sorted(self._table.fillers.get(column, {}).items())]
 
     def _version(self, rank: Rank) -> AppVersion | None:
-        """Return the version at which an event was written, or None if its author has published none."""
         period = self._table.period(rank)
         return period and period.version

@@ -54,17 +54,12 @@ def sample_rows(session: Session, table_no: int) -> list[Values]:
 def find_columns(
     db: sqlite3.Connection, table: BoundTable, binding: Binding, sample: Sequence[Values], stated: Collection[str]
 ) -> dict[str, str]:
-    """Return the former name of each new column that has one.
-
-    `sample` has rows from before the migration. `stated` has the old columns whose fate the user has stated.
-    """
+    """Return the former name of each new column that has one."""
     rows = _pair(db, table.app, sample)
     taken = {*stated, *binding.renamed.values()}
     added = [name for name in binding.added if name not in binding.renamed]
     traced = ((name, binding.traced[name]) for name in added if name in binding.traced)
-    # If the migration also converted the values, the old ones mean nothing under the new name.
     renames = {name: former for name, former in traced if former not in taken and not _is_converted(rows, former, name)}
-    # For the columns without a trace of ALTER TABLE, compare the sampled values.
     old_names = {name for old, _ in rows for name in old}
     for name in (each for each in added if each not in renames):
         former = _source(rows, name, old_names)
@@ -98,7 +93,6 @@ def _pair(db: sqlite3.Connection, table: AppTable, sample: Iterable[Values]) -> 
 
 
 def _count_equal(rows: _Rows, former: str, name: str) -> int:
-    """Count the rows whose non-null value in the old column `former` is now in the column `name`."""
     return sum(old.get(former) is not None and same_value(old[former], new[name]) for old, new in rows)
 
 
@@ -109,17 +103,13 @@ def _source(rows: _Rows, name: str, old_names: Iterable[str]) -> str | None:
 
 
 def _is_converted(rows: _Rows, former: str, name: str) -> bool:
-    """Return whether the migration also rewrote the column, so that an old value means nothing under the new name.
-
-    It did if most of the sampled values differ between the old column `former` and the new column `name`.
-    """
+    """Return whether the migration also rewrote the column, so that an old value means nothing under the new name."""
     non_null = [(old, new) for old, new in rows if old.get(former) is not None]
     non_zero = [(old, new) for old, new in non_null if old[former]]  # a conversion may well leave zero as it is
     return any(2 * _count_equal(part, former, name) < len(part) for part in (non_null, non_zero))
 
 
 def _evidence_bits(rows: _Rows, former: str, name: str, default: Any) -> float:
-    """Return the evidence, in bits, that the new column `name` is a copy of the old column `former`."""
     counts: Mapping[Any, int] = Counter(new[name] for _, new in rows)
     commonest = max(counts, key=counts.__getitem__)
     # A migration may have filled the new column with one constant, so matches of that value prove nothing.
@@ -138,11 +128,7 @@ def _evidence_bits(rows: _Rows, former: str, name: str, default: Any) -> float:
 
 
 def _rarity(value: Any) -> int:
-    """Return the evidence, in bits, that one match of this value gives.
-
-    Flags, small numbers and stock words give none. A large number or a word is enough to identify a column, and a
-    phrase to identify a table.
-    """
+    """Return the evidence, in bits, that one match of this value gives."""
     if not isinstance(value, str | bytes):
         return _COLUMN_BITS if abs(value) > _SMALL_NUMBER else 0
     if len(value) < _WORD_LENGTH or value.lower() in _STOCK_WORDS:
@@ -183,15 +169,11 @@ class _KnownTables:
         return "the two tables have different keys" if new and self.keys[old] != self.keys[new] else ""
 
     def column_problem(self, names: Iterable[str], old: str, new: str) -> str:
-        """Return why the column `old` cannot have been renamed to `new`, or an empty string.
-
-        `names` has the former and present names of its table.
-        """
+        """Return why the column `old` cannot have been renamed to `new`, or an empty string."""
         names = [name for name in names if name in self.columns]
         if not any(old in self.columns[name] for name in names):
             return "it names neither a synced table nor, as TABLE.COLUMN, a column outside such a table's key"
         table = next((self.in_file[name] for name in names if name in self.in_file), None)
-        # There is no new name to check if the file lacks the table, or if the column was dropped (`new` is empty).
         if table is None or not new:
             return ""
         if old in table.columns:  # stated before the migration
@@ -222,6 +204,5 @@ def add_stated(
             problem = f"another rename to {quoted(new)} was stated"
         if problem:
             raise UsageError(f"invalid rename {quoted(f'{old}={new}')}: {problem}")
-    # If the migration has already renamed a table, remove its old name from the tables to sync.
     gone = {old for old, new in renames.items() if new in known.in_file and old not in known.in_file}
     return replace(options, stated_renames=stated, tables=[name for name in options.tables if name not in gone])

@@ -58,19 +58,13 @@ _ADOPTED: Final = bytes(ORIGIN_BYTES)  # the origin of a table that is older tha
 
 @dataclass
 class _MemberTables:
-    """What the other members say about one table name."""
-
     existing: list[Creation] = field(default_factory=list)  # those that no device has dropped
     dropped: set[bytes] = field(default_factory=set)  # the origins of the dropped tables
     sources: list[Creation] = field(default_factory=list)  # the existing ones in files with this file's version
 
 
 class RuntimeTables:
-    """The run-time tables of one file. A round calls `identify`, `follow` and `drop_emptied` in this order.
-
-    By table name, `_objects` has the SQL in this file and `_of_members` what the other members have published: the
-    `dropped` origins, the `existing` tables, and among those the `sources`, whose SQL may be run here.
-    """
+    """The run-time tables of one file. A round calls `identify`, `follow` and `drop_emptied` in this order."""
 
     def __init__(self, session: Session) -> None:
         self.problem = ""  # why a member's table is not in the file
@@ -133,7 +127,6 @@ class RuntimeTables:
         return True
 
     def _identify(self, workspace: Workspace, state: FileState) -> None:
-        """Update the stored origins from the file's tables and the members', and publish them."""
         self._record_absent_tables(workspace, state)
         self._of_members = self._read_members(workspace, state)
         if clashes := [table.app.name for table in self._tables() if not self._join(workspace, state, table)]:
@@ -148,7 +141,6 @@ class RuntimeTables:
         is_new_file = state.table_names is None
         for name in [name for name, own in known.items() if own.objects and name not in self._objects]:
             is_covered = peer_sql.matches(session.options.profile.create, name)
-            # It is still in the file but has stopped syncing, or the profile has changed.
             no_longer_tracked = fold_case(name) in session.present or not is_covered
             was_renamed = name not in bound
             may_be_backup = known[name].since == state.position.count  # no checkout since the table was created
@@ -199,7 +191,6 @@ class RuntimeTables:
         return was_dropped_before or (is_new and not self._is_migrated(state))  # a migration creates it everywhere
 
     def _is_migrated(self, state: FileState) -> bool:
-        """Return whether the file's schema version differs from the one that was last recorded for it."""
         return version_of(state.version) != version_of(self._session.file_version)
 
     def _is_numbered(self, name: str) -> bool:
@@ -207,7 +198,6 @@ class RuntimeTables:
         return any((match(pattern, name) or "").isdigit() for pattern in self._session.options.profile.create)
 
     def _has_definition(self, name: str, creations: Iterable[Creation]) -> bool:
-        """Return whether all these members' tables have the same CREATE TABLE statement as the file's."""
         return all(each.objects[:1] == self._objects[name][:1] for each in creations)
 
     # --- After signing
@@ -334,7 +324,6 @@ class RuntimeTables:
         return True
 
     def _dropped_elsewhere(self) -> list[BoundTable]:
-        """Return the file's tables of which a member has dropped its copy."""
         known = self._session.state.runtime_tables
         shared = ((each, each.app.name) for each in self._tables() if each.app.name in self._of_members)
         return [table for table, name in shared if self._of_members[name].dropped.intersection(known[name].origins)]
@@ -361,7 +350,6 @@ class RuntimeTables:
     # --- The members' records
 
     def _tables(self) -> list[BoundTable]:
-        """Return the synced tables that are run-time tables."""
         return [table for table in self._session.tables if table.app.name in self._objects]
 
     def _read_members(self, workspace: Workspace, state: FileState) -> dict[str, _MemberTables]:
@@ -406,7 +394,6 @@ class RuntimeTables:
         }
         for no in (no for no, binding in workspace.bindings.items() if binding.name in creations):
             entry = context.tables.numbered(tx, no)
-            # This device's published definition, which is replaced only if its creation record has changed.
             own = schema_records.definition_by(tx, context.site, entry.schema, entry.name)
             if own and own.file and own.file.creation != (creation := creations.get(own.file.name)):
                 publish(context, tx, replace(own, file=replace(own.file, creation=creation)))
@@ -435,15 +422,11 @@ def _has_open_conflicts(workspace: Workspace, table_no: int) -> bool:
 
 
 def _within_limit(objects: tuple[SchemaObject, ...]) -> tuple[SchemaObject, ...]:
-    """Return the objects, or none if they are too large to publish."""
     return objects if sum(each.size for each in objects) <= MAX_SQL_BYTES else ()
 
 
 def _deletes(workspace: Workspace, table_no: int) -> Iterator[tuple[int, LocalChange]]:
-    """Yield a delete for each row that a dropped table had, unless it has a write that the file never showed.
-
-    Each comes with the time at which to sign it.
-    """
+    """Yield a delete for each row that a dropped table had, unless it has a write that the file never showed."""
     tx, context = workspace.tx, workspace.context
     entry = context.tables.numbered(tx, table_no)
     versions = workspace.mesh.versions

@@ -1,8 +1,7 @@
 """Keep the list of a file's synced tables up to date as the application adds, renames and drops tables.
 
 A table keeps its first name in the mesh, its *replicated* name. `options.renamed` maps present names to those, and
-`options.stated_renames` maps old names to the new ones that the user has stated. In a file that is adopted `whole`, new
-tables sync too.
+`options.stated_renames` maps old names to the new ones that the user has stated.
 """
 
 from __future__ import annotations
@@ -86,7 +85,6 @@ def follow_late_renames(workspace: Workspace, state: FileState, file: AdoptedFil
         bound = {each.name: no for no, each in workspace.bindings.items()}
         former = next((old for old, each in options.renamed.items() if each == replicated), replicated)
         is_denied = options.stated_renames.get(former, name) != name
-        # Not synced, or renamed already.
         if name not in bound or name not in options.tables or name in (*options.renamed, replicated):
             continue
         if former in options.tables or is_denied:  # the old table still syncs, or the user has stated another name
@@ -106,10 +104,7 @@ def follow_late_renames(workspace: Workspace, state: FileState, file: AdoptedFil
 
 
 def include_added_tables(workspace: Workspace, options: FileOptions, present: Collection[str]) -> FileOptions:
-    """Add the tables of `meshnode table add` to the options of the primary file.
-
-    `present` has the names that the file already uses, in lower case.
-    """
+    """Add the tables of `meshnode table add` to the options of the primary file."""
     context, files = workspace.context, adopted_files.read_all(workspace.tx)
     taken = {name for each in files if each.options.schema == "main" for name in each.options.tables}
     added = []
@@ -132,8 +127,6 @@ def include_added_tables(workspace: Workspace, options: FileOptions, present: Co
 
 
 def _follow_ledgers(session: Session, db: sqlite3.Connection) -> None:
-    """Record the file's new ledgers, and stop syncing any table that proves to be one before it is matched."""
-    # The migrations that members have run help to recognize a table that lists them.
     steps = session.run(lambda each: {step for version in each.mesh.versions.by_id.values() for step in version.steps})
     matched = {each.name for each in session.bindings.values() if each.scan is not Scan.MATCH}
     updated = ledgers.with_new_ledgers(db, session.options, steps, set(session.options.tables) - matched)
@@ -141,7 +134,6 @@ def _follow_ledgers(session: Session, db: sqlite3.Connection) -> None:
     def job(workspace: Workspace, state: FileState) -> None:
         file = session.read_file(workspace.tx)
         for no, binding in workspace.bindings.items():
-            # The table was chosen to sync, but has turned out to be a ledger.
             if binding.name in file.options.tables and binding.name not in updated.tables:
                 bindings.unbind(workspace.context, workspace.tx, no, unregister=True)
         adopted_files.save(workspace.tx, file.path, updated, state)
@@ -151,7 +143,6 @@ def _follow_ledgers(session: Session, db: sqlite3.Connection) -> None:
 
 
 def _why_local(options: FileOptions, name: str) -> str:
-    """Return why a table that does not sync stays local."""
     if options.profile.is_local(name):
         return stated_reason(options, name)
     return schema.LEDGER if ledgers.is_tool_table(name, options) else NOT_ADOPTED
@@ -160,10 +151,7 @@ def _why_local(options: FileOptions, name: str) -> str:
 def _find_renames(
     session: Session, db: sqlite3.Connection, catalog: Catalog, new: Sequence[AppTable], names: Collection[str]
 ) -> dict[str, str]:
-    """Return the new name of each synced table that has been renamed, by its old name.
-
-    `new` has the tables that do not sync yet, and `names` every table in the file.
-    """
+    """Return the new name of each synced table that has been renamed, by its old name."""
     options, renames = session.options, dict[str, str]()
     members_renames = session.run(lambda workspace: workspace.mesh.renamed(options.schema)) if new else {}
 
@@ -185,7 +173,6 @@ def _find_renames(
 
     # Try every pair by the stronger evidence first, and only then by comparing rows.
     for by_rows, table, (no, binding) in product((False, True), new, session.bindings.items()):
-        # Each table is in at most one rename. `created` tables are the node's, not the application's.
         is_free = binding.name not in (*renames, *options.created, table.name) and table.name not in renames.values()
         if is_free and is_renamed(table, no, binding, by_rows=by_rows):
             renames[binding.name] = table.name
@@ -193,8 +180,6 @@ def _find_renames(
 
 
 def _rename(workspace: Workspace, options: FileOptions, renames: Mapping[str, str]) -> FileOptions:
-    """Bind renamed tables to their replicated tables, and return the options. `renames` maps old names to new."""
-
     def now(name: str) -> str:
         return renames.get(name, name)
 
@@ -213,12 +198,8 @@ def _rename(workspace: Workspace, options: FileOptions, renames: Mapping[str, st
 def _adopt_new_tables(
     workspace: Workspace, state: FileState, options: FileOptions, tables: Sequence[AppTable], names: Collection[str]
 ) -> tuple[FileOptions, dict[str, str]]:
-    """Sync the new tables of a wholly adopted file. Return the options, and why some of the tables stay local.
-
-    `tables` are the new ones, and `names` has every table in the file.
-    """
+    """Sync the new tables of a wholly adopted file. Return the options, and why some of the tables stay local."""
     context, tx, refused = workspace.context, workspace.tx, {}
-    # Forget the dropped tables, except those that the node itself creates in the file.
     options = replace(options, tables=[name for name in options.tables if name in names or name in options.created])
     # A table that the user kept local has vanished. A new one may have its rows, which must not sync by accident.
     if tables and (lost := [name for name in state.local if name not in names and options.flags.is_local(name)]):
@@ -274,7 +255,6 @@ def members_tables(workspace: Workspace, schema: str, taken: Collection[str]) ->
         entry = context.tables.entry(workspace.tx, its_schema, name)
         if its_schema != schema or not entry.registered or entry.no in context.adopted:
             continue  # another schema, not replicated here, or already in an adopted file
-        # The (site, definition, file) of each other member whose adopted file has the table.
         sources = [each for each in table.in_files() if each[0] != context.site]
         # A version shows that the application has migrations, which it would then run on tables that exist already.
         if any((version := table.version_at(site)) and (version.number or version.steps) for site, _, _ in sources):

@@ -98,15 +98,12 @@ class Versions:
         return self._created.get((site, file), set())
 
     def period(self, site: bytes, file: int, hlc: Hlc) -> Period | None:
-        """Return the period of an event, or None if its author has published none."""
         return next((each for each in reversed(self._periods.get((site, file), ())) if each.change.after < hlc), None)
 
     def latest(self, site: bytes, file: int) -> Period | None:
-        """Return a file's current period, or None if its owner has published none."""
         return self._periods.get((site, file), [None])[-1]
 
     def has_migrated(self, site: bytes, file: int) -> bool:
-        """Return whether a file has been migrated since it was adopted."""
         return any(each.change.migrated for each in self._periods.get((site, file), ()))
 
     def first_run(self, version: AppVersion) -> Hlc:
@@ -132,7 +129,6 @@ class Versions:
                         yield own, other_site, other
 
     def _upgrades_of(self, site: bytes, file: int) -> Iterator[tuple[AppVersion | None, Period]]:
-        """Yield each migration of a member's file, as the version before it and the period that it began."""
         steps = pairwise(self._periods.get((site, file), ()))
         return ((old.version, new) for old, new in steps if new.change.migrated and old.version != new.version)
 

@@ -34,7 +34,6 @@ _ENDINGS: Final = ("", "]", "]}", "]}]")  # what may still be open at the end of
 
 @cache
 def shipped() -> dict[str, Profile]:
-    """Return the shipped profiles by name."""
     return {name: parse(text, name) for name, text in _shipped_texts().items()}
 
 
@@ -44,7 +43,6 @@ def shipped_keys(profile: Profile) -> ShippedKeys:
 
 
 def recognize(db: sqlite3.Connection) -> Profile | None:
-    """Return the shipped profile for a file, or None."""
     return next((each for each in shipped().values() if not fit.missing_sign(db, each.recognize)), None)
 
 
@@ -90,7 +88,6 @@ def _shipped_texts() -> dict[str, str]:
 
 
 def _read(path: Path) -> str:
-    """Return the text of a profile file, in UTF-8 or UTF-16. Raises NotFoundError or UsageError."""
     try:
         with open_file(path) as file:
             data = file.read(PROFILE_BYTES + 1)

@@ -61,7 +61,6 @@ def draft_profile(path: Path) -> str:
 
 
 def _file_lines(db: sqlite3.Connection, path: Path, drafts: Sequence[_TableDraft]) -> Iterator[str]:
-    """Yield the draft's header, and the settings that apply to the whole file."""
     yield "# A draft: check each line against the application, and remove the # from the settings that are right."
     yield "# Then run `meshnode adopt FILE --profile THIS_FILE --dry-run`."
     if shipped := catalog.recognize(db):
@@ -81,7 +80,6 @@ def _file_lines(db: sqlite3.Connection, path: Path, drafts: Sequence[_TableDraft
 
 
 def _folder_lines(db: sqlite3.Connection, path: Path, tables: Sequence[AppTable]) -> Iterator[str]:
-    """Yield a `folders` setting if some columns name files that lie beside the database."""
     if examples := nearby_files.named_files(db, path, tables):
         folders = {PurePosixPath(each).parts[0] if "/" in each else "." for each in examples.values()}
         yield _guess(f"folders = {_list(sorted(folders))}", f"files there are named in {', '.join(examples)}")
@@ -96,11 +94,7 @@ def _collation_lines(db: sqlite3.Connection, tables: Sequence[str]) -> Iterator[
 
 
 class _TableDraft:
-    """The guesses about one table. `table` is None if it cannot sync without a profile.
-
-    `rows` is a sample of its rows, `_plain` has the columns that are neither key nor reference, and `_suspects` those
-    that may be undeclared references.
-    """
+    """The guesses about one table. `table` is None if it cannot sync without a profile."""
 
     def __init__(self, db: sqlite3.Connection, name: str, table: AppTable | None, suspects: Sequence[Suspect]) -> None:
         self.name, self._table = name, table
@@ -112,7 +106,6 @@ class _TableDraft:
         self._references += [each.column for each in self._suspects if each.likely]
         self._plain = [each for each in self.columns if each not in (*self._key, *self._references)]
         self.rows: list[dict[str, Any]] = []
-        # Long values are sampled as null, to bound the memory used.
         short = (f"CASE WHEN length({each}) <= {_SAMPLE_LENGTH} THEN {each} END" for each in map(quote, self.columns))
         with suppress(sqlite3.OperationalError):  # reading it needs the application's own collation
             rows = db.execute(f"SELECT {', '.join(short)} FROM main.{quote(name)} LIMIT {_SAMPLE_ROWS}")  # noqa: S608
@@ -149,7 +142,6 @@ class _TableDraft:
 
     def _unique_rules(self) -> Iterator[str]:
         """Yield a rule for each UNIQUE index, and for the columns that seem unique by name and by sample."""
-        # The first of `uniques` is the table's key, and a partial or expression index has no `columns`.
         declared = [each.columns for each in self._table.uniques[1:] if each.columns] if self._table else []
         rules = dict.fromkeys(declared, "declared UNIQUE; without a rule, the later row is hidden")
         for name in (each for each in self._plain if len(self.rows) > 1 and _is_named(each, _IDENTIFYING)):
@@ -161,7 +153,6 @@ class _TableDraft:
             yield _guess(f'{{ columns = {_list(columns)}, on_clash = "merge" }},', evidence)
 
     def _column_lines(self, name: str) -> Iterator[str]:
-        """Yield the settings that a column's name or sampled values suggest."""
         values = self._values(name)
         texts = [each.decode(errors="replace") if isinstance(each, bytes) else str(each) for each in values]
         if all(map(_ABSOLUTE_PATH.fullmatch, texts)):
@@ -208,7 +199,6 @@ def _comment(text: str) -> str:
 
 
 def _key(name: str) -> str:
-    """Return a name as a TOML key, quoted unless it is valid bare."""
     return name if re.fullmatch("[A-Za-z0-9_-]+", name) else _text(name)
 
 

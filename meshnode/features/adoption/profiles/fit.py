@@ -73,10 +73,7 @@ def check_names(db: sqlite3.Connection, profile: Profile) -> list[str]:
 
 
 def _misspellings(profile: Profile, columns: Mapping[str, list[str]]) -> Iterator[ProfileError]:
-    """Yield an error for each name that the database lacks. A section for an absent table is allowed.
-
-    `columns` has the database's column names, by table.
-    """
+    """Yield an error for each name that the database lacks. A section for an absent table is allowed."""
     for pattern, section in profile.tables.items():
         path = ("tables", pattern)
         known = [column for name in columns if match(pattern, name) is not None for column in columns[name]]
@@ -95,7 +92,6 @@ def _misspellings(profile: Profile, columns: Mapping[str, list[str]]) -> Iterato
 
 
 def _named_columns(section: TableProfile) -> Iterator[tuple[KeyPath, str]]:
-    """Yield each column that a section names, with the place in the profile that names it."""
     for key in ("key", "local_columns"):
         yield from (((key, at), name) for at, name in enumerate(getattr(section, key)))
     for key in ("references", "merge", "paths", "defaults", "stock_rows"):
@@ -107,7 +103,6 @@ def _named_columns(section: TableProfile) -> Iterator[tuple[KeyPath, str]]:
 
 
 def _impossibilities(section: TableProfile, table: AppTable, tables: Mapping[str, AppTable]) -> Iterator[ProfileError]:
-    """Yield an error for each setting that the table's key or column types rule out."""
     path = ("tables", table.name)
     if section.ids is Ids.DENSE and not table.rowid_key:
         advice = 'to number another column, use `unique` with on_clash = "renumber"'
@@ -116,7 +111,6 @@ def _impossibilities(section: TableProfile, table: AppTable, tables: Mapping[str
         if parent in tables and len(tables[parent].key) > 1:
             text = f"one column cannot refer to table {quoted(parent)}, whose key has several"
             yield ProfileError((*path, "references", column), text)
-        # A `references` value other than the parent's name is a list of possible parents.
         elif parent in tables and tables[parent].rowid_key and section.references[column] != parent:
             text = f"table {quoted(parent)} has integer ids, so a value would not say which of several tables it means"
             yield ProfileError((*path, "references", column), text)

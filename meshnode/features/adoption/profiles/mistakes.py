@@ -60,7 +60,6 @@ def _check_form(value: Any, expected: inspect.Type, path: KeyPath) -> None:
     `msgspec.convert` checks the same, but its messages name neither the table nor an alternative.
     """
     members = expected.types if isinstance(expected, inspect.UnionType) else (expected,)
-    # Each allowed type, with the Python type that it is parsed as and its description.
     forms = [(each, *_FORMS[type(each)]) for each in members if type(each) in _FORMS]
     subject = _subject(path)
     match next((each for each, kind, _ in forms if type(value) is kind), None):
@@ -81,14 +80,12 @@ def _check_form(value: Any, expected: inspect.Type, path: KeyPath) -> None:
 
 
 def _subject(path: KeyPath) -> str:
-    """Return how a message names the value at a path of keys and list indexes."""
     if not path:
         return "a profile"
     return quoted(path[-1]) if isinstance(path[-1], str) else f"each item of {_subject(path[:-1])}"
 
 
 def _check_keys(values: dict[str, Any], fields: dict[str, inspect.Field], path: KeyPath) -> None:
-    """Raise ProfileError for an unknown, mistyped or missing key in the TOML table at `path`."""
     for name, value in values.items():
         if name not in fields:
             advice = suggestion(name, fields)
@@ -103,7 +100,6 @@ def _check_keys(values: dict[str, Any], fields: dict[str, inspect.Field], path: 
 
 
 def _contradictions(profile: Profile) -> Iterator[ProfileError]:
-    """Yield an error for each setting that has the right type, but is out of range or contradicts another."""
     if profile.id_block is not None and not SMALLEST_ID_BLOCK <= profile.id_block <= ID_BLOCK:
         yield ProfileError(("id_block",), f"the id block must be between {SMALLEST_ID_BLOCK} and {ID_BLOCK}")
     # A pattern's place is its index in the list `create`, or the pattern itself as a key of `tables`.
@@ -116,7 +112,6 @@ def _contradictions(profile: Profile) -> Iterator[ProfileError]:
 
 
 def _table_contradictions(table: TableProfile, path: KeyPath) -> Iterator[ProfileError]:
-    """Yield an error for each contradiction within one table's section, which is at `path`."""
     if len(set(table.key)) < len(table.key):
         yield ProfileError((*path, "key"), "the key names a column twice")
     for at, rule in enumerate(table.unique):

@@ -79,7 +79,6 @@ def select(
         recognized = ChosenProfile()
         if shipped and not has_old_member:
             recognized = ChosenProfile(shipped, at_ms=context.env.wall_ms())
-        # A new file gets the members' profile, or none if they sync without one, and only otherwise the recognized one.
         return members.for_new_file(recognized) if is_new else options.chosen
 
     chosen = host.transact(job)
@@ -96,15 +95,11 @@ def select(
 
 
 def root_names(profile: Profile) -> list[str]:
-    """Return the roots that a profile's paths are relative to."""
     return sorted({root for table in profile.tables.values() for root in table.paths.values()})
 
 
 def check_roots(options: FileOptions, given: Collection[str]) -> list[str]:
-    """Raise UsageError for a root that the profile lacks, or return a warning if it has no paths yet.
-
-    `given` has the names from `--root NAME=DIR`.
-    """
+    """Raise UsageError for a root that the profile lacks, or return a warning if it has no paths yet."""
     named = root_names(options.profile)
     for root in (each for each in given if each not in named):
         if named:
@@ -117,10 +112,7 @@ def check_roots(options: FileOptions, given: Collection[str]) -> list[str]:
 
 
 class MembersChoice(NamedTuple):
-    """The profile in use by the members' files that share a table with this one.
-
-    `best` is the published profile that takes precedence. `syncs_without` says that they have synced rows without any.
-    """
+    """The profile in use by the members' files that share a table with this one."""
 
     best: PublishedProfile | None
     syncs_without: bool  # they have rows and no profile
@@ -142,7 +134,6 @@ def members_choice(context: Context, tx: Tx, options: FileOptions, tables: Colle
     mesh = mesh_schema(context, tx)
     plain = [options.renamed.get(name, name) for name in tables if not options.flags.is_local(name)]
     names = {(options.schema, form) for name in plain for form in (name, token_name(name))} & mesh.tables.keys()
-    # Each file is identified by its member, and that member's number for it.
     files = {(site, each.file.file) for name in names for site, each in mesh.tables[name].by_site.items() if each.file}
     published = [
         each.file.profile
@@ -152,7 +143,6 @@ def members_choice(context: Context, tx: Tx, options: FileOptions, tables: Colle
     ]
     if published or all(site == context.site for site, _ in files):
         return MembersChoice(max(published, key=_precedence, default=None), syncs_without=False)
-    # Other members have the file and no profile. Note whether they have synced rows that way.
     return MembersChoice(None, any(bindings.has_events(tx, context.tables.entry(tx, *name).no) for name in names))
 
 
@@ -166,7 +156,6 @@ def follow_members(workspace: Workspace, file: AdoptedFile) -> None:
     if members.best == own:
         return
     bound = bindings.read_bindings(workspace.tx, file.no)
-    # The tables that have synced rows.
     in_use = [each for no, each in bound.items() if each.scan is not Scan.MATCH and _has_base(workspace, no)]
     if members.best and members.best.by_user and (own is None or _precedence(members.best) > _precedence(own)):
         chosen = _decode(members.best)
@@ -193,7 +182,6 @@ def _may_choose(context: Context, site: bytes, issued: Hlc) -> bool:
 
 
 def _has_base(workspace: Workspace, table_no: int) -> bool:
-    """Return whether any of a table's rows has been synced with the file."""
     return bool(base_rows.page(workspace.tx, table_no, b"", 1))
 
 
@@ -203,7 +191,6 @@ def _precedence(published: PublishedProfile) -> tuple[bool, int, str]:
 
 
 def _decode(published: PublishedProfile) -> ChosenProfile:
-    """Parse and validate a member's profile. Raises QuestionError if this release cannot read it."""
     try:
         return ChosenProfile(checked(msgspec.json.decode(published.json)), published.by_user, published.at_ms)
     except (ProfileError, msgspec.DecodeError, RecursionError) as error:
@@ -228,7 +215,6 @@ def refusal(before: FileOptions, after: FileOptions, bindings: Iterable[Binding]
     """Return why the tables that sync already cannot follow a change of options, or an empty string."""
     stand_ins = {name.upper(): each for name, each in after.profile.collations.items()}
     with_new_flags = replace(before, flags=after.flags).profile
-    # A table with `Scan.MATCH` has not synced yet, so it can take any options.
     for binding in (each for each in bindings if each.scan is not Scan.MATCH and each.name in after.tables):
         for name, stand_in in binding.key_stand_ins:
             if stand_ins.get(name) is not stand_in:

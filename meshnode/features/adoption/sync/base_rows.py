@@ -155,7 +155,6 @@ def stream(tx: Tx, table_no: int, keys: Sequence[bytes]) -> Iterator[tuple[bytes
 
 
 def page(tx: Tx, table_no: int, after: bytes, limit: int) -> list[tuple[bytes, BaseRow]]:
-    """Return the keys and base rows that follow a key."""
     sql = "SELECT key, row FROM meshnode_base WHERE table_no = ? AND key > ? ORDER BY key LIMIT ?"
     return [(key, unpack(row)) for key, row in tx.execute(sql, (table_no, after, limit)).fetchall()]
 
@@ -168,7 +167,6 @@ def pages(tx: Tx, table_no: int, size: int) -> Iterator[list[tuple[bytes, BaseRo
 
 
 def unsigned_rows(tx: Tx, table_no: int) -> Iterator[tuple[bytes, BaseRow]]:
-    """Yield the keys and base rows of a table that are queued for signing."""
     sql = "SELECT key, row FROM meshnode_unsigned CROSS JOIN meshnode_base USING (table_no, key) WHERE table_no = ?"
     return ((key, unpack(row)) for key, row in tx.execute(sql, (table_no,)))
 
@@ -263,10 +261,7 @@ def _indexed_fields(base: BaseRow) -> tuple[object, ...]:
 
 
 def _index_entries(row: RowId, base: BaseRow | None) -> set[tuple[object, ...]]:
-    """Return a base row's entries in `meshnode_claims`.
-
-    Each has a claim's table, the claim, the row's role for it, and the row's own table and key.
-    """
+    """Return a base row's entries in `meshnode_claims`."""
     if base is None:
         return set()
     role = int(Role.RIVAL if base.hidden else Role.HOLDER)
@@ -275,7 +270,6 @@ def _index_entries(row: RowId, base: BaseRow | None) -> set[tuple[object, ...]]:
         links.add((row[0], claim, int(Role.ALIAS), *row))
     for table_no, claim in base.parents:
         links.add((table_no, claim, int(Role.CHILD), *row))
-    # A duplicate is also indexed under the key of the row that is shown in its place.
     if base.hidden is Hidden.DUPLICATE and base.rival is not None:
         links.add((row[0], base.rival, int(Role.DUPLICATE), *row))
     return links

@@ -112,12 +112,10 @@ class BoundTable:
 
     @cached_property
     def key_names(self) -> tuple[str, ...]:
-        """The replicated key."""
         return self.app.key_names if self.token is None else (*self.app.key_names, self.token)
 
     @cached_property
     def cells(self) -> tuple[str, ...]:
-        """The replicated columns outside the key."""
         return (*self.app.columns, *self.app.internal_cells)
 
     @cached_property
@@ -166,7 +164,6 @@ class BoundTable:
 
 
 def read_bindings(tx: Tx, file_no: int) -> dict[int, Binding]:
-    """Return a file's bindings by table number."""
     found = tx.execute("SELECT table_no, binding FROM meshnode_file_tables WHERE file_no = ?", (file_no,))
     return {no: _decode(binding) for no, binding in found}
 
@@ -177,7 +174,6 @@ def read_binding(tx: Tx, table_no: int) -> Binding:
 
 
 def set_scan(tx: Tx, file_no: int, scan: Scan, *, only: int | None = None) -> None:
-    """Schedule a scan of all of a file's tables, or of one."""
     for no, binding in read_bindings(tx, file_no).items():
         if only in (None, no):
             save(tx, no, file_no, replace(binding, scan=scan))
@@ -193,7 +189,6 @@ def finish_scans(tx: Tx, file_no: int, table_nos: Collection[int]) -> None:
 
 
 def mesh_name(options: FileOptions, table: str) -> tuple[str, str]:
-    """Return the schema and plain name under which a table of the file replicates."""
     table = options.renamed.get(table, table)
     return parse_table(table) if "." in table else (options.schema, table)
 
@@ -211,10 +206,7 @@ def with_members_renames(options: FileOptions, new: Iterable[str], renamed: Mapp
 
 
 def choose_entry(context: Context, tx: Tx, options: FileOptions, table: AppTable) -> TableEntry:
-    """Return the replicated table for a table of the file.
-
-    Each key form is a replicated table of its own. The one that the mesh uses is kept.
-    """
+    """Return the replicated table for a table of the file."""
     schema, name = mesh_name(options, table.name)
     plain = context.tables.entry(tx, schema, name)
     keyed = context.tables.entry(tx, schema, token_name(name))
@@ -229,7 +221,6 @@ def choose_entry(context: Context, tx: Tx, options: FileOptions, table: AppTable
 
 
 def _is_used(context: Context, tx: Tx, entry: TableEntry) -> bool:
-    """Return whether a replicated table has events, or another member's file defines it."""
     return has_events(tx, entry.no) or (entry.no not in context.adopted and is_copy(tx, entry))
 
 
@@ -238,13 +229,11 @@ def is_copy(tx: Tx, entry: TableEntry) -> bool:
 
     This device's own file counts too, so callers first rule out the tables that are adopted here.
     """
-    # An unregistered table has not been created in the store.
     definitions = (each for _, each in schema_records.definitions(tx)) if entry.registered else ()
     return any((each.schema, each.table) == (entry.schema, entry.name) and each.file for each in definitions)
 
 
 def has_events(tx: Tx, table_no: int | None) -> bool:
-    """Return whether any device has written to a replicated table."""
     sql = "SELECT 1 FROM meshnode_rows WHERE table_no = ? UNION ALL SELECT 1 FROM meshnode_held WHERE table_no = ?"
     return tx.execute(sql, (table_no, table_no)).fetchone() is not None
 
@@ -312,10 +301,7 @@ def bind(
 
 
 def _has_valid_base(context: Context, tx: Tx, table_no: int, earlier: Binding, table: AppTable) -> bool:
-    """Return whether a table has base rows, and still has the key under which they are stored.
-
-    `earlier` is its stored binding, and `table` its present definition.
-    """
+    """Return whether a table has base rows, and still has the key under which they are stored."""
     if earlier.scan is Scan.MATCH or earlier.key != list(table.key_names):
         return False
     # A new profile that renumbers rows adds a token to the key, which is possible while the table has no events.
@@ -362,10 +348,7 @@ def unbind(
 
 
 def clash(context: Context, tx: Tx, file_no: int | None, options: FileOptions, table: AppTable) -> str:
-    """Return why another table is in the way of replicating this one, or an empty string.
-
-    `file_no` is the table's own file, or None if that is not adopted yet.
-    """
+    """Return why another table is in the way of replicating this one, or an empty string."""
     entry = context.tables.named(tx, *mesh_name(options, table.name))
     sql = "SELECT path FROM meshnode_file_tables JOIN meshnode_files ON no = file_no WHERE table_no = ? AND no IS NOT ?"
     if other := tx.execute(sql, (entry.no, file_no)).fetchone():
@@ -377,7 +360,6 @@ def clash(context: Context, tx: Tx, file_no: int | None, options: FileOptions, t
         known = any(shape for (shape,) in tx.execute(sql, (entry.schema, entry.name, token_name(entry.name))))
         is_taken = table_exists(tx, entry.text) and not known
         return "the node's database has another table with this name" if is_taken else ""
-    # Compare the keys without the token, which comes last.
     key = [column.name for column in destination.key][: len(destination.key) - destination.has_token]
     # A table that shows a file, here or at a member, can be rebuilt with the new key.
     if entry.no not in context.adopted and key != list(table.key_names) and not is_copy(tx, entry):
@@ -417,10 +399,7 @@ def _new_binding(table: AppTable, earlier: Binding | None) -> Binding:
 
 
 def _with_differences(new: Binding, old: Binding, trace: Mapping[str, str], *, unwatched: bool) -> Binding:
-    """Return a new binding with its differences from the old one, and the scan that they need.
-
-    `trace` maps renamed columns to their former names. `unwatched` says that the triggers may have missed writes.
-    """
+    """Return a new binding with its differences from the old one, and the scan that they need."""
     scan = Scan.COMPARE if (new.definition, new.roots) != (old.definition, old.roots) else Scan.NONE
     # Several migrations may run before the next scan, so their changes add up.
     added = [name for name in new.columns if name in old.added or name not in (*old.columns, *old.local)]
@@ -439,10 +418,7 @@ def _with_differences(new: Binding, old: Binding, trace: Mapping[str, str], *, u
 
 
 def _with_stated(binding: Binding, stated: Mapping[str, str]) -> Binding:
-    """Let the renames that the user has stated, from old name to new, override those that were detected.
-
-    If that changes any, the table is scanned again, so that values under the old names reach the new columns.
-    """
+    """Let the renames that the user has stated, from old name to new, override those that were detected."""
     # A rename may be stated before its migration, and applies only once the old column is gone.
     carried_out = {old: new for old, new in stated.items() if old not in binding.columns}
     renamed = {name: former for name, former in binding.renamed.items() if former not in carried_out}
@@ -484,10 +460,7 @@ def _register(context: Context, tx: Tx, entry: TableEntry, table: BoundTable, st
 
 
 def create_store_table(tx: Tx, name: str, key: Mapping[str, str], columns: Mapping[str, str]) -> bool:
-    """Make the store's table have this key and these columns, keeping its rows. Return whether it changed.
-
-    Columns that the file has dropped stay, because other devices may still write them.
-    """
+    """Make the store's table have this key and these columns, keeping its rows. Return whether it changed."""
     found = tx.execute("SELECT name, type, pk FROM pragma_table_info(?, 'main') ORDER BY pk", (name,)).fetchall()
     old_key = [(column, _affinity(declared)) for column, declared, in_key in found if in_key]
     same_key = old_key == [(column, _affinity(declared)) for column, declared in key.items()]

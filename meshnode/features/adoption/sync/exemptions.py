@@ -33,7 +33,6 @@ def to_sign(workspace: Workspace, row: RowId, base: BaseRow, *, whole: bool) -> 
 
 def still_valid(rules: Collection[Rule], base: BaseRow, changed: Collection[str]) -> Values:
     """Return the exemptions that survive an edit: those of the rules whose columns it has not changed."""
-    # Earlier edits that are not signed yet count too.
     written = {*changed, *(base.unsigned.written if base.unsigned else ())}
     return {rule.cell: base.values.get(rule.cell) for rule in rules if written.isdisjoint(rule.names)}
 
@@ -60,5 +59,4 @@ def _is_new_claim(workspace: Workspace, row: RowId, base: BaseRow, rule: Rule) -
         return False
     if unsigned.action is Action.FOUND:  # found at adoption: the value is old if the mesh has the row, unless edited
         return row_states.get(workspace.tx, *row) is None or not {*unsigned.written}.isdisjoint(rule.names)
-    # An insert sets every column. An update counts if a user or a migration changed one that the rule reads.
     return unsigned.action is not Action.UPDATE or not {*unsigned.written, *unsigned.unproven}.isdisjoint(rule.names)

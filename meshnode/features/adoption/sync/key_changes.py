@@ -44,10 +44,7 @@ class Fate(Enum):
 
 
 def record(workspace: Workspace, table: BoundTable, changes: Iterable[KeyChange]) -> None:
-    """Link each captured delete that was a key change to the captured insert, and queue the two in that order.
-
-    Each change has a row's present key and its `former` ones, from the file's triggers.
-    """
+    """Link each captured delete that was a key change to the captured insert, and queue the two in that order."""
     tx = workspace.tx
     for change in changes:
         key, new = base_rows.holder(tx, table.no, table.app.uniques[0].claim(change.key)) or (b"", None)
@@ -60,7 +57,6 @@ def record(workspace: Workspace, table: BoundTable, changes: Iterable[KeyChange]
         if (change.was_taken or not is_insert) and differing(old.file_row, new.file_row, table.app.columns):
             continue
         base_rows.replace(tx, (table.no, old_key), old, replace(old, unsigned=replace(old.unsigned, new_key=key)))
-        # Take the insert off the signing queue, and add it again behind the delete.
         sql = "DELETE FROM meshnode_unsigned WHERE table_no = ? AND key = ? RETURNING at_ms"
         for (at_ms,) in tx.execute(sql, (table.no, key)).fetchall():
             workspace.enqueue((table.no, old_key), Queue.WRITTEN, at_ms)
@@ -68,7 +64,6 @@ def record(workspace: Workspace, table: BoundTable, changes: Iterable[KeyChange]
 
 
 def _deleted(workspace: Workspace, table: BoundTable, values: Sequence[Any]) -> Iterator[tuple[bytes, BaseRow]]:
-    """Yield the encoded key and base of each row that had the key `values` in the file, and has an unsigned delete."""
     keys = table.keys_like(workspace.tx, dict(zip(table.app.key_names, values, strict=True)))
     for key in map(table.encode_key, keys):
         base = base_rows.get(workspace.tx, (table.no, key))

@@ -25,15 +25,11 @@ _REFERENCE_COST: Final = 512  # a column name and the longest reference
 
 
 def is_valid_key(key: Sequence[Any]) -> bool:
-    """Return whether an event can identify a row by these values."""
     return all(type(value) in (int, str, bytes) for value in key) and size_of(key) <= _ROOM // 2
 
 
 def value_problem(value: Any, column: str = "", key_bytes: int = 0) -> str:
-    """Return why no event can carry a value, or an empty string.
-
-    `key_bytes` is the size of the row's key, which takes up room in the same event.
-    """
+    """Return why no event can carry a value, or an empty string."""
     if value is None or type(value) is int:
         return ""
     if problem := _encoding_problem(value):
@@ -52,7 +48,6 @@ def fits_definition(value: Any) -> bool:
 
 
 def are_ordinary(values: Collection[Any], key_bytes: int) -> bool:
-    """Return whether one event can carry all these values as they are."""
     return not any(map(_encoding_problem, values)) and _fit_one_event(values, key_bytes)
 
 
@@ -103,7 +98,6 @@ def _is_reference(value: Any, size: int) -> bool:
 
 
 def size_of(values: Iterable[Any]) -> int:
-    """Return the size of values in an event, without their headers."""
     return sum(map(_size, values))
 
 

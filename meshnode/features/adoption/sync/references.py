@@ -21,10 +21,7 @@ DANGLING: Final = "dangling"
 
 
 def encode(reference: Reference, row: Mapping[str, Any], parent: int | str | None) -> bytes | None:
-    """Return the cell for a parent's token or for DANGLING. A parent without a token needs none.
-
-    The result is also None if the foreign key is null, or has a value that no event can carry.
-    """
+    """Return the cell for a parent's token or for DANGLING. A parent without a token needs none."""
     wanted = reference.parent_values(row)
     if parent is None or any(value is None or value_problem(value) for value in wanted):
         return None

@@ -43,13 +43,11 @@ class StoreRow:
         return max(written) if written else min(ranks.values(), default=self.latest)
 
     def with_earlier(self, columns: Collection[str], earlier: Values) -> StoreRow:
-        """Return the row with these columns as they were in an earlier version of it."""
         values = {name: value for name, value in self.values.items() if name not in columns}
         return replace(self, values={**values, **{name: earlier[name] for name in columns if name in earlier}})
 
     @property
     def latest(self) -> Rank:
-        """The rank of the row's latest event."""
         return self.state.upsert or self.state.tombstone or b""
 
 
@@ -77,10 +75,7 @@ def has_edited_dropped(tx: Tx, table: BoundTable, stored: StoreRow, site: bytes)
 
 
 def claim_order(table: BoundTable, row: StoreRow) -> bytes:
-    """Return the clock at which a row got its unique values, or empty bytes if its table does not need it.
-
-    Of two rows with the same value, a file shows the earlier one.
-    """
+    """Return the clock at which a row got its unique values, or empty bytes if its table does not need it."""
     # A token gives a row's age, which is enough if all other clashes merge into the older row.
     is_needed = not table.token or any(each not in table.app.merges for each in table.app.uniques[1:])
     return row.newest(table.app.claimed)[:CLOCK_BYTES] if is_needed else b""
@@ -121,10 +116,7 @@ def load_all(tx: Tx, table: BoundTable, keys: Sequence[bytes]) -> dict[bytes, St
 
 
 def _has_moved(tx: Tx, row: RowId, state: RowState) -> bool:
-    """Return whether a row's last delete ended a key change (profile §4.7).
-
-    A key change is three adjacent events of a changeset: delete the old key, write the new one, delete the old again.
-    """
+    """Return whether a row's last delete ended a key change (profile §4.7)."""
     if state.tombstone is None or not (last := mark_of_rank(state.tombstone)):
         return False
     marks = (mark_of(each.site, each.hlc) for _, each in event_log.of_row(tx, *row) if each.columns is None)
@@ -132,7 +124,6 @@ def _has_moved(tx: Tx, row: RowId, state: RowState) -> bool:
 
 
 def read_cell(tx: Tx, table: BoundTable, row: StoreRow, column: str) -> Any:
-    """Return a live row's value in a column that the store has, even if the file no longer does."""
     where = " AND ".join(f"{quote(name)} = ?" for name in table.key_names)
     sql = f"SELECT {quote(column)} FROM main.{quote(table.text)} WHERE {where}"  # noqa: S608
     return tx.execute(sql, [row.values[name] for name in table.key_names]).fetchone()[0]

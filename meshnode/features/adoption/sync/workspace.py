@@ -158,10 +158,7 @@ class Workspace:
         return parent.values[column] if column is not None and reference.target.is_key else None
 
     def translate(self, reference: Reference, parent: BaseRow | None) -> Values:
-        """Return the mesh's values for a foreign key whose parent has another key in the file than in the mesh.
-
-        `parent.mapped` has the columns that differ, and the result has only the referring columns for those.
-        """
+        """Return the mesh's values for a foreign key whose parent has another key in the file than in the mesh."""
         if parent is None or not parent.mapped:
             return {}
         pairs = zip(reference.columns, reference.parent_columns, strict=True)
@@ -175,7 +172,6 @@ class Workspace:
         return own
 
     def has_queued(self, *queues: Queue) -> bool:
-        """Return whether one of these queues has any of the file's rows."""
         marks = ", ".join("?" * len(queues))
         sql = f"SELECT 1 FROM meshnode_unsigned WHERE file_no = ? AND queue IN ({marks}) LIMIT 1"  # noqa: S608
         return self.tx.execute(sql, (self.file_no, *map(int, queues))).fetchone() is not None

@@ -46,8 +46,6 @@ _encode = msgspec.msgpack.Encoder(
 
 
 class VersionChanged(NamedTuple):
-    """What is known about a snapshot in which the file's version has changed."""
-
     watched: bool  # the node was running
     seeds: Seeds  # the rows that other devices' migrations have inserted
 
@@ -67,7 +65,6 @@ class Capture:
         self._table = table
         self._binding = workspace.bindings[table.no]
         self._migration = migration
-        # For each column that has just stopped being local, the placeholder that other devices' rows got in it.
         shared = (table.app.columns[name] for name in self._binding.shared)
         self._arrival_values = {column.name: table.checks.arrival_value(column) for column in shared}
 
@@ -141,7 +138,6 @@ class Capture:
     def _capture_key(self, key: Sequence[Any], values: Values | None, note: Note, *, is_replaced: bool) -> None:
         """Capture one key as an update, or as a delete, an insert or both. `values` is None if the row is gone."""
         table = self._table
-        # `uniques[0]` is the primary key.
         found = base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(key))
         if found is not None:
             stored_key, base = found
@@ -178,7 +174,6 @@ class Capture:
         return unseen
 
     def _insert(self, values: Values, note: Note) -> None:
-        """Give a new row a replicated key and a base, and queue it for signing."""
         workspace, table = self._workspace, self._table
         key = mesh_key(workspace, table, values)
         # Each device's migration inserts the same rows. Take the key of another device's, so as not to add a copy.
@@ -195,10 +190,8 @@ class Capture:
         self._save(row, before, new_base(workspace, table, key, values, unsigned), note.written_ms)
 
     def _update(self, key: bytes, before: BaseRow, values: Values, note: Note, *, is_replaced: bool) -> None:
-        """Record in a row's base that the file now has `values`, and queue the row if there is something to sign."""
         table, binding = self._table, self._binding
         changed = differing(values, before.file_row, table.app.columns)
-        # Editing a column drops its entry in `mapped`, and ends the row's exemption from the rules that read it.
         after = replace(
             before,
             kept={**before.kept, **{name: values[name] for name in changed}},
@@ -224,10 +217,7 @@ class Capture:
             self._save((table.no, key), before, after, note.written_ms)
 
     def _combine(self, earlier: Unsigned, changed: list[str], written: list[str], unproven: list[str]) -> Unsigned:
-        """Add an update to a change that is not signed yet. A user wrote `written`, and perhaps `unproven`.
-
-        `changed` has every column whose value the update has changed.
-        """
+        """Add an update to a change that is not signed yet. A user wrote `written`, and perhaps `unproven`."""
         return Unsigned(
             earlier.action,
             written=list(dict.fromkeys([*earlier.written, *written])),
@@ -301,7 +291,6 @@ class Capture:
         """Queue a child whose parent has appeared or gone: for checkout if it is hidden, or else for signing."""
         base = base_rows.get(self._tx, row)
         if base is None or row[0] not in self._workspace.tables:
-            # The child is gone, or its table no longer syncs.
             return
         if base.hidden:
             pending_rows.add(self._tx, [row])
@@ -331,7 +320,6 @@ def mesh_key(workspace: Workspace, table: BoundTable, values: Values) -> Values:
             parent = workspace.shown_parent(reference, values)
             key.update({name: each for name, each in workspace.translate(reference, parent).items() if name in key})
             if table.token is not None and reference is table.owner:
-                # A one-to-one child shares its parent's token.
                 key[table.token] = (parent and workspace.token_of(reference, parent)) or 0
     return key
 
@@ -342,10 +330,7 @@ def insert_token(workspace: Workspace, key: Values, at_ms: int) -> int:
 
 
 def new_base(workspace: Workspace, table: BoundTable, key: Values, values: Values, unsigned: Unsigned) -> BaseRow:
-    """Return the base of a row of the file that is not signed yet.
-
-    `key` is its replicated key. `mapped` gets the key values that are different in the file.
-    """
+    """Return the base of a row of the file that is not signed yet."""
     return BaseRow(
         values=key,
         kept={name: values[name] for name in table.app.columns if values[name] is not None},
@@ -374,7 +359,6 @@ class Seeds:
 
 
 def _find(workspace: Workspace, table: BoundTable) -> dict[bytes, list[Values]]:
-    """Return the keys of the rows that other devices' migrations have inserted and this file lacks, by content."""
     absent = workspace.tx.execute(
         "SELECT key FROM meshnode_rows AS r WHERE table_no = ?"
         " AND NOT EXISTS (SELECT 1 FROM meshnode_base WHERE table_no = r.table_no AND key = r.key)",
@@ -382,7 +366,6 @@ def _find(workspace: Workspace, table: BoundTable) -> dict[bytes, list[Values]]:
     )
     provenance, keys = workspace.provenance(table), dict[bytes, list[Values]]()
     for _, events in whole_rows.histories(workspace.tx, table.no, [key for (key,) in absent]):
-        # A row's first event is its insert, unless it is a delete, which has no `columns`.
         insert = events[0] if events and provenance.came_with_migration(events[0].rank) else None
         # A row from an older version than the file's came with an earlier migration than the one that just ran.
         if insert and insert.columns is not None and provenance.order(insert.rank) is not Order.OLDER:

@@ -42,10 +42,7 @@ class Likeness:
         self._counts = Counter((name, view.get(name)) for view in views for name in table.app.columns)
 
     def is_same_row(self, old: Values, new: Values) -> bool:
-        """Return whether `new` is a version of `old`, which must be one of the given rows.
-
-        In a tie it is, unless the key has an integer of its own, which may be a position or a reused id.
-        """
+        """Return whether `new` is a version of `old`, which must be one of the given rows."""
         table = self._table.app
         changed = differing(old, new, self._table.app.columns)
         taken = [name for name in changed if self._identifies(name, new.get(name))]  # from other rows
@@ -73,7 +70,6 @@ class Likeness:
         return enough and all(_common_ends(each, new) < common for each in others)
 
     def _identifies(self, column: str, value: Any) -> bool:
-        """Return whether a value is of a rare kind, and exactly one of the counted rows has it in this column."""
         return may_identify(self._table, column, value) and self._counts[column, value] == 1
 
 

@@ -1,7 +1,5 @@
 """Keep a path absolute if the mesh has it so, although it lies under this device's root.
 
-A path under a device's *root* folder normally syncs in relative form, so that each device can use its own folder.
-
 An absolute path's author had another root or none. The file's copy reads as a relative path, which must not pass for an
 edit or for another row. Only setting or changing the root makes such paths relative in the mesh.
 """
@@ -22,7 +20,6 @@ def as_in_base(workspace: Workspace, table: BoundTable, row: FileRow) -> FileRow
     """Return a row of the file, with its unchanged paths spelled as they were when it was last synced."""
     if not table.app.paths:
         return row
-    # The key itself may be a path, so look the row up under each spelling of it.
     claims = (table.app.uniques[0].claim(table.app.key_of(key)) for key in _key_spellings(table, row))
     found = (base_rows.holder(workspace.tx, table.no, claim) for claim in claims)
     return _respell(workspace, table, row, (each[1].file_row for each in found if each))
@@ -43,18 +40,15 @@ def make_relative(workspace: Workspace, table: BoundTable, rows: Sequence[FileRo
     """Capture the absolute paths that a new root covers as edits, or as key changes."""
     capture, now_ms = Capture(workspace, table), workspace.now_ms
     for row in rows:
-        # `row` has its paths in relative form, and `old` has them as they were last synced.
         old = as_in_base(workspace, table, row)
         if old.key != row.key:  # the path is in the key: delete the absolute one, and insert the relative one
             capture.read([FileRow(old.key, None, Note(now_ms)), row])
-            # Link the two, so that they are signed as a key change and not as unrelated rows.
             key_changes.record(workspace, table, [KeyChange(row.key, [old.key], was_taken=False)])
         elif old != row:
             capture.read([row])
 
 
 def _key_spellings(table: BoundTable, row: FileRow) -> list[Values]:
-    """Return each spelling, relative or absolute, that the mesh may have for a row's key."""
     app = table.app
     return app.paths.spellings(app.named(row.key), app.key_names) if limits.is_valid_key(row.key) else []
 

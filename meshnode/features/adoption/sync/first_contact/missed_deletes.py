@@ -1,9 +1,8 @@
 """Record conflicts for rows that return to a file which may have deleted them unnoticed.
 
 Deletes leave no trace during a *gap*, when there are neither triggers nor a base: for example, if the application
-rebuilds a table while the store is lost. A recorded delete cannot be signed
-either while a restored store lacks its row. A missing row may also be one that the file never showed,
-so it comes back, and the user can choose the delete.
+rebuilds a table while the store is lost. A recorded delete cannot be signed either while a restored store lacks its
+row. A missing row may also be one that the file never showed, so it comes back, and the user can choose the delete.
 """
 
 from __future__ import annotations
@@ -53,10 +52,7 @@ def add_conflict(workspace: Workspace, table: BoundTable, stored: StoreRow, dele
 
 
 def _predates(workspace: Workspace, gap: CaptureGap, rank: Rank) -> bool:
-    """Return whether a write is old enough to have been in the file, so that it may have been removed there.
-
-    The gap lasted from the file's last checkout, at `synced_ms`, until `noticed_ms`.
-    """
+    """Return whether a write is old enough to have been in the file, so that it may have been removed there."""
     is_own = rank[SITE_OF_RANK] == workspace.context.site  # then it needed no checkout to be in the file
     return store_rows.written_ms(rank) <= (gap.noticed_ms if is_own else gap.synced_ms)
 

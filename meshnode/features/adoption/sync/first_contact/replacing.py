@@ -26,11 +26,7 @@ _NO_SUCH_ROW: Final = -1  # a token that no row of the store has
 
 
 class Replacer:
-    """Takes the rows of one table, over several transactions.
-
-    `_differs` says that some row is not in the mesh. Rows queued as `FIRST` are checked out together, before all
-    others.
-    """
+    """Takes the rows of one table, over several transactions."""
 
     def __init__(self, table: BoundTable) -> None:
         self._table = table
@@ -60,7 +56,6 @@ class Replacer:
         pending_rows.add(tx, [(table_no, key) for key, _, _ in page], FIRST)
 
     def _find(self, workspace: Workspace, values: Values) -> tuple[Values, bool]:
-        """Return a row's replicated key, and whether the store has the same values under it."""
         tx, table = workspace.tx, self._table
         keys = [mesh_key(workspace, table, values)]
         if table.has_own_token:  # try each stored row with this id, and fall back on a key that none has

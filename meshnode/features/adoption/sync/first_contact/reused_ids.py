@@ -38,7 +38,6 @@ def may_be_new(workspace: Workspace, table: BoundTable, key: Values, note: Note)
 def keep_if_unlike(workspace: Workspace, table: BoundTable, key: Values, inserted: Values, note: Note) -> bool:
     """Return whether the values show an inserted row to be unrelated to `key`, and if so record the conflict."""
     stored = store_rows.load(workspace.tx, table, table.encode_key(key))
-    # If the store's row was deleted only to give it a new id, compare with it under that id.
     stored = key_changes.load_renumbered(workspace, table, stored) or stored
     # Without a distinctive value, such as a text, nothing shows that the rows are unrelated.
     if stored is None or not any(may_identify(table, name, inserted[name]) for name in table.app.columns):

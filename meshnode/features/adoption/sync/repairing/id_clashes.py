@@ -101,7 +101,6 @@ def _neighbors(row_id: int) -> list[int]:
 
 
 def _has_undecided_clash(workspace: Workspace, row: RowId) -> bool:
-    """Return whether a row is hidden because another has its id, and the user has not resolved that conflict."""
     active = (each for each in file_conflicts.of_row(workspace.tx, row) if each.active)
     return any(each.detail.kind == Hidden.SAME_ID and each.status is not Status.RESOLVED for each in active)
 

@@ -78,10 +78,7 @@ def overrule(workspace: Workspace, row: RowId) -> list[LocalChange]:
 def _settle_conflicts(
     table: BoundTable, heads: RowHeads, conflicts: list[conflict_store.Conflict], site: bytes
 ) -> tuple[Values, set[bytes]]:
-    """Return the cells to write again, and the ids of the conflicts over a default in which `site` has lost.
-
-    `site` is this device.
-    """
+    """Return the cells to write again, and the ids of the conflicts over a default in which `site` has lost."""
     cells: Values = {}
     settled = set()
     for conflict in conflicts:

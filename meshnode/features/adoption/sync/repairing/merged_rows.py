@@ -53,11 +53,7 @@ _encode = msgspec.msgpack.Encoder(enc_hook=repr).encode
 
 
 class _Side:
-    """The hidden or the shown row.
-
-    `_writes` has the cells of its logged writes, oldest first, and may be empty after compaction. `_initial` has the
-    profile's defaults, and `_defaults` the schema's.
-    """
+    """The hidden or the shown row."""
 
     def __init__(self, workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow) -> None:
         self.row, self.base, self.stored = row, base, stored
@@ -130,7 +126,6 @@ def list_equal_sums(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
         return []
     rival = base_rows.get(tx, (table.no, base.rival))
     stored = store_rows.load_all(tx, table, [row[1], base.rival])
-    # One of the two rows is not signed yet, or has been deleted.
     if rival is None or len(stored) < 2 or not all(each.whole for each in stored.values()):
         return []
     hidden = _Side(workspace, row, base, stored[row[1]])
@@ -143,7 +138,6 @@ def list_equal_sums(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
         for name, value in counted_once.items()
         if value and value != defaults.get(name) and (not base.merged or value == shown.history(name)[0])
     ]
-    # The view has no writes, so its changes only record the conflicts.
     view = FileView(workspace, shown.row, shown.stored, [])
     for name in names:
         ours, theirs = (Version(each.stored.newest([name]), each.base.mesh_row.get(name)) for each in (hidden, shown))
@@ -183,7 +177,6 @@ class RowMerge:
 
     @cached_property
     def own_columns(self) -> list[str]:
-        """The columns that this device has yet to deal with."""
         return [name for name in self._unhandled if self._author(name) == self._workspace.context.site]
 
     @property
@@ -237,7 +230,6 @@ class RowMerge:
 
     @cached_property
     def _handled_digests(self) -> set[bytes]:
-        """The digests of the hidden row's values that have been dealt with."""
         cells = (each for each in self._hidden.history(MERGED) if type(each) is bytes)
         return {cell[at : at + _DIGEST_BYTES] for cell in cells for at in range(0, len(cell), _DIGEST_BYTES)}
 
@@ -266,7 +258,6 @@ class RowMerge:
             return name in self._shown.stored.values and not self._hidden_is_later(name)
         if self._workspace.cuts(self._table):  # the members' logs may differ, so only a mark convinces them all
             return False
-        # The shown row was inserted with this value, and has been edited since.
         return same_value(value, self._shown.history(name)[0]) and self._is_superseded(name)
 
     def _group(self, name: str) -> list[str]:
@@ -297,10 +288,7 @@ class RowMerge:
         return not (self._hidden_is_later(name) and self._hidden.has_had_version(self._shown, self._group(name)))
 
     def _ancestor(self, name: str) -> Any:
-        """Return the starting point for a three-way merge: the hidden row's last value that the shown one includes.
-
-        Return None if there is no such value.
-        """
+        """Return the starting point for a three-way merge: the hidden row's last value that the shown one includes."""
         history = self._hidden.history(name)
         if self._is_sum(name):  # rows that began with the same amount count it once
             return history[0] if same_value(history[0], self._shown.history(name)[0]) else None
@@ -330,7 +318,6 @@ class RowMerge:
         table, hidden_row = self._table, self._hidden.base.mesh_row
         cells = {**{each: self._shown.base.mesh_row.get(each) for name in cells for each in self._group(name)}, **cells}
         parents = {each.cell: hidden_row.get(each.cell) for each in table.app.references if cells.keys() & each.columns}
-        # Split the cells if they do not fit in one event together with the key.
         parts = limits.payloads({**cells, **parents}, len(self._shown.row[1])) if cells else ()
         return [table.change(self._shown.stored.values, part) for part in parts]
 

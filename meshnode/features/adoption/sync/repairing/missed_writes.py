@@ -44,7 +44,6 @@ def repeat(workspace: Workspace, row: RowId) -> dict[RowId, list[LocalChange]]:
     if old is None or old.whole or replicated is None:
         return {}
     heads = HeadReader(tx, context.sites, replicated, periods(context, tx)).of_history(row[1], old.state)
-    # Each concurrent delete of the old key, with the key to which it moved the row, if it is a move.
     new_keys = {each: key_changes.renumbered(workspace, table, row[1], each.rank) for each in heads.heads(None)}
     # Only a move with ancestry (`claims`) shows which writes it has missed.
     key = next((key for each, key in new_keys.items() if key and each.site != context.site and each.claims), None)
@@ -53,7 +52,6 @@ def repeat(workspace: Workspace, row: RowId) -> dict[RowId, list[LocalChange]]:
         _list_missed_deletes(workspace, row, heads.heads(None))
         return {}
     move = _Move(workspace, row, heads, old, new)
-    # This device's own delete of the row, as opposed to a move.
     delete = next((each for each in new_keys if each.site == context.site and not new_keys[each]), None)
     changes = move.repeat_edits() if delete is None else move.repeat_delete(delete)
     # The empty entry makes the caller decide again how the file shows the row under the new key.
@@ -84,10 +82,7 @@ def list_missed_delete(workspace: Workspace, row: RowId, ours: Version, theirs: 
 
 
 class _Move:
-    """Another device's renumbering of a row. `heads` are those of its old key.
-
-    `old` and `new` are the store's rows under the two keys. `_payloads` has the cells of the old key's events, by rank.
-    """
+    """Another device's renumbering of a row. `heads` are those of its old key."""
 
     def __init__(self, workspace: Workspace, row: RowId, heads: RowHeads, old: StoreRow, new: StoreRow) -> None:
         self._workspace = workspace
@@ -118,10 +113,7 @@ class _Move:
         return key_changes.mark(self._workspace, (table.no, key), self._delete_again(repeated), writes)
 
     def _internal_cells(self, edits: dict[str, Write], repeated: list[Write]) -> Values:
-        """Return the bookkeeping cells of the repeated writes: parents' tokens, merge marks and rule exemptions.
-
-        `edits` has the write to repeat for each column. `repeated` also has those that changed no column.
-        """
+        """Return the bookkeeping cells of the repeated writes: parents' tokens, merge marks and rule exemptions."""
         cells = {}
         for reference in self._table.app.references:
             for name in edits.keys() & reference.columns:
@@ -161,6 +153,5 @@ class _Move:
             each.id for each in found if each.column is None and {each.ours.rank, each.theirs.rank} & ranks
         )
         others = (name for name, rank in self._old.state.columns.items() if rank not in ranks)
-        # `stale` lists the unseen columns. DELETED says that this device saw the row as deleted instead.
         view = View(stale=dict.fromkeys(others, DELETED), settles=settled)
         return replace(self._table.change(self._old.values, None), view=view)

@@ -30,10 +30,7 @@ from meshnode.store.tables.pending_rows import RowId
 
 
 def pointing_to(workspace: Workspace, table: BoundTable, reference: Reference, parent: Values) -> Values:
-    """Return the cells that make a row of `table` refer to a parent.
-
-    They are the foreign key's columns and its reference cell.
-    """
+    """Return the cells that make a row of `table` refer to a parent."""
     cells = dict(zip(reference.columns, map(parent.get, reference.parent_columns), strict=True))
     column = workspace.parent_table(reference).token if reference.target.is_key else None
     token = None if column is None else parent[column]
@@ -66,13 +63,10 @@ def move_if_safe(workspace: Workspace, wanted: Mapping[RowId, Values]) -> dict[R
 
 
 def old_keys(changes: Mapping[RowId, list[LocalChange]]) -> list[RowId]:
-    """Return the rows that some moves take to another key."""
     return [row for row, each in changes.items() if any(change.columns is None for change in each)]
 
 
 class _Mover:
-    """Works out one set of moves."""
-
     def __init__(self, workspace: Workspace, wanted: Mapping[RowId, Values]) -> None:
         self.causes = {row: row for row in wanted}  # for each row that changes, a wanted move that needs it to
         self.problems: dict[RowId, str] = {}  # by wanted move
@@ -136,10 +130,7 @@ class _Mover:
         return self._stored[row]
 
     def _write_whole(self, row: RowId, stored: StoreRow, moved: RowId, values: Values) -> list[LocalChange]:
-        """Return the writes that copy a row to the key `moved`, where it gets `values`.
-
-        There are none if an equal row is there already, or if the move is refused, which is recorded in `problems`.
-        """
+        """Return the writes that copy a row to the key `moved`, where it gets `values`."""
         workspace, table = self._workspace, self._workspace.tables[row[0]]
         base = base_rows.get(workspace.tx, row)
         present = store_rows.load(workspace.tx, table, moved[1])
@@ -176,7 +167,6 @@ def _children(workspace: Workspace, row: RowId, old: Values, new: Values) -> Ite
     for child_table in workspace.tables.values():
         for reference in (each for each in child_table.app.references if each.parent == table.app.name):
             names = table.key_names if reference.target.is_key else reference.parent_columns
-            # Children are indexed by this encoding of the referenced values. It is None if one of them is null.
             claim = reference.target.claim([old.get(name) for name in reference.parent_columns])
             if claim is None or not differing(old, new, names):
                 continue

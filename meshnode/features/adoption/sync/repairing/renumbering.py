@@ -42,7 +42,6 @@ def plan(
     """Return the new numbers of this device's rows, by key, given `hidden` rows and `pinned` ones that cannot move."""
     by_series, numbers = defaultdict(list), dict[bytes, int]()
     for base in hidden.values():
-        # Only an integer can be renumbered, and a row without a claim is outside the rule.
         has_number = type(base.file_row.get(rule.counter)) is int and rule.claim_in(base.claims)
         if has_number and _needs_number(table, rule, base):
             # With the counter set to 0, all rows of a series have the same claim.
@@ -55,11 +54,7 @@ def plan(
 
 
 def next_free_number(workspace: Workspace, table: BoundTable, base: BaseRow) -> Values:
-    """Return `{column: number}` with the next free number for a hidden row, so that resolving its conflict can show it.
-
-    Uses the first `renumber` rule under which a shown row has this row's number. Returns `{}` if there is no such rule,
-    or no higher number is free.
-    """
+    """Return `{column: number}` with the next free number for a hidden row, or `{}` if no rule has one."""
     if not base.rival:
         return {}
     for rule in table.app.renumbers:
@@ -81,8 +76,6 @@ def _needs_number(table: BoundTable, rule: Rule, base: BaseRow) -> bool:
 
 
 class _Series:
-    """The series that `example` is a row of."""
-
     def __init__(
         self, workspace: Workspace, table: BoundTable, rule: Rule, example: Values, pinned: Collection[bytes]
     ) -> None:
@@ -120,7 +113,6 @@ class _Series:
         losers = self._rows(number, Role.RIVAL)
         queue = self._queues[holder.author]
         taker = None
-        # If an author's invoice 7 is queued, its invoice 8 may have to move up too, to keep the two in order.
         if queue and self._gives_up_number(holder, queue[0], losers):
             taker = queue.popleft()
             queue.append(holder)

@@ -94,7 +94,6 @@ class Repairs:
         return changes or self._repair_in_place(verdicts)
 
     def _repair_in_place(self, verdicts: Mapping[RowId, Verdict]) -> dict[RowId, list[LocalChange]]:
-        """Return the repairs that change no key. Each step adds its own to `_changes`."""
         for row, verdict in verdicts.items():
             base = verdict.base
             if base.hidden is Hidden.ORPHAN:
@@ -113,7 +112,6 @@ class Repairs:
         return changes
 
     def _repeat_missed(self, decided: list[RowId]) -> dict[RowId, list[LocalChange]]:
-        """Return the changes that repeat this device's writes to rows which another device has renumbered."""
         workspace, changes = self._workspace, dict[RowId, list[LocalChange]]()
         # A deleted row has no verdict, unless a concurrent edit has left it incomplete.
         verdicts = self._verdicts
@@ -128,7 +126,6 @@ class Repairs:
         return changes
 
     def _move(self, verdicts: Mapping[RowId, Verdict]) -> dict[RowId, list[LocalChange]]:
-        """Return the changes for the rows that get a new id, or follow their parents to new keys."""
         workspace = self._workspace
         wanted = dict[RowId, Values]()
         notices = dict[RowId, str]()
@@ -161,10 +158,7 @@ class Repairs:
     def _renumber_by(
         self, table: BoundTable, rule: Rule, hidden: Mapping[bytes, BaseRow]
     ) -> dict[RowId, list[LocalChange]]:
-        """Return the moves for one rule, and record their notices. `hidden` has the table's hidden rows, by key.
-
-        A row that cannot move is pinned, and the others are planned around it.
-        """
+        """Return the moves for one rule, and record their notices. `hidden` has the table's hidden rows, by key."""
         workspace, pinned = self._workspace, set[bytes]()
         while numbers := renumbering.plan(workspace, table, rule, hidden, pinned):
             bases = base_rows.load(workspace.tx, table.no, [*numbers])
@@ -186,7 +180,6 @@ class Repairs:
         return {}
 
     def _merge(self, verdicts: Mapping[RowId, Verdict]) -> dict[RowId, list[LocalChange]]:
-        """Return the changes that copy this device's values from hidden duplicates to the rows shown instead."""
         changes: dict[RowId, list[LocalChange]] = {}
         for row, (base, _) in verdicts.items():
             if not base.merged or row in self._merged:  # no `merge` rule hides it, or it is done
@@ -217,10 +210,7 @@ class Repairs:
     def _follow_parent(
         self, row: RowId, base: BaseRow, reference: Reference, renamed: Mapping[tuple[int, bytes], Values]
     ) -> Values:
-        """Return the cells that lead to a parent's new key, if this device made the row refer to the old one.
-
-        `renamed` has the parents whose unique values this checkout changes, by table and old encoded value.
-        """
+        """Return the cells that lead to a parent's new key, if this device made the row refer to the old one."""
         workspace, table = self._workspace, self._workspace.tables[row[0]]
         if (row, reference.cell) in self._followed:  # following swapped keys would never end
             return {}
@@ -234,10 +224,8 @@ class Repairs:
         return moves.pointing_to(workspace, table, reference, parent)
 
     def _new_ids(self, verdicts: Mapping[RowId, Verdict]) -> Iterator[tuple[RowId, int]]:
-        """Yield each of this device's hidden rows that may leave a contested id, with an unused one."""
         workspace = self._workspace
         hidden = (row for row, verdict in verdicts.items() if verdict.base.hidden)
-        # A table without per-device id blocks has consecutive ids, which `_renumber` handles.
         for table_no, keys in by_table(row for row in hidden if workspace.tables[row[0]].has_blocks).items():
             table = workspace.tables[table_no]
             movable = id_clashes.renumberable(workspace, table, {key: verdicts[table_no, key].base for key in keys})
@@ -245,11 +233,9 @@ class Repairs:
             yield from zip(rows, id_clashes.unused_ids(workspace, table), strict=False)
 
     def _wrote_reference(self, row: RowId, reference: Reference) -> bool:
-        """Return whether this device made the latest write to a row's foreign key."""
         return self._rank_of(row, reference)[SITE_OF_RANK] == self._workspace.context.site
 
     def _rank_of(self, row: RowId, reference: Reference) -> Rank:
-        """Return the rank of the latest write to a row's foreign key, or empty bytes if the row has no event."""
         stored = store_rows.load(self._workspace.tx, self._workspace.tables[row[0]], row[1])
         return b"" if stored is None else stored.newest((*reference.columns, reference.cell))
 
@@ -261,7 +247,6 @@ class Repairs:
         if stored is None or row in self._made_valid or not table.checks.problem({**stored.values, **base.kept}):
             return
         if base.hidden is Hidden.INVALID:  # this file has no valid version, but the other author's may still show one
-            # Only a combination of two devices' writes to the columns in a CHECK is repaired.
             is_combined = len(_authors_of_checked(workspace, row, stored)) > 1
             if not is_combined or (earlier := last_valid_version(workspace, row, base)) is None:
                 return
@@ -282,7 +267,6 @@ class Repairs:
             self._made_valid.add(row)
 
     def _restore_parents(self, row: RowId, base: BaseRow, missing: list[Reference]) -> None:
-        """Bring back the deleted parents of a row, if this device made it refer to them."""
         workspace, site = self._workspace, self._workspace.context.site
         # The schema wants the child to go with its parent, unless that was deleted only for being unused.
         if any(each.on_delete == "CASCADE" and each.parent not in self._lookup_tables for each in missing):
@@ -342,7 +326,6 @@ class Repairs:
         """
         tx, sites = self._workspace.tx, self._workspace.context.sites
         for conflict in conflict_store.watched(tx, *row):
-            # Only a conflict without a column is one between an edit and a delete.
             if conflict.derived or conflict.column is not None or conflict.status is not Status.OPEN:
                 continue
             sides = conflict.ours, conflict.theirs
@@ -432,32 +415,24 @@ def last_valid_version(workspace: Workspace, row: RowId, base: BaseRow) -> Value
     checks = workspace.tables[row[0]].checks
     for end in range(len(events), 0, -1):
         earlier = whole_rows.undeleted(events[:end])
-        # A `LargeValue` is a placeholder for content that this device lacks, so it cannot be written again.
         if LargeValue not in map(type, earlier.values()) and not checks.problem({**base.mesh_row, **earlier}):
             return earlier
     return None
 
 
 def valid_cells(table: BoundTable, base: BaseRow, stored: Values) -> Values:
-    """Return the cells of a valid version that, written over the store's version, make it valid again.
-
-    `base` has the valid version. Values that no event can carry are left out.
-    """
+    """Return the cells of a valid version that, written over the store's version, make it valid again."""
     changed = differing(base.values, stored, table.app.columns)
     # Write all that the CHECKs read, so that two concurrent repairs cannot combine into another invalid row.
     names = [name for name in table.app.columns if name in table.app.checked]
     if table.checks.problem({**stored, **base.kept, **{name: base.mesh_row.get(name) for name in names}}):
         names += [name for name in changed if name not in names]  # something else fails, such as NOT NULL
-    # A foreign key is always written with the internal cell that identifies its parent.
     names += [each.cell for each in table.app.references if not set(names).isdisjoint(each.columns)]
     return {name: base.mesh_row.get(name) for name in names if not limits.value_problem(base.mesh_row.get(name))}
 
 
 def parent_key(workspace: Workspace, reference: Reference, child: Values) -> bytes | None:
-    """Return the encoded key of the row that a foreign key refers to, which may spell it differently.
-
-    Return None if the foreign key is null, refers to another unique index than the key, or needs an unknown token.
-    """
+    """Return the encoded key of the row that a foreign key refers to, which may spell it differently."""
     table, wanted = workspace.parent_table(reference), reference.parent_values(child)
     if not reference.target.is_key or not limits.is_valid_key(wanted):
         return None

@@ -103,11 +103,7 @@ def missing_parents(workspace: Workspace, row: RowId, base: BaseRow) -> list[Ref
 
 
 class _Region:
-    """The rows of one group of tables that must be decided together.
-
-    `rows` has each one's stored base and the base to decide. `changes` has the same for the rows that the store
-    changed.
-    """
+    """The rows of one group of tables that must be decided together."""
 
     def __init__(self, workspace: Workspace, group: frozenset[int], changes: Mapping[RowId, Change]) -> None:
         self.rows: dict[RowId, Change] = {}
@@ -171,7 +167,6 @@ class _Region:
         return self._linked(claims, Role.ALIAS, Role.RIVAL)
 
     def _children(self, claims: Iterable[tuple[int, bytes]]) -> list[RowId]:
-        """Return the rows that refer to these unique values, which are given with their table numbers."""
         referred = {self._workspace.parent_table(each).no for each in self._references}
         return self._linked((each for each in claims if each[0] in referred), Role.CHILD, Role.CHILD)
 
@@ -209,7 +204,6 @@ class _Region:
         return self.verdicts[row].base if row in self.verdicts else None
 
     def _key_claims(self, row: RowId) -> set[bytes]:
-        """Return the encoded primary key of a row, to find its children."""
         table = self._workspace.tables[row[0]].app
         if not any(each.parent == table.name for each in self._references):
             return set()  # no foreign key refers to the table
@@ -221,7 +215,6 @@ class _Region:
         claims = {
             each for row, base in rows for each in workspace.parent_claims(workspace.tables[row[0]], base.mesh_row)
         }
-        # The roles from ALIAS to RIVAL select the rows that had, have or want one of the referenced values.
         parents = self._linked(claims - self._parents_known, Role.ALIAS, Role.RIVAL)
         self._parents_known |= claims
         loaded: dict[RowId, BaseRow] = {}
@@ -229,7 +222,6 @@ class _Region:
             page = {row: self._as_parent(row, base) for row, base in self._load(parents)}
             loaded.update(page)
             self._parents.update(page)
-            # Go on with the rows that are shown in the place of hidden duplicates.
             parents = [
                 (row[0], base.rival) for row, base in page.items() if base.hidden is Hidden.DUPLICATE and base.rival
             ]
@@ -255,7 +247,6 @@ class _Region:
                         yield row, reference.cell
 
     def _outside(self, rows: Iterable[RowId]) -> list[RowId]:
-        """Return those of the rows that belong to the group, and are not in the region yet."""
         return [row for row in dict.fromkeys(rows) if row[0] in self._group and row not in self.rows]
 
     def _linked(self, claims: Iterable[tuple[int, bytes]], first: Role, last: Role) -> list[RowId]:
@@ -271,10 +262,7 @@ class _Region:
 
 @lru_cache(maxsize=16)
 def _groups(parents: tuple[tuple[int, frozenset[int]], ...]) -> list[frozenset[int]]:
-    """Return the groups of tables that refer to each other, parents first.
-
-    `parents` pairs each table's number with the numbers of the tables that it refers to.
-    """
+    """Return the groups of tables that refer to each other, parents first."""
     parents_of, ancestors = dict(parents), dict[int, set[int]]()
     for table in parents_of:
         found, todo = {table}, [table]

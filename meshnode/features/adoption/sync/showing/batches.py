@@ -36,20 +36,15 @@ class Batch(NamedTuple):
 
 
 def next_batch(workspace: Workspace, tables: TableWaits) -> Batch:
-    """Take the oldest ready rows off the queue, with every row that shares a changeset with them.
-
-    `tables` says which rows wait for a table that the file lacks.
-    """
+    """Take the oldest ready rows off the queue, with every row that shares a changeset with them."""
     tx = workspace.tx
     visited_changesets: set[bytes] = set()
-    # A changeset waits for its missing events, and for large values that are arriving.
     incomplete = end_hopeless(workspace.context, tx)
     delayed = _connected(workspace, waiting_rows.in_transit(tx), incomplete, visited_changesets)
     if FIRST in visited_changesets:
         return Batch([], more=False, delayed=True)
     has_blobs = references.exist(tx)
     has_changesets = pending_rows.any_changeset(tx)
-    # `waits` delays the rows that depend on a missing table, or on a row whose large value has not arrived.
     waits = _ContentWaits(workspace, tables)
     rows: dict[RowId, None] = {}  # an ordered set
     awaiting_table = set[RowId]()  # their changeset also writes a table that the file does not have yet
@@ -114,10 +109,7 @@ def _connected(
 
 
 class _ContentWaits:
-    """Finds the queued rows that stay as they are during one checkout.
-
-    `_tables` are those on either side of a foreign key, and `_waiting` has their rows that lack a large value.
-    """
+    """Finds the queued rows that stay as they are during one checkout."""
 
     def __init__(self, workspace: Workspace, tables: TableWaits) -> None:
         self._workspace = workspace
@@ -151,7 +143,6 @@ class _ContentWaits:
         return self._known[row]
 
     def _mark_path(self, row: RowId | None, reached_from: dict[RowId, RowId | None]) -> None:
-        """Remember that a row waits, and so does each row through which the search has reached it."""
         while row is not None:
             self._known[row] = True
             row = reached_from[row]

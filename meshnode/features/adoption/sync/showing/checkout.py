@@ -73,11 +73,7 @@ class Plan(msgspec.Struct):
 
 
 def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits, gap: CaptureGap | None) -> Plan:
-    """Move the base to the store's state for the next batch of rows, and return the edits that the file needs.
-
-    `rejected` has the rows that the file refused in an earlier attempt, with its reasons. `gap` is a time in which
-    deletes may have gone unnoticed. `tables` says which rows wait for a table that the file lacks.
-    """
+    """Move the base to the store's state for the next batch of rows, and return the edits that the file needs."""
     tx = workspace.tx
     # After an upgrade, decide hidden rows again, so that all devices come to hide the same ones.
     if meta.read(tx, meta.VISIBILITY_RULES) != visibility.RULES:
@@ -106,14 +102,12 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits
         awaited=tables.awaited,
         moved=repairs.moved,
     )
-    # Keep the earlier base rows, in case the file fails to commit.
     undo = ((row, affected.before[row]) for row in edits.rows)
     tx.executemany(
         "INSERT INTO meshnode_undo VALUES (?, ?, ?)", [(*row, base and base_rows.pack(base)) for row, base in undo]
     )
     _record_hidden(workspace, affected, repairs.postponed, result)
     _report_visibility(workspace, ((row, affected.before[row], base) for row, base in affected.after.items()))
-    # Concurrent changes of parent can make a row its own ancestor, which gets a conflict too.
     cycles.record(workspace, affected.before, affected.after)
     if gap is not None:
         # A row that now enters the file may be one that the application deleted during the gap.
@@ -123,10 +117,7 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits
 
 
 def _record_hidden(workspace: Workspace, affected: AffectedRows, postponed: Collection[RowId], result: Plan) -> None:
-    """Bring the conflicts of the decided rows up to date, and list the newly hidden ones in the plan.
-
-    `postponed` has the rows that this device will repair once it can.
-    """
+    """Bring the conflicts of the decided rows up to date, and list the newly hidden ones in the plan."""
     tx = workspace.tx
     any_active = bool(affected.after) and file_conflicts.any_active(tx)
     for row, base in affected.after.items():
@@ -176,7 +167,6 @@ def undo(workspace: Workspace) -> None:
     tx, file_no, restored = workspace.tx, workspace.file_no, []
     for table_no, key, packed in tx.execute(f"SELECT * FROM meshnode_undo WHERE {OF_FILE}", (file_no,)).fetchall():  # noqa: S608
         row = (table_no, key)
-        # `packed` is None if the row had no base before.
         planned, earlier = base_rows.get(tx, row), packed and base_rows.unpack(packed)
         base_rows.replace(tx, row, planned, earlier)
         restored.append((row, planned, earlier))
@@ -186,11 +176,7 @@ def undo(workspace: Workspace) -> None:
 
 
 def describe(workspace: Workspace, row: RowId, base: BaseRow, missing: list[Reference]) -> Detail | None:
-    """Return the conflict for a row that the file hides, or shows in another version than the store's.
-
-    `missing` has the row's foreign keys that lack a parent. Return None if the store has no event for the row, or the
-    application itself has deleted it.
-    """
+    """Return the conflict for a row that the file hides, or shows in another version than the store's."""
     table, site = workspace.tables[row[0]], workspace.context.site
     stored = store_rows.load(workspace.tx, table, row[1])
     if stored is None or base.hidden is Hidden.DELETED:
@@ -235,7 +221,6 @@ def _hidden_side(workspace: Workspace, row: RowId, base: BaseRow, stored: StoreR
 
 
 def _is_other_large_value(logged: object, value: object) -> bool:
-    """Return whether `logged` refers to a large value whose content is not `value`."""
     return type(logged) is LargeValue and not (isinstance(value, str | bytes) and LargeValue.of(value) == logged)
 
 

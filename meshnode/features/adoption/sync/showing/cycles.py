@@ -191,7 +191,6 @@ class _Parents:
         self._holders = {claim: key for key, base in shown for claim in base.claims}
 
     def of(self, key: bytes) -> bytes | None:
-        """Return the key of a row's parent, or None if the row is hidden or has none."""
         return self.holder(self._claim(key))
 
     def leads_to(self, start: bytes, key: bytes) -> bool:
@@ -214,7 +213,6 @@ class _Parents:
         return (key for claim, key in self._holders.items() if earlier._holders.get(claim, key) != key)
 
     def _claim(self, key: bytes) -> bytes | None:
-        """Return the unique value that a row's foreign key refers to, or None if the row is hidden or that is null."""
         base = self._given[key] if key in self._given else base_rows.get(self._tx, (self._table_no, key))
         if base is None or base.hidden:
             return None
@@ -266,7 +264,6 @@ def _earlier_parents(
     times = pairwise([*(each.hlc.physical for each in events[start:]), hlc_of_rank(move).physical])
     # Old events use a column's former name. Translate it, unless another column has that name now.
     renamed = {former: name for name, former in workspace.former_names(table).items() if former not in table.cells}
-    # Replay from the defaults.
     cells = {name: workspace.implied_defaults(table).get(name) for name in (*reference.columns, reference.cell)}
     written_ms, versions = dict.fromkeys(reference.columns, -1), []
     for event, (at_ms, next_ms) in zip(events[start:], times, strict=True):
@@ -280,7 +277,6 @@ def _earlier_parents(
 def _moves(
     workspace: Workspace, table: BoundTable, reference: Reference, cycle: list[bytes]
 ) -> Iterator[tuple[bytes, Version]]:
-    """Yield the key of each row of a cycle, with the write that gave it its parent."""
     for key, stored in store_rows.load_all(workspace.tx, table, cycle).items():
         cells = {name: stored.values.get(name) for name in (*table.app.key_names, *reference.columns)}
         yield key, Version(stored.newest(reference.columns), cells)

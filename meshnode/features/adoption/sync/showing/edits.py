@@ -26,12 +26,7 @@ _UNUSED_IDS: Final = 2**61
 
 
 class FileEdits:
-    """Compares the base rows from before and after a checkout. `rows` are those that the edits depend on.
-
-    `_shown` has each row before and after, with None where the file lacks it. `_fates` says what became of each row
-    whose key is gone: its new key, or a `Fate`. A row's *identity* survives renumbering. An edit `is_remapped` if sync
-    chose the row's key, and it moves local children from its `predecessor` or to its `successor`.
-    """
+    """Compares the base rows from before and after a checkout. `rows` are those that the edits depend on."""
 
     def __init__(
         self, workspace: Workspace, before: Mapping[RowId, BaseRow | None], after: Mapping[RowId, BaseRow | None]
@@ -40,7 +35,6 @@ class FileEdits:
         self._shown = {row: (_if_shown(before[row]), _if_shown(after[row])) for row in after}  # old and new
         place = {no: at for at, no in enumerate(workspace.tables)}  # parents first
         self._edited = sorted(filter(self._needs_edit, after), key=lambda row: place[row[0]])
-        # The tables that gain a row. Only there can a removed row have changed its key.
         self._tables_with_inserts = {row[0] for row, base in after.items() if base is not None and before[row] is None}
         # The rows that have given up their id to another, and may now come back under that one or a new one.
         displaced = [row for row, base in before.items() if base is not None and self._is_displaced(row, base)]
@@ -106,12 +100,8 @@ class FileEdits:
         return Edit(row, table, None, new.file_row, predecessor=parked, is_remapped=True, local=local)
 
     def _reattach_children(self, row: RowId, old: BaseRow | None) -> Edit | None:
-        """Return the edit that moves a displaced row's parked children to the row that it has been merged with.
-
-        Return None unless the row has become a duplicate of a shown one.
-        """
+        """Return the edit that moves a displaced row's parked children to the row that it has been merged with."""
         workspace, table = self._workspace, self._workspace.tables[row[0]]
-        # The row may also have got a new key.
         key = row[1] if self._after[row] else key_changes.trace(workspace, table, row[1])
         new = base_rows.get(workspace.tx, (row[0], key)) if isinstance(key, bytes) else None
         if old is None or new is None or new.hidden is not Hidden.DUPLICATE or new.rival is None:
@@ -125,14 +115,12 @@ class FileEdits:
         fate = key_changes.trace(self._workspace, self._workspace.tables[row[0]], row[1])
         if isinstance(fate, bytes):  # its author has marked the key change, which is more certain than a token
             return fate
-        # Sync has renumbered the row, if an inserted row has its token.
         if renumbered := self._inserted_keys.get(self._identity(row, self._shown[row][0])):
             return renumbered
         # Without a new row in the table, it cannot have been a key change.
         return Fate.DELETED if fate is Fate.UNKNOWN and row[0] not in self._tables_with_inserts else fate
 
     def _needs_edit(self, row: RowId) -> bool:
-        """Return whether a row enters the file, leaves it, or gets other values in it."""
         old, new = self._shown[row]
         if old is None or new is None:
             return old is not new

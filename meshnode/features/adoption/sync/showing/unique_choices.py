@@ -38,7 +38,6 @@ _CHOICES_KEPT: Final = 4096  # a definition's size is limited; a device remember
 def leave_hidden(workspace: Workspace, row: RowId, rival: bytes) -> None:
     """Publish that the user wants a row's rival to be shown instead. A reader's choice stays on its device."""
     table, version = workspace.tables[row[0]], _version(workspace, row)
-    # This device's definition of the table, which keeps only its latest choices.
     own = workspace.mesh.table(table.schema, table.name).by_site.get(workspace.context.site)
     if own is not None and own.file is not None and version is not None and may_write(workspace.context):
         last = max(_last_number(workspace, row, rival), _last_number(workspace, (row[0], rival), row[1]))
@@ -83,7 +82,6 @@ def _choices(workspace: Workspace, row: RowId, rival: bytes) -> list[Choice]:
 
 
 def _last_number(workspace: Workspace, row: RowId, rival: bytes) -> int:
-    """Return the number of the latest choice of `rival` over `row`, or 0 if there is none."""
     return max((each.number for each in _choices(workspace, row, rival)), default=0)
 
 
@@ -152,7 +150,6 @@ def free_values(workspace: Workspace, row: RowId) -> Values:
 
 
 def _columns(table: BoundTable, unique: Unique) -> tuple[str, ...]:
-    """Return an index's columns, or those that its expressions name."""
     words = set(re.findall(r"\w+", " ".join(unique.terms).lower()))
     return unique.columns or tuple(name for name in table.app.names if name.lower() in words)
 

@@ -76,20 +76,16 @@ def decide(world: World) -> dict[RowId, Verdict]:
     """Return the verdict on each of the world's rows."""
     rows = _connect(world)
     for _ in range(_ATTEMPTS):
-        # These won a clash and were then hidden themselves, so the next attempt gives them less precedence.
         failed_winners = [row for row in _Attempt(rows).run() if row.failed_wins < _DEMOTED]
         if not failed_winners:
             break
         for row in failed_winners:
             row.failed_wins += 1
     verdicts = {row.id: row.verdict() for row in rows if not row.is_fixed}
-    # Fixed rows, and those that are deleted or invalid in themselves, keep their base.
     return {row: verdicts.get(row) or Verdict(base, []) for row, base in world.rows.items()}
 
 
 class _Link(NamedTuple):
-    """A reference that has a value."""
-
     reference: Reference
     claim: _Claim
     named: list[_Row]  # several rows may have the value
@@ -97,10 +93,7 @@ class _Link(NamedTuple):
 
 
 class _Row:
-    """A row while it is decided.
-
-    `mesh_row` has its replicated values, and `file_row` the same with the `mapped` references replaced.
-    """
+    """A row while it is decided."""
 
     def __init__(self, row: RowId, table: BoundTable, base: BaseRow, *, is_fixed: bool) -> None:
         self.id = row
@@ -166,11 +159,7 @@ class _Row:
 
 
 def _connect(world: World) -> list[_Row]:
-    """Return the rows that could be shown, each linked to the rows that its references name.
-
-    Unsigned rows, whose change only the file has, are fixed. So are the `settled` ones, which are outside this decision
-    but may be parents.
-    """
+    """Return the rows that could be shown, each linked to the rows that its references name."""
     tables = {table.no: table for table in world.tables.values()}
     rows = [
         _Row(row, tables[row[0]], base, is_fixed=base.unsigned is not None)
@@ -188,12 +177,10 @@ def _connect(world: World) -> list[_Row]:
 
 
 def _link(world: World, row: _Row, reference: Reference, by_claim: Mapping[_Claim, list[_Row]]) -> None:
-    """Connect a row with the possible parents of one foreign key, unless that is null."""
     table = world.tables[reference.parent]
     claim = reference.target.claim(reference.parent_values(row.mesh_row))
     if claim is None:
         return
-    # The author has recorded the token of the parent that it meant, or DANGLING if its own file had no such parent.
     token = references.decode(reference, row.mesh_row)
     is_dangling = token == references.DANGLING
     parents = [] if is_dangling else by_claim.get((table.no, claim), [])
@@ -227,8 +214,6 @@ def _index_by_claim(world: World, rows: Iterable[_Row]) -> dict[_Claim, list[_Ro
 
 
 class _Followed(NamedTuple):
-    """Where a row's references lead."""
-
     mapped: Values
     unmet: list[Reference]
     is_orphan: bool
@@ -253,7 +238,6 @@ def _follow(row: _Row) -> _Followed:
             parent_claims[reference] = reference.target.claim(values)
         elif not link.is_optional:
             unmet.append(reference)
-            # `columns` excludes the primary key, which cannot be set to null.
             if reference.on_delete == "SET NULL" and all(name in row.table.app.columns for name in reference.columns):
                 mapped.update(dict.fromkeys(reference.columns))
             else:
@@ -460,6 +444,4 @@ def _is_duplicate(winner: _Row, loser: _Row) -> bool:
 
 
 def _clash_kind(winner: _Row, loser: _Row) -> Hidden:
-    """Return SAME_ID if two rows of a table with integer ids clash on the id, and UNIQUE for any other clash."""
-    # The first claim is the primary key.
     return Hidden.SAME_ID if loser.table.is_numbered and winner.claims[0] == loser.claims[0] else Hidden.UNIQUE
