@@ -172,7 +172,8 @@ def _copy_signed_rows(source: Tx, tx: Tx, table: ReplicatedTable, horizon: Hlc) 
     select = f"SELECT {', '.join(map(quote, names))} FROM {table.quoted} WHERE {where}"  # noqa: S608
     insert = f"INSERT INTO {table.quoted} ({', '.join(map(quote, names))}) VALUES ({', '.join('?' * len(names))})"  # noqa: S608
     is_adopted = source.execute("SELECT 1 FROM meshnode_adopted WHERE table_no = ?", (table.no,)).fetchone() is not None
-    unsigned = _unsigned_keys(source, table)
+    captured = source.execute("SELECT * FROM meshnode_captured WHERE table_no = ?", (table.no,))
+    unsigned = {tuple(key[: len(table.key)]) for _seq, _table_no, _gone, *key in captured}
     kept_local = []
     after = b""
     while page := row_states.page(tx, table.no, after, _PAGE_ROWS):
@@ -205,11 +206,6 @@ def _copy_signed_rows(source: Tx, tx: Tx, table: ReplicatedTable, horizon: Hlc) 
 def _too_large(row: Values, key: _Key) -> list[str]:
     room = _OLD_CELL_BYTES - limits.size_of(key)
     return [name for name, value in row.items() if limits.size_of((name, value)) > room]
-
-
-def _unsigned_keys(source: Tx, table: ReplicatedTable) -> set[_Key]:
-    found = source.execute("SELECT * FROM meshnode_captured WHERE table_no = ?", (table.no,))
-    return {tuple(key[: len(table.key)]) for _seq, _table_no, _gone, *key in found}
 
 
 def _record_file(source: Tx, tx: Tx, path: str, tables: Sequence[ReplicatedTable]) -> None:

@@ -164,7 +164,7 @@ class Plan:
         if workspace is None or row not in self.changes or self.changes[row][-1].columns is None:
             return []
         claims = workspace.tables[row[0]].checks.claims(self._planned_values(workspace, row))
-        holders = (link.row for claim in claims for link in base_rows.linked(self._tx, row[0], claim, Role.HOLDER))
+        holders = (each for claim in claims for each in base_rows.linked(self._tx, row[0], claim, Role.HOLDER))
         return [each for each in dict.fromkeys(holders) if each != row]
 
     def delete_descendants(self) -> None:
@@ -436,7 +436,7 @@ def shown_descendants(
     while todo:
         parent = base_rows.get(tx, row := todo.pop())
         for claim in parent.claims if parent is not None and not parent.hidden else ():
-            for _, child in base_rows.linked(tx, row[0], claim, Role.CHILD):
+            for child in base_rows.linked(tx, row[0], claim, Role.CHILD):
                 if child not in found and _depends_on(workspace, child, row[0], claim, needs_parent):
                     found[child] = None
                     todo.append(child)

@@ -307,7 +307,8 @@ class RuntimeTables:
             return False
 
         def without_conflicts(workspace: Workspace) -> list[BoundTable]:
-            return [table for table in tables if not _has_open_conflicts(workspace, table.no)]
+            open_conflict = partial(conflict_store.page, workspace.tx, everything=False, limit=1)
+            return [table for table in tables if not open_conflict(table_no=table.no)]
 
         def report(workspace: Workspace) -> None:
             for table in (each for each in tables if each.app.name not in self._reported):
@@ -415,10 +416,6 @@ def _with_linked(origins: set[bytes], creations: list[Creation]) -> set[bytes]:
     while more := {one for each in creations if origins.intersection(each.origins) for one in each.origins} - origins:
         origins = origins | more
     return origins
-
-
-def _has_open_conflicts(workspace: Workspace, table_no: int) -> bool:
-    return bool(conflict_store.page(workspace.tx, table_no=table_no, everything=False, limit=1))
 
 
 def _within_limit(objects: tuple[SchemaObject, ...]) -> tuple[SchemaObject, ...]:

@@ -156,7 +156,8 @@ def follow_members(workspace: Workspace, file: AdoptedFile) -> None:
     if members.best == own:
         return
     bound = bindings.read_bindings(workspace.tx, file.no)
-    in_use = [each for no, each in bound.items() if each.scan is not Scan.MATCH and _has_base(workspace, no)]
+    matched = ((no, each) for no, each in bound.items() if each.scan is not Scan.MATCH)
+    in_use = [each for no, each in matched if base_rows.page(workspace.tx, no, b"", 1)]
     if members.best and members.best.by_user and (own is None or _precedence(members.best) > _precedence(own)):
         chosen = _decode(members.best)
     elif not (chosen.by_user or in_use):
@@ -179,10 +180,6 @@ def _may_choose(context: Context, site: bytes, issued: Hlc) -> bool:
     """Return whether a member had the right to choose a profile. A reader could backdate one, so it never has."""
     member = context.membership.by_site.get(site)
     return member is not None and member.role != READER and context.membership.judge(site, issued) is None
-
-
-def _has_base(workspace: Workspace, table_no: int) -> bool:
-    return bool(base_rows.page(workspace.tx, table_no, b"", 1))
 
 
 def _precedence(published: PublishedProfile) -> tuple[bool, int, str]:

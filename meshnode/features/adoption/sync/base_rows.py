@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum, StrEnum
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
@@ -113,11 +113,6 @@ class BaseRow(msgspec.Struct, array_like=True, omit_defaults=True):
         return {**self.mesh_row, **self.mapped} if self.mapped else self.mesh_row
 
 
-class Link(NamedTuple):
-    role: Role
-    row: RowId
-
-
 def _encode_text(value: Any) -> msgspec.msgpack.Ext:
     """Encode text that is not UTF-8 as an extension type, so that it does not come back as a blob."""
     return msgspec.msgpack.Ext(0, bytes(value))
@@ -204,17 +199,11 @@ def replace_all(tx: Tx, changes: Iterable[tuple[RowId, BaseRow | None, BaseRow |
             tx.executemany(sql, rows)
 
 
-def linked(tx: Tx, table_no: int, claim: bytes, first: Role, last: Role | None = None) -> list[Link]:
-    """Return the rows that have a role, or one in a range of roles, for a claim."""
-    found = tx.execute(
-        "SELECT role, row_table_no, row_key FROM meshnode_claims"
-        " WHERE table_no = ? AND claim = ? AND role BETWEEN ? AND ?",
-        (table_no, claim, first.value, (first if last is None else last).value),
-    )
-    return [Link(Role(role), (number, key)) for role, number, key in found]
+def linked(tx: Tx, table_no: int, claim: bytes, role: Role) -> list[RowId]:
+    return list(linked_to_any(tx, table_no, [claim], role, role))
 
 
-def dependents(tx: Tx, table_no: int, claim: bytes) -> list[Link]:
+def dependents(tx: Tx, table_no: int, claim: bytes) -> list[tuple[Role, RowId]]:
     """Return the rows that want a unique value or refer to it.
 
     The rows that have it are left out, because under a rule that no index enforces there may be very many.
@@ -224,7 +213,7 @@ def dependents(tx: Tx, table_no: int, claim: bytes) -> list[Link]:
         " WHERE table_no = ? AND claim = ? AND role IN (?, ?, ?)",
         (table_no, claim, Role.ALIAS.value, Role.RIVAL.value, Role.CHILD.value),
     )
-    return [Link(Role(role), (number, key)) for role, number, key in found]
+    return [(Role(role), (number, key)) for role, number, key in found]
 
 
 def linked_to_any(tx: Tx, table_no: int, claims: Sequence[bytes], first: Role, last: Role) -> Iterator[RowId]:

@@ -171,7 +171,7 @@ def _children(workspace: Workspace, row: RowId, old: Values, new: Values) -> Ite
             if claim is None or not differing(old, new, names):
                 continue
             token = old[table.token] if table.token is not None and reference.target.is_key else None
-            for _, child in base_rows.linked(workspace.tx, table.no, claim, Role.CHILD):
+            for child in base_rows.linked(workspace.tx, table.no, claim, Role.CHILD):
                 base = base_rows.get(workspace.tx, child) if child[0] == child_table.no else None
                 # The index also lists rows that refer here by another foreign key, or only in the file.
                 if base is None or reference.target.claim(reference.parent_values(base.mesh_row)) != claim:

@@ -159,7 +159,7 @@ class _ContentWaits:
             return [each for each in parents if not self._is_shown(each)]
         base = base_rows.get(tx, row)
         claims = base.claims if base is not None and not base.hidden else []
-        children = (child for claim in claims for _, child in base_rows.linked(tx, row[0], claim, Role.CHILD))
+        children = (child for claim in claims for child in base_rows.linked(tx, row[0], claim, Role.CHILD))
         return [each for each in children if each[0] in workspace.tables and self._is_shown(each)]
 
     def _is_shown(self, row: RowId) -> bool:

@@ -201,7 +201,7 @@ class _Parents:
         """Return the key of the shown row that has a unique value, or None."""
         if claim is None:
             return None
-        stored = (row[1] for _, row in base_rows.linked(self._tx, self._table_no, claim, Role.HOLDER))
+        stored = (key for _, key in base_rows.linked(self._tx, self._table_no, claim, Role.HOLDER))
         return self._holders.get(claim) or next((each for each in stored if each not in self._given), None)
 
     def among_given(self, key: bytes) -> bytes | None:

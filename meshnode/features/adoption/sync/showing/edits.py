@@ -84,8 +84,7 @@ class FileEdits:
             is_inserted = moved in pairs and pairs[moved][0] is None
             if is_inserted:
                 old, _ = pairs.pop(row)
-                _, new = pairs[moved]
-                pairs[moved] = (old, new)
+                pairs[moved] = (old, pairs[moved][1])
                 if self._identity(row, old) not in self._inserted_keys:  # renumbering by sync keeps a row's identity
                     rekeyed_by_app.add(moved)
         return rekeyed_by_app

@@ -135,8 +135,8 @@ def free_values(workspace: Workspace, row: RowId) -> Values:
         """Return whether the changed row is valid, and no other row has or wants its value in this index."""
         values = {**base.file_row, **cells, **change}
         claim = unique.claim_in(table.checks.claims(values))
-        links = [] if claim is None else base_rows.linked(workspace.tx, table.no, claim, Role.HOLDER, Role.RIVAL)
-        return all(each.row == row for each in links) and not table.checks.problem(values)
+        rows = base_rows.linked_to_any(workspace.tx, table.no, [claim], Role.HOLDER, Role.RIVAL) if claim else ()
+        return {*rows} <= {row} and not table.checks.problem(values)
 
     for unique in table.app.uniques:
         if not fits(unique, {}):

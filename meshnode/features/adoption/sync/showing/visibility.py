@@ -292,7 +292,7 @@ class _Attempt:
             self._has_clashed = True
             hidden = dict(losers)
             for loser, winner in hidden.items():
-                loser.hidden = _reason(winner, loser)
+                loser.hidden = Hidden.DUPLICATE if _is_duplicate(winner, loser) else _clash_kind(winner, loser)
                 loser.rival = winner
                 loser.is_disturbed = True
                 if loser.hidden is Hidden.DUPLICATE:
@@ -420,10 +420,6 @@ def _seniority(row: _Row) -> tuple[int, bool, int, RowId]:
     # Tokens sort by the time of the insert.
     token = row.table.token
     return (tier, False, 0, row.id) if token is None else (tier, row.base.revived, row.mesh_row[token], row.id)
-
-
-def _reason(winner: _Row, loser: _Row) -> Hidden:
-    return Hidden.DUPLICATE if _is_duplicate(winner, loser) else _clash_kind(winner, loser)
 
 
 def _is_duplicate(winner: _Row, loser: _Row) -> bool:
