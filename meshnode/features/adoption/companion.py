@@ -23,11 +23,12 @@ def follow_ids(db: sqlite3.Connection, edits: Sequence[Edit], synced: Sequence[A
     ids = [(t.name, t.key_of(old)[0], t.key_of(new)[0]) for t, old, new in rows if t.rowid_key and old and new]
     if (moves := [(name, old, new) for name, old, new in ids if old != new]) and (found := _attach(db, profile)):
         checkout_schema.load(db, synced)  # without the companion's triggers, which may need the application's code
-        sql = f"UPDATE OR IGNORE companion.{found.table} SET {found.column} = ?3 WHERE {found.column} = ?2"  # noqa: S608
+        sql = f"UPDATE OR IGNORE companion.{found.table} SET {found.column} = :new WHERE {found.column} = :old"  # noqa: S608
         # Rows wait under negated ids, so that two can swap. One that a UNIQUE index refuses gets its old id back.
         steps = [((name, old, -old), (name, -old, new), (name, -old, old)) for name, old, new in moves]
         for step in zip(*steps, strict=True):
-            db.executemany(f"{sql} AND {found.where}", step)
+            values = ({"table": name, "old": old, "new": new} for name, old, new in step)
+            db.executemany(f"{sql} AND {found.where}", values)
 
 
 def check_replaceable(db: sqlite3.Connection, profile: Profile) -> None:

@@ -110,7 +110,7 @@ def _read(path: Path) -> str:
 
 
 class Companion(Struct, frozen=True):
-    """A column of ids in a second database. `where` is SQL that selects the rows which refer to the table `?1`."""
+    """A column of ids in a second database. `where` is SQL that selects the rows which refer to `:table`."""
 
     file: str
     table: str
