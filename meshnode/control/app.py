@@ -47,67 +47,55 @@ def control_app(
 
     `answers` maps route names to handlers that replace the node's.
     """
-    return _Api(operations, token, stopping, answers or {}).serve
+    bodies, overrides = BodyBudget(), answers or {}
 
+    async def call(route: Route, request: Request) -> Response:
+        handler = overrides.get(route.name) or partial(dispatch, route)
+        with bodies.share() as share:
+            work = handler(operations, await share.arguments(request, route.takes))
+            if route.streams:
+                return jsonl_response(work, stopping)
+            result = await (unless_stopped(work, stopping) if route.operation.waits else work)
+        if route is METRICS and request.method == "GET":  # as Prometheus scrapes it
+            return Response(exposition(result), media_type=CONTENT_TYPE)
+        return json_response(result)
 
-class _Api:
-    """Routes HTTP requests to a node's operations.
-
-    `token` is None on a Unix socket, whose file mode restricts access instead. `answers` replaces the handlers of the
-    routes that the server implements itself, such as `stop`.
-    """
-
-    def __init__(
-        self, operations: Operations, token: str | None, stopping: asyncio.Event, answers: Mapping[str, Handler]
-    ) -> None:
-        self._operations = operations
-        self._expected_authorization = None if token is None else f"Bearer {token}".encode()
-        self._stopping = stopping
-        self._overrides = answers
-        self._bodies = BodyBudget()
-
-    async def serve(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def serve(scope: Scope, receive: Receive, send: Send) -> None:
         request = Request(scope, receive)
         try:
-            response = await self._response(request)
+            _check_token(request, token)
+            response = _document(request) if scope["path"] == DOCUMENT_PATH else await call(_route(request), request)
         except ClientDisconnect:
             return
         except Exception as error:
             response = error_response(error)
         await response(scope, receive, send)
 
-    async def _response(self, request: Request) -> Response:
-        self._check_token(request)
-        path = request.scope["path"]
-        if path == DOCUMENT_PATH:
-            _check_method(request, "GET")
-            return Response(document_bytes(), media_type=JSON_TYPE)
-        route = ROUTES.get(path)
-        if route is None:
-            raise NotFoundError(
-                f"no such operation: the node may be older than this client; GET {DOCUMENT_PATH} lists its operations"
-            )
-        log_event(LOG, logging.DEBUG, LogEvent.ASKED, operation=path)
-        _check_method(request, *(("GET", "POST") if route.reads else ("POST",)))
-        return await self._call(route, request)
+    return serve
 
-    async def _call(self, route: Route, request: Request) -> Response:
-        """Run a route's operation. One that may wait for long is cancelled when the node stops."""
-        handler = self._overrides.get(route.name) or partial(dispatch, route)
-        with self._bodies.share() as share:
-            work = handler(self._operations, await share.arguments(request, route.takes))
-            if route.streams:
-                return jsonl_response(work, self._stopping)
-            result = await (unless_stopped(work, self._stopping) if route.operation.waits else work)
-        if route is METRICS and request.method == "GET":  # as Prometheus scrapes it
-            return Response(exposition(result), media_type=CONTENT_TYPE)
-        return json_response(result)
 
-    def _check_token(self, request: Request) -> None:
-        given = request.headers.get("authorization", "").encode()
-        if self._expected_authorization is not None and not hmac.compare_digest(given, self._expected_authorization):
-            missing = UsageError("the control token is missing or wrong")
-            raise RefusedError(401, missing, {"WWW-Authenticate": "Bearer"})
+def _check_token(request: Request, token: str | None) -> None:
+    """Require the token. There is none on a Unix socket, whose file mode restricts access instead."""
+    given = request.headers.get("authorization", "").encode()
+    if token is not None and not hmac.compare_digest(given, f"Bearer {token}".encode()):
+        missing = UsageError("the control token is missing or wrong")
+        raise RefusedError(401, missing, {"WWW-Authenticate": "Bearer"})
+
+
+def _route(request: Request) -> Route:
+    route = ROUTES.get(request.scope["path"])
+    if route is None:
+        raise NotFoundError(
+            f"no such operation: the node may be older than this client; GET {DOCUMENT_PATH} lists its operations"
+        )
+    log_event(LOG, logging.DEBUG, LogEvent.ASKED, operation=route.path)
+    _check_method(request, *(("GET", "POST") if route.reads else ("POST",)))
+    return route
+
+
+def _document(request: Request) -> Response:
+    _check_method(request, "GET")
+    return Response(document_bytes(), media_type=JSON_TYPE)
 
 
 def document_bytes() -> bytes:

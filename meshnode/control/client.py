@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import os
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from contextlib import aclosing
@@ -10,21 +11,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
-from meshnode.api.interface import DEFAULT_IMPORT
 from meshnode.api.json_values import from_json_builtins, parse_json
 from meshnode.api.operation import Operation
-from meshnode.api.views.adoption import AdoptedView, ReleasedView
-from meshnode.api.views.blobs import AttachmentProgress
-from meshnode.api.views.bundles import ExportView, IntakeView
-from meshnode.api.views.common import (
-    Key,
-    WaitResult,
-)
+from meshnode.api.views.common import WaitResult
 from meshnode.api.views.discovery import DiscoverView
-from meshnode.api.views.history import RevertReport
 from meshnode.api.views.pairing import InvitedView, NearbyView
 from meshnode.api.views.reconcile import VerifyProgress, VerifyReport
-from meshnode.api.views.table_files import ImportOptions, TableExport, TableImport
 from meshnode.control import requests
 from meshnode.control.address import ControlAddress, control_address
 from meshnode.control.error_mapping import decode_error
@@ -33,7 +25,6 @@ from meshnode.control.routes import PING, VERIFY, ControlOperations, Route, rout
 from meshnode.errors import BusyError, TransportError, UsageError
 from meshnode.home.directory import Home
 from meshnode.home.lock import busy_text
-from meshnode.model.blobs import Attachment
 from meshnode.util.paths import absolute_as_written
 
 T = TypeVar("T")
@@ -101,45 +92,6 @@ class ControlClient(ControlOperations):
                 break
         return result
 
-    def export_events(
-        self, file: str | Path, *, peer: str | None = None, force: bool = False, spool_key: bytes | None = None
-    ) -> AsyncIterator[ExportView]:
-        return super().export_events(str(Path(file).absolute()), peer=peer, force=force, spool_key=spool_key)
-
-    def import_events(self, file: str | Path, *, spool_key: bytes | None = None) -> AsyncIterator[IntakeView]:
-        return super().import_events(str(Path(file).absolute()), spool_key=spool_key)
-
-    def export_table(self, table: str, file: str | Path, **options: Any) -> AsyncIterator[TableExport]:
-        return super().export_table(table, str(Path(file).absolute()), **options)
-
-    def import_table(
-        self, table: str, file: str | Path, options: ImportOptions = DEFAULT_IMPORT, *, spool_key: bytes | None = None
-    ) -> AsyncIterator[TableImport]:
-        return super().import_table(table, str(Path(file).absolute()), options, spool_key=spool_key)
-
-    def import_attachment(self, file: str | Path, *, name: str | None = None) -> AsyncGenerator[AttachmentProgress]:
-        return super().import_attachment(str(Path(file).absolute()), name=name)
-
-    def export_attachment(
-        self, attachment: Attachment, file: str | Path, **options: Any
-    ) -> AsyncIterator[AttachmentProgress]:
-        return super().export_attachment(attachment, str(Path(file).absolute()), **options)
-
-    async def adopt_file(self, file: str | Path, **options: Any) -> AdoptedView:
-        return await super().adopt_file(os.path.abspath(file), **_with_absolute_paths(options))  # noqa: ASYNC240
-
-    async def preview_revert(self, table: str | None = None, key: Key = None, **options: Any) -> RevertReport:
-        return await super().preview_revert(table, key, **_with_absolute_paths(options))
-
-    async def revert(self, table: str | None = None, key: Key = None, **options: Any) -> RevertReport:
-        return await super().revert(table, key, **_with_absolute_paths(options))
-
-    async def draft_profile(self, file: str | Path) -> str:
-        return await super().draft_profile(os.path.abspath(file))  # noqa: ASYNC240
-
-    async def release_file(self, file: str | Path | None = None) -> ReleasedView:
-        return await super().release_file(None if file is None else os.path.abspath(file))  # noqa: ASYNC240
-
     async def verify(
         self,
         peer: str,
@@ -163,14 +115,14 @@ class ControlClient(ControlOperations):
         return partial(self._stream if operation.streams else self._call, route_of(operation))
 
     async def _call(self, route: Route, /, *args: Any, **kwargs: Any) -> Any:
-        body = requests.request_body(route.operation, *args, **kwargs)
+        body = _request_body(route.operation, args, kwargs)
         return await _round_trip(await self._open(), route, body)
 
     async def _stream(self, route: Route, /, *args: Any, **kwargs: Any) -> AsyncGenerator[Any]:
         """Send a request and yield each line of its response. An error during the stream arrives as a line."""
         exchange = await self._open()
         try:
-            await _send(exchange, route, requests.request_body(route.operation, *args, **kwargs))
+            await _send(exchange, route, _request_body(route.operation, args, kwargs))
             async for line in _lines(exchange.chunks()):
                 raw = parse_json(line)
                 if isinstance(raw, dict) and "error" in raw:
@@ -225,15 +177,17 @@ async def _lines(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
                 yield line
 
 
-def _with_absolute_paths(options: dict[str, Any]) -> dict[str, Any]:
-    """Return an operation's options with absolute paths, because the node has another working directory."""
-    options = dict(options)
-    if (profile := options.get("profile")) is not None:
+def _request_body(operation: Operation, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
+    """Encode the arguments of a call, with absolute paths."""
+    arguments = inspect.signature(operation.declaration).bind(None, *args, **kwargs).arguments
+    del arguments["self"]
+    if (file := arguments.get("file")) is not None:
+        # The path of an adopted file is its name, so it is normalized. Imports and exports, which stream, only open it.
+        arguments["file"] = str(Path(file).absolute()) if operation.streams else os.path.abspath(file)
+    if (profile := arguments.get("profile")) is not None:
         from meshnode.features.adoption.profiles import catalog  # loads the engine
 
-        options["profile"] = profile if catalog.is_name(profile) else os.path.abspath(profile)
-    if file := options.get("file"):
-        options["file"] = os.path.abspath(file)
-    if roots := options.get("roots"):
-        options["roots"] = {name: absolute_as_written(folder, "roots") for name, folder in roots.items()}
-    return options
+        arguments["profile"] = profile if catalog.is_name(profile) else os.path.abspath(profile)
+    if roots := arguments.get("roots"):
+        arguments["roots"] = {name: absolute_as_written(folder, "roots") for name, folder in roots.items()}
+    return requests.request_body(operation, **arguments)

@@ -8,7 +8,6 @@ import os
 import sys
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from types import TracebackType
 from typing import Final, Self
 
 import msgspec
@@ -43,7 +42,7 @@ class DatabaseWatch:
             asyncio.get_running_loop().add_reader(self._descriptor, self._debounce)
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
+    def __exit__(self, *_exc_info: object) -> None:
         if self._resume is not None:
             self._resume.cancel()
         if self._descriptor >= 0:

@@ -1,4 +1,4 @@
-"""Validation of path arguments to the public API."""
+"""Helpers for paths, such as those that are passed to the public API."""
 
 from __future__ import annotations
 
@@ -25,3 +25,11 @@ def absolute_as_written(given: str | os.PathLike[str], what: str) -> str:
     """Make the argument named `what` absolute. One that already is keeps its separators, which Windows lets differ."""
     path = path_of(given, what)
     return os.fspath(given) if path.is_absolute() else os.path.abspath(os.path.expanduser(path))
+
+
+def file_size(path: Path) -> int:
+    """Return a file's size, or 0 if it is missing or inaccessible."""
+    try:
+        return path.stat().st_size
+    except OSError:
+        return 0

@@ -215,7 +215,7 @@ class Attached(TableAccess):
         self, table: str, file: str | Path, *, format: str | None = None, force: bool = False
     ) -> AsyncIterator[TableExport]:
         """Write one of the schema's tables to a file, as `Node.export_table` does."""
-        name = table_text(self.schema, self._checked_name(table))
+        name = self._qualified(table)
         async for step in (await self._client()).export_table(name, file, format=format, force=force):
             yield step
 
@@ -225,7 +225,7 @@ class Attached(TableAccess):
         """Import a file as `Node.import_table` does. With `shown`, the result comes once the rows are in the copy."""
         self.refuse_in_transaction()
         client = await self._client()
-        async for step in client.import_table(table_text(self.schema, self._checked_name(table)), file, options):
+        async for step in client.import_table(self._qualified(table), file, options):
             if step.done and self._wait_for_copy and not options.dry_run:
                 await self.write_rows([])  # waits until the copy has reached the node's position
             yield step

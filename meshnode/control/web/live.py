@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Mappin
 from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass
 from enum import StrEnum
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from starlette.responses import Response
@@ -81,7 +82,9 @@ class Hub:
         """Keep the subscriptions running while a page is open."""
         self._streams += 1
         if self._streams == 1:
-            sources = (self._tick, self._follow_changes, self._follow_notices, self._follow_conflicts)
+            changes = partial(self._follow, RefreshTrigger.CHANGES, self._operations.changes)
+            conflicts = partial(self._follow, RefreshTrigger.CONFLICTS, self._operations.conflict_changes)
+            sources = (self._tick, changes, self._follow_notices, conflicts)
             self._followers = [
                 asyncio.create_task(self._keep_following(each), name="meshnode-dashboard") for each in sources
             ]
@@ -142,23 +145,17 @@ class Hub:
                 self.seen[RefreshTrigger.COARSE] += 1  # the `wake` below notifies the streams of both
             self.wake(RefreshTrigger.TICK)
 
-    async def _follow_changes(self) -> None:
-        await self._follow(RefreshTrigger.CHANGES, self._operations.changes())
-
     async def _follow_notices(self) -> None:
         async for _ in self._operations.follow_notices():
             self.wake(RefreshTrigger.NOTICES)
 
-    async def _follow_conflicts(self) -> None:
-        await self._follow(RefreshTrigger.CONFLICTS, self._operations.conflict_changes())
-
-    async def _follow(self, source: RefreshTrigger, views: AsyncIterator[Any]) -> None:
+    async def _follow(self, source: RefreshTrigger, subscribe: Callable[[], AsyncIterator[Any]]) -> None:
         """Drain a source continuously, firing its trigger at once and then at most every MIN_INTERVAL_S."""
         loop = asyncio.get_running_loop()
         timer: asyncio.TimerHandle | None = None
         last_wake_s = -MIN_INTERVAL_S
         try:
-            async with aclosing(views):  # type: ignore[type-var]
+            async with aclosing(subscribe()) as views:  # type: ignore[type-var]
                 async for _ in views:
                     if timer is not None and timer.when() > loop.time():  # a pending wake-up covers this item too
                         continue

@@ -51,7 +51,7 @@ class CachedQuery(Generic[T]):
     async def __call__(self) -> T:
         async with self._lock:
             began_s = self._now_s()
-            if self._cached is None or began_s >= self._cached[0]:  # `_cached` is (expiry time, result)
+            if self._cached is None or began_s >= self._cached[0]:
                 result = await self._read()
                 took_s = self._now_s() - began_s
                 self._cached = (began_s + max(FRESH_S, SHARE * took_s), result)

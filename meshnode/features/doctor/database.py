@@ -23,6 +23,7 @@ from meshnode.store.sqlite import migrations
 from meshnode.store.sqlite.connection import WAL_KEPT_BYTES
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries, row_states
+from meshnode.util.paths import file_size
 
 DISK_FULL_BYTES = 64 * MIB  # free bytes below which the next writes may fail
 DISK_LOW_BYTES = 512 * MIB  # free bytes below which doctor warns
@@ -85,7 +86,7 @@ def scan_database(context: DiagnosticContext, seconds: float = QUICK_CHECK_S) ->
         problems=tuple(problems),
         finished=finished,
         seconds=time.monotonic() - started,
-        bytes=_file_size(path),
+        bytes=file_size(path),
         lost=lost,
         events=events,
         rows=rows,
@@ -163,7 +164,7 @@ def check_disk(context: DiagnosticContext) -> list[FindingView]:
         if free <= DISK_FULL_BYTES:
             todo = "free some disk space; a full disk loses no data, but stops writes and sync"
             findings.append(failed("disk", f"only {room[-1]}", todo))
-        elif free <= max(DISK_LOW_BYTES, _file_size(database)):
+        elif free <= max(DISK_LOW_BYTES, file_size(database)):
             todo = "free some disk space; forgetting a row or moving the device needs room for a copy of the database"
             findings.append(warned("disk", f"only {room[-1]}", todo))
     return or_passed("disk", findings, "; ".join(room))
@@ -171,16 +172,9 @@ def check_disk(context: DiagnosticContext) -> list[FindingView]:
 
 def check_wal(context: DiagnosticContext) -> list[FindingView]:
     wal = Path(f"{context.home.database_path}-wal")
-    if (size := _file_size(wal)) <= WAL_LONG_BYTES:
+    if (size := file_size(wal)) <= WAL_LONG_BYTES:
         return passed("wal", size_text(size))
     todo = "close programs that keep the database open for reading, or have a transaction open in it"
     if not context.running:
         todo = "start the node to checkpoint the WAL, and close other programs that are reading the database"
     return [warned("wal", f"{wal} has grown to {size_text(size)}", todo)]
-
-
-def _file_size(path: Path) -> int:
-    try:
-        return path.stat().st_size
-    except OSError:
-        return 0

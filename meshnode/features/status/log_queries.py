@@ -149,20 +149,20 @@ def _site_no(tx: Tx, site: bytes) -> int:
 
 
 class _Page:
-    """Builds the views of one page, caching site and table lookups."""
+    """Builds the views of one page."""
 
     def __init__(self, tx: Tx, membership: Membership, query: EventQuery) -> None:
         self._tx = tx
         self._query = query
         self._key_of = membership.key_of
         self._mesh_id = meta.read_bytes(tx, meta.MESH_ID)
-        self._sites: dict[int, bytes | None] = {}
-        self._tables: dict[int, tuple[str, str] | None] = {}
+        self._sites = dict(tx.execute("SELECT no, site FROM meshnode_sites").fetchall())
+        self._tables = {row[0]: row[1:] for row in tx.execute("SELECT no, schema, name FROM meshnode_tables")}
 
     def view(self, entry: Entry, before: int) -> EventView:
         """Describe one log entry. A damaged one is shown with its fault, and with blanks for what cannot be read."""
-        site = self._site(entry.site_no)
-        table = self._table(entry.table_no)
+        site = self._sites.get(entry.site_no)  # a damaged entry may name an unknown site or table
+        table = self._tables.get(entry.table_no)
         verify = self._query.verify
         prefix, data = search.event_at(self._tx, entry.position)  # `prefix` is the stored start of the event's id
         row = UncheckedLogRow(site, entry.hlc, prefix, table, data)
@@ -184,17 +184,3 @@ class _Page:
             bytes=data.hex() if self._query.bytes else msgspec.UNSET,
             fault=fault,
         )
-
-    def _site(self, number: int) -> bytes | None:
-        """Return the site id for a number, or None if a damaged log entry names an unknown one."""
-        if number not in self._sites:
-            row = self._tx.execute("SELECT site FROM meshnode_sites WHERE no = ?", (number,)).fetchone()
-            self._sites[number] = None if row is None else bytes(row[0])
-        return self._sites[number]
-
-    def _table(self, number: int) -> tuple[str, str] | None:
-        """Return the schema and name for a table number, or None if a damaged log entry names an unknown one."""
-        if number not in self._tables:
-            row = self._tx.execute("SELECT schema, name FROM meshnode_tables WHERE no = ?", (number,)).fetchone()
-            self._tables[number] = None if row is None else (row[0], row[1])
-        return self._tables[number]

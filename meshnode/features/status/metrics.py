@@ -10,11 +10,10 @@ import mmap
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
 from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeAlias
-
-import msgspec
 
 from meshnode.api.views.common import PeerView
 from meshnode.api.views.metrics import COUNTER, GAUGE, MetricView, histogram, labelled, single
@@ -28,134 +27,77 @@ from meshnode.model.site import short_text
 from meshnode.model.tokens import is_internal
 from meshnode.runtime import row_queries
 from meshnode.runtime.meter import Meter
+from meshnode.runtime.storage import Storage
 from meshnode.store.log.held import ignored_columns
 from meshnode.store.tables import queries
+from meshnode.util.paths import file_size
 from meshnode.wire.stream_state import PATH
 
 if TYPE_CHECKING:  # read-only commands must not load the network code
-    from meshnode.features.replication.session_driver import SessionDriver
+    from meshnode.features.replication.network import Network
 
 PEERS_SHOWN: Final = 256  # the maximum mesh size (limits.FRONTIER_SITES)
 Numbers: TypeAlias = dict[Labels, float]
-_NO_PEER_STATE: Final = PeerState()
 
 
-class LinkMetrics(msgspec.Struct, frozen=True):
-    in_flight_frames: int  # those that the peer has not acknowledged
-    uncommitted_bytes: int  # received but not yet on disk
-    unacknowledged_bytes: int  # sent but not acknowledged at the QUIC level
-    control_backlog_bytes: int  # the control stream's share of `unacknowledged_bytes`
-    sent_bytes: int  # since the connection opened
-    received_bytes: int
+def stored_metrics(mesh: MeshSnapshot, database: Path, *, running: bool) -> list[MetricView]:
+    """Return the metrics that a stopped node has too, at about the cost of a status query."""
+    return [
+        labelled("meshnode_build_info", GAUGE, "Software version.", ["version"], {(SOFTWARE.partition("/")[2],): 1}),
+        single("meshnode_up", GAUGE, "1 while the node runs.", running),
+        *_store_metrics(mesh, database),
+        *_peer_metrics(mesh),
+    ]
 
 
-def link_metrics(driver: SessionDriver) -> LinkMetrics:
-    """Read one connection's counters. Call this on the event loop."""
-    link, session = driver.link, driver.session
-    return LinkMetrics(
-        session.in_flight,
-        session.uncommitted_bytes,
-        link.buffered,
-        link.control_backlog,
-        link.bytes_sent,
-        link.bytes_received,
-    )
+def live_metrics(storage: Storage, network: Network | None) -> list[MetricView]:
+    """Return the metrics that only a running node has. Call this on the event loop."""
+    return [*_connection_metrics(storage.meter, network), *_work_metrics(storage), *_process_metrics()]
 
 
-class RuntimeMetrics(msgspec.Struct, frozen=True):
-    """The gauges that only a running node has."""
-
-    links: Mapping[bytes, LinkMetrics]
-    handshaking: int
-    jobs: tuple[int, int]  # queued write jobs: (local, from peers)
-
-
-class StoredMetrics(msgspec.Struct, frozen=True):
-    events: int
-    held: int
-    ignored: list[int]  # the number of values for each ignored column
-    mismatches: int
-    rows: int
-    tables: int
-    notices: int
-    conflicts: tuple[int, int]  # unresolved: (certain, possible)
-    peers: list[PeerView]
-    lag_ms: dict[str, int]  # age of the oldest unacknowledged event, by peer site id
-
-
-def read_stored_metrics(mesh: MeshSnapshot) -> StoredMetrics:
-    """Read the stored gauges, at about the cost of a status query."""
+def _store_metrics(mesh: MeshSnapshot, database: Path) -> Iterator[MetricView]:
     tx = mesh.tx
     events, held = queries.event_counts(tx)
-    tables = row_queries.table_views(tx)
-    lag_ms, peers = {}, peer_views(mesh)[:PEERS_SHOWN]
-    for member, peer in zip(mesh.others(), peers, strict=False):
-        offered = offered_to(tx, member.site, mesh.peer_states.get(member.site, _NO_PEER_STATE))
-        oldest = None
-        is_confirmed_by_report = peer.reported_ms is not None and not peer.behind  # it synced through other members
-        if member.cutoff is None and not is_confirmed_by_report:  # a retired member has no lag
-            oldest = oldest_unacknowledged_ms(tx, member.site, PATH, offered, mesh.now_ms)
-        lag_ms[member.site.hex()] = 0 if oldest is None else max(mesh.now_ms - oldest, 0)
-    return StoredMetrics(
-        events=events,
-        held=held,
-        ignored=[each.values for each in ignored_columns(tx) if not is_internal(each.name)],
-        mismatches=len(find_mismatches(mesh)),
-        rows=sum(view.rows for view in tables),
-        tables=len(tables),
-        notices=queries.notice_count(tx),
-        conflicts=count_open(tx),
-        peers=peers,
-        lag_ms=lag_ms,
-    )
-
-
-def collect_metrics(
-    stored: StoredMetrics, database: Path, meter: Meter | None = None, now: RuntimeMetrics | None = None
-) -> list[MetricView]:
-    """Return all metrics in a fixed order, or only the stored ones if the node is stopped."""
-    found = [
-        labelled("meshnode_build_info", GAUGE, "Software version.", ["version"], {(SOFTWARE.partition("/")[2],): 1}),
-        single("meshnode_up", GAUGE, "1 while the node runs.", now is not None),
-        *_store_metrics(stored, database),
-        *_peer_metrics(stored),
-    ]
-    if meter is not None and now is not None:
-        found += [*_connection_metrics(meter, now), *_work_metrics(meter, now), *_process_metrics()]
-    return found
-
-
-def _store_metrics(stored: StoredMetrics, database: Path) -> Iterator[MetricView]:
-    yield single("meshnode_log_events", GAUGE, "Events that the log retains.", stored.events)
-    yield single("meshnode_held_events", GAUGE, "Events held for a missing table.", stored.held)
-    yield single("meshnode_ignored_columns", GAUGE, "Columns in events that a table here ignores.", len(stored.ignored))
-    yield single("meshnode_ignored_values", GAUGE, "Values ignored in those columns.", sum(stored.ignored))
-    yield single("meshnode_schema_mismatches", GAUGE, "Differences from other members' tables.", stored.mismatches)
-    yield single("meshnode_tables", GAUGE, "Registered tables.", stored.tables)
-    yield single("meshnode_rows", GAUGE, f"Visible rows, counted up to {queries.ROWS_COUNTED}.", stored.rows)
-    yield single("meshnode_stored_notices", GAUGE, "Stored notices, one per kind, site and table.", stored.notices)
-    certain, possible = stored.conflicts
+    yield single("meshnode_log_events", GAUGE, "Events that the log retains.", events)
+    yield single("meshnode_held_events", GAUGE, "Events held for a missing table.", held)
+    ignored = [each.values for each in ignored_columns(tx) if not is_internal(each.name)]
+    yield single("meshnode_ignored_columns", GAUGE, "Columns in events that a table here ignores.", len(ignored))
+    yield single("meshnode_ignored_values", GAUGE, "Values ignored in those columns.", sum(ignored))
+    mismatches = find_mismatches(mesh)
+    yield single("meshnode_schema_mismatches", GAUGE, "Differences from other members' tables.", len(mismatches))
+    rows = [view.rows for view in row_queries.table_views(tx)]
+    yield single("meshnode_tables", GAUGE, "Registered tables.", len(rows))
+    yield single("meshnode_rows", GAUGE, f"Visible rows, counted up to {queries.ROWS_COUNTED}.", sum(rows))
+    notices = queries.notice_count(tx)
+    yield single("meshnode_stored_notices", GAUGE, "Stored notices, one per kind, site and table.", notices)
+    certain, possible = count_open(tx)
     counts: Numbers = {("certain",): certain, ("possible",): possible}
     yield labelled("meshnode_open_conflicts", GAUGE, "Unresolved conflicts.", ["certainty"], counts)
-    sizes: Numbers = {(part,): float(_size(database.with_name(database.name + suffix))) for part, suffix in _FILES}
+    sizes: Numbers = {("main",): float(file_size(database)), ("wal",): float(file_size(Path(f"{database}-wal")))}
     yield labelled("meshnode_database_bytes", GAUGE, "Size of the database's files.", ["file"], sizes)
 
 
-_FILES: Final = (("main", ""), ("wal", "-wal"))
+def _lag_s(mesh: MeshSnapshot, peer: PeerView) -> float:
+    """Return the age of the oldest event that a peer has not acknowledged."""
+    is_confirmed_by_report = peer.reported_ms is not None and not peer.behind  # it synced through other members
+    if peer.retired or is_confirmed_by_report:
+        return 0.0
+    site = bytes.fromhex(peer.site)
+    offered = offered_to(mesh.tx, site, mesh.peer_states.get(site, PeerState()))
+    oldest = oldest_unacknowledged_ms(mesh.tx, site, PATH, offered, mesh.now_ms)
+    return 0.0 if oldest is None else max(mesh.now_ms - oldest, 0) / 1000
 
 
-def _peer_metrics(stored: StoredMetrics) -> Iterator[MetricView]:
+def _peer_metrics(mesh: MeshSnapshot) -> Iterator[MetricView]:
+    peers = peer_views(mesh)[:PEERS_SHOWN]
+
     def gauge(name: str, help_text: str, value_of: Callable[[PeerView], float | None]) -> MetricView:
-        values: Numbers = {(peer.short,): value for peer in stored.peers if (value := value_of(peer)) is not None}
+        values: Numbers = {(peer.short,): value for peer in peers if (value := value_of(peer)) is not None}
         return labelled(f"meshnode_peer_{name}", GAUGE, help_text, ["peer"], values)
 
     yield gauge("linked", "1 if the peer is connected.", attrgetter("linked"))
     yield gauge("behind_events", "Events and records that the peer has not acknowledged.", attrgetter("behind"))
-    yield gauge(
-        "behind_seconds",
-        "Age of the oldest event that the peer has not acknowledged.",
-        lambda peer: stored.lag_ms.get(peer.site, 0) / 1000,
-    )
+    yield gauge("behind_seconds", "Age of the oldest event that the peer has not acknowledged.", partial(_lag_s, mesh))
     yield gauge(
         "unconfirmed_events",
         "Events that the peer should get from their authors; this node offers them later.",
@@ -173,22 +115,24 @@ def _peer_metrics(stored: StoredMetrics) -> Iterator[MetricView]:
     )
 
 
-def _connection_metrics(meter: Meter, runtime: RuntimeMetrics) -> Iterator[MetricView]:
-    yield single("meshnode_links", GAUGE, "Open peer connections.", len(runtime.links))
-    yield single("meshnode_handshaking", GAUGE, "Connections not yet authenticated.", runtime.handshaking)
-    links = dict(sorted(runtime.links.items())[:PEERS_SHOWN])
-    for name, help_text in (
-        ("in_flight_frames", "Frames sent and not acknowledged."),
-        ("uncommitted_bytes", "Received bytes not yet on disk."),
-        ("unacknowledged_bytes", "Sent bytes not yet acknowledged by QUIC."),
-        ("control_backlog_bytes", "Unacknowledged bytes on the control stream."),
+def _connection_metrics(meter: Meter, network: Network | None) -> Iterator[MetricView]:
+    drivers = {driver.peer: driver for driver in network.open_drivers()} if network else {}
+    handshaking = network.handshaking if network else 0
+    yield single("meshnode_links", GAUGE, "Open peer connections.", len(drivers))
+    yield single("meshnode_handshaking", GAUGE, "Connections not yet authenticated.", handshaking)
+    shown = {short_text(site): drivers[site] for site in sorted(drivers)[:PEERS_SHOWN]}
+    for name, help_text, value_of in (
+        ("in_flight_frames", "Frames sent and not acknowledged.", attrgetter("session.in_flight")),
+        ("uncommitted_bytes", "Received bytes not yet on disk.", attrgetter("session.uncommitted_bytes")),
+        ("unacknowledged_bytes", "Sent bytes not yet acknowledged by QUIC.", attrgetter("link.buffered")),
+        ("control_backlog_bytes", "Unacknowledged bytes on the control stream.", attrgetter("link.control_backlog")),
     ):
-        values: Numbers = {(short_text(site),): getattr(link, name) for site, link in links.items()}
+        values: Numbers = {(peer,): value_of(driver) for peer, driver in shown.items()}
         yield labelled(f"meshnode_link_{name}", GAUGE, help_text, ["peer"], values)
     traffic: Numbers = {
-        (short_text(site), direction): float(number)
-        for site, link in links.items()
-        for direction, number in (("received", link.received_bytes), ("sent", link.sent_bytes))
+        (peer, direction): float(number)
+        for peer, driver in shown.items()
+        for direction, number in (("received", driver.link.bytes_received), ("sent", driver.link.bytes_sent))
     }
     yield labelled("meshnode_link_bytes", GAUGE, "Bytes on the current connection.", ["peer", "direction"], traffic)
     endpoint, frames = meter.endpoint, meter.frames
@@ -206,8 +150,9 @@ def _connection_metrics(meter: Meter, runtime: RuntimeMetrics) -> Iterator[Metri
     yield _counts("meshnode_link_ends_total", "Closed connections.", ["code", "by"], meter.link_ends.read())
 
 
-def _work_metrics(meter: Meter, now: RuntimeMetrics) -> Iterator[MetricView]:
-    waiting: Numbers = {("own",): float(now.jobs[0]), ("peers",): float(now.jobs[1])}
+def _work_metrics(storage: Storage) -> Iterator[MetricView]:
+    meter, (own_jobs, peer_jobs) = storage.meter, storage.jobs_waiting()
+    waiting: Numbers = {("own",): float(own_jobs), ("peers",): float(peer_jobs)}
     yield labelled("meshnode_writer_waiting_jobs", GAUGE, "Queued write jobs.", ["lane"], waiting)
     yield single("meshnode_reader_jobs", GAUGE, "Queued or running queries.", meter.reads)
     yield _counts("meshnode_events_total", "Events by verdict.", ["verdict", "reason"], meter.verdicts.read())
@@ -233,10 +178,3 @@ def _process_metrics() -> Iterable[MetricView]:
         return
     yield single("process_resident_memory_bytes", GAUGE, "Resident memory.", pages * mmap.PAGESIZE)
     yield single("process_open_fds", GAUGE, "Open files and sockets of the process.", descriptors)
-
-
-def _size(path: Path) -> int:
-    try:
-        return path.stat().st_size
-    except OSError:
-        return 0

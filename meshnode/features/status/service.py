@@ -17,7 +17,7 @@ from meshnode.features.conflicts import grouping
 from meshnode.features.conflicts.causes import Causes
 from meshnode.features.conflicts.conflict_queries import stored_conflicts
 from meshnode.features.replication.mesh import Mesh
-from meshnode.features.status.metrics import RuntimeMetrics, collect_metrics, link_metrics, read_stored_metrics
+from meshnode.features.status.metrics import live_metrics, stored_metrics
 from meshnode.features.status.overview import read_status
 from meshnode.features.status.summary import in_brief, with_states
 from meshnode.home.lock import unreachable_node
@@ -115,13 +115,13 @@ class StatusService:
     async def metrics(self) -> list[MetricView]:
         storage, path = self._runtime.storage, self._runtime.home.database_path
         if not self._runtime.running:
-            return collect_metrics(await self._mesh.read(read_stored_metrics), path)
-        network, states = self._mesh.network, self._mesh.peer_states
-        links = {driver.peer: link_metrics(driver) for driver in network.open_drivers()} if network else {}
-        live = RuntimeMetrics(links, network.handshaking if network else 0, storage.jobs_waiting())
+            return await self._mesh.read(lambda mesh: stored_metrics(mesh, path, running=False))
+        states = self._mesh.peer_states
         # A separate connection keeps a scraper from delaying other readers.
-        stored = await storage.read_isolated(lambda tx: read_stored_metrics(self._mesh.snapshot(tx, states)))
-        return collect_metrics(stored, path, storage.meter, live)
+        stored = await storage.read_isolated(
+            lambda tx: stored_metrics(self._mesh.snapshot(tx, states), path, running=True)
+        )
+        return [*stored, *live_metrics(storage, self._mesh.network)]
 
 
 def mdns_off_reason(effective: EffectiveConfig) -> str:
