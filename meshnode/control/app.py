@@ -20,9 +20,8 @@ from meshnode.api.interface import LEAVE_S, ROWS_PER_IMPORT, ROWS_PER_PAGE, Oper
 from meshnode.api.views.events import EVENTS_PER_PAGE
 from meshnode.api.views.metrics import CONTENT_TYPE, exposition
 from meshnode.control import requests, routes
-from meshnode.control.error_mapping import RefusedError
 from meshnode.control.request_parser import BodyBudget
-from meshnode.control.requests import API
+from meshnode.control.requests import API, RefusedError
 from meshnode.control.responses import JSON_TYPE, error_response, json_response, jsonl_response, unless_stopped
 from meshnode.control.routes import METRICS, ROUTES, Route
 from meshnode.errors import NotFoundError, UsageError

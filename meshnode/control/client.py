@@ -1,15 +1,18 @@
-"""The client for a node that runs in another process."""
+"""The client for a node that runs in another process. It uses h11 on asyncio streams, so that it can be cancelled."""
 
 from __future__ import annotations
 
 import asyncio
 import inspect
 import os
+import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar, cast
+
+import h11
 
 from meshnode.api.json_values import from_json_builtins, parse_json
 from meshnode.api.operation import Operation
@@ -18,9 +21,8 @@ from meshnode.api.views.discovery import DiscoverView
 from meshnode.api.views.pairing import InvitedView, NearbyView
 from meshnode.api.views.reconcile import VerifyProgress, VerifyReport
 from meshnode.control import requests
-from meshnode.control.address import ControlAddress, control_address
-from meshnode.control.error_mapping import decode_error
-from meshnode.control.http_client import LOST, Exchange
+from meshnode.control.address import ControlAddress, control_address, short_socket_path
+from meshnode.control.requests import decode_error
 from meshnode.control.routes import PING, VERIFY, ControlOperations, Route, route_of
 from meshnode.errors import BusyError, TransportError, UsageError
 from meshnode.home.directory import Home
@@ -30,6 +32,9 @@ from meshnode.util.paths import absolute_as_written
 T = TypeVar("T")
 
 PING_S = 10.0  # a node that takes longer is reported as unresponsive
+
+READ_BYTES = 64 * 1024  # per socket read
+LOST = "lost the connection to the node during the request"
 
 
 class ControlClient(ControlOperations):
@@ -191,3 +196,64 @@ def _request_body(operation: Operation, args: tuple[Any, ...], kwargs: dict[str,
     if roots := arguments.get("roots"):
         arguments["roots"] = {name: absolute_as_written(folder, "roots") for name, folder in roots.items()}
     return requests.request_body(operation, **arguments)
+
+
+class Exchange:
+    """A connection that carries one request and its response."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, token: str | None) -> None:
+        self._reader = reader
+        self._writer = writer
+        self._token = token
+        self._http = h11.Connection(h11.CLIENT)
+
+    @classmethod
+    async def open(cls, address: ControlAddress) -> Exchange | None:
+        try:
+            if sys.platform != "win32" and address.path is not None:
+                with short_socket_path(address.path) as path:
+                    reader, writer = await asyncio.open_unix_connection(str(path))
+            else:
+                reader, writer = await asyncio.open_connection("127.0.0.1", address.port)
+        except OSError:
+            return None
+        return cls(reader, writer, address.token)
+
+    async def ask(self, target: str, body: bytes) -> int:
+        headers = [("Host", "meshnode"), ("Content-Type", "application/json"), ("Content-Length", str(len(body)))]
+        if self._token is not None:
+            headers.append(("Authorization", f"Bearer {self._token}"))
+        try:
+            self._send(h11.Request(method="POST", target=target, headers=headers))
+            self._send(h11.Data(data=body))
+            self._send(h11.EndOfMessage())
+            await self._writer.drain()
+        except OSError as error:
+            raise TransportError(LOST) from error
+        event = await self._event()
+        if not isinstance(event, h11.Response):
+            raise TransportError(LOST)
+        return event.status_code
+
+    async def chunks(self) -> AsyncIterator[bytes]:
+        while isinstance(event := await self._event(), h11.Data):
+            yield bytes(event.data)
+
+    async def body(self) -> bytes:
+        return b"".join([chunk async for chunk in self.chunks()])
+
+    async def close(self) -> None:
+        self._writer.close()
+        with suppress(OSError):  # the server closed first
+            await self._writer.wait_closed()
+
+    def _send(self, event: h11.Request | h11.Data | h11.EndOfMessage) -> None:
+        self._writer.write(self._http.send(event) or b"")
+
+    async def _event(self) -> h11.Event | type[h11.NEED_DATA] | type[h11.PAUSED]:
+        try:
+            while (event := self._http.next_event()) is h11.NEED_DATA:
+                self._http.receive_data(await self._reader.read(READ_BYTES))
+        except (OSError, h11.ProtocolError) as error:
+            raise TransportError(LOST) from error
+        return event

@@ -16,7 +16,7 @@ from starlette.types import ASGIApp
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from meshnode.api.json_values import to_json
-from meshnode.control.error_mapping import encode_error
+from meshnode.control.requests import encode_error
 from meshnode.control.responses import JSON_TYPE, STOPPED
 from meshnode.errors import BusyError, ConfigError, MeshError, TransportError, UsageError
 from meshnode.util.log_events import LogEvent, log_event

@@ -15,8 +15,7 @@ import msgspec
 from starlette.requests import Request
 
 from meshnode.api.json_values import check_item_count, from_json_builtins, parse_json
-from meshnode.control.error_mapping import RefusedError
-from meshnode.control.requests import BODY_BYTES, Arguments
+from meshnode.control.requests import BODY_BYTES, Arguments, RefusedError
 from meshnode.errors import BusyError, UsageError
 from meshnode.model.formatting import quoted
 

@@ -1,4 +1,8 @@
-"""The request and error bodies of the control API. Request structs are derived from the operations' signatures."""
+"""The request and error bodies of the control API.
+
+Request structs are derived from the operations' signatures. An error has the same class and message on both sides, and
+never a traceback.
+"""
 
 from __future__ import annotations
 
@@ -11,9 +15,23 @@ from typing import Annotated, Any, Final, TypeAlias, cast, get_args, get_origin,
 
 import msgspec
 
+from meshnode import errors
 from meshnode.api.json_values import to_json
 from meshnode.api.operation import Operation
 from meshnode.api.views.common import Values
+from meshnode.errors import (
+    BundleError,
+    BusyError,
+    CloseCode,
+    IdentityError,
+    InviteError,
+    MeshError,
+    NotFoundError,
+    PairingError,
+    ProtocolError,
+    TransportError,
+    UsageError,
+)
 
 API = "/v1"
 BODY_BYTES = 64 * 1024 * 1024  # per request; guards against a faulty program of the same user
@@ -43,6 +61,29 @@ _STRUCT_NAMES: Final = {
     "follow_notices": "Notices",
     "acknowledge_conflict": "OneConflict",
 }
+
+STATUSES: Final[Mapping[type[MeshError], int]] = {
+    NotFoundError: 404,
+    UsageError: 400,
+    InviteError: 400,
+    PairingError: 400,
+    BundleError: 400,
+    IdentityError: 400,  # a key file that the request names
+    BusyError: 409,
+    TransportError: 503,
+    MeshError: 500,
+}
+"""The HTTP status of each error class. Subclasses inherit it unless they are listed."""
+
+
+REQUEST_ERRORS: Final[Mapping[int, type[MeshError]]] = {
+    401: UsageError,  # no token, or a wrong one
+    408: UsageError,  # the request took too long to arrive
+    413: UsageError,  # it is too large
+    415: UsageError,  # its Content-Type is not JSON
+    503: BusyError,  # too many concurrent requests
+}
+"""The errors that can occur before a request reaches its operation."""
 
 
 class Arguments(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -112,3 +153,32 @@ def _json_value(value: Any) -> Any:
     if isinstance(value, Mapping):
         return dict(value)
     return list(value) if isinstance(value, Sequence) and not isinstance(value, str | bytes) else value
+
+
+class RefusedError(Exception):
+    def __init__(self, status: int, error: MeshError, headers: Mapping[str, str] | None = None) -> None:
+        super().__init__(str(error))
+        self.status = status
+        self.error = error
+        self.headers = headers or {}
+
+
+def encode_error(error: MeshError) -> Failure:
+    code = getattr(error, "code", None)
+    return Failure(error=type(error).__name__, message=str(error), code=None if code is None else int(code))
+
+
+def decode_error(failure: Failure) -> MeshError:
+    """Rebuild an error from a response body. An unknown class becomes MeshError."""
+    kind = getattr(errors, failure.error, None)
+    if not (isinstance(kind, type) and issubclass(kind, MeshError)):
+        return MeshError(failure.message)
+    if issubclass(kind, ProtocolError | TransportError):  # these carry a connection's close code
+        code = CloseCode(failure.code) if failure.code in set(CloseCode) else None
+        return kind(failure.message) if code is None else kind(failure.message, code)
+    return kind(failure.message)
+
+
+def http_status(kind: type[MeshError]) -> int:
+    """Return an error's HTTP status. Programs should use the error's name, which is more specific."""
+    return next(STATUSES[base] for base in kind.__mro__ if base in STATUSES)

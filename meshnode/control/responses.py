@@ -10,7 +10,7 @@ from typing import Any, Final, TypeVar
 from starlette.responses import Response, StreamingResponse
 
 from meshnode.api.json_values import to_json
-from meshnode.control.error_mapping import RefusedError, encode_error, http_status
+from meshnode.control.requests import RefusedError, encode_error, http_status
 from meshnode.errors import MeshError, TransportError
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.tasks import cancel_and_wait

@@ -1,4 +1,4 @@
-"""Obtaining a home's passphrase from the caller, the system keyring or a prompt.
+"""Obtaining a home's passphrase from the caller, a prompt, or the system keyring, whose entries are named by site id.
 
 It never appears in a command line, setting, log, error or file.
 """
@@ -6,11 +6,12 @@ It never appears in a command line, setting, log, error or file.
 from __future__ import annotations
 
 import unicodedata
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 from meshnode.errors import IdentityError, LockedError, MeshError, UsageError
-from meshnode.home import os_keyring
 
 Ask = Callable[[str], str | None]
 """Prompts the user and returns the answer, or None if prompting is not possible."""
@@ -18,6 +19,8 @@ Unseal = Callable[[bytes], bytes | None]
 """Decrypts with a passphrase, returning None if it is wrong."""
 
 _BYTES = 1024  # maximum passphrase length
+
+SERVICE = "meshnode"
 
 
 def nobody(_question: str) -> None:
@@ -115,9 +118,47 @@ def _from_keyring(entry: str) -> tuple[bytes | None, str]:
     The reason continues the error "PATH needs a passphrase", which is raised if there is no way to prompt.
     """
     try:
-        stored = os_keyring.load_passphrase(entry)
+        stored = load_passphrase(entry)
     except MeshError as error:
         return None, f" ({error})"
     if stored is None:
         return None, " that the system keyring no longer has"
     return normalize_passphrase(stored), ""
+
+
+def save_passphrase(entry: str, passphrase: str) -> None:
+    """Store a passphrase. Raises UsageError if the package is missing, IdentityError if the keyring fails."""
+    with _keyring() as keyring:
+        keyring.set_password(SERVICE, entry, passphrase)
+        stored = keyring.get_password(SERVICE, entry) == passphrase
+    if not stored:
+        raise _unusable("the stored passphrase could not be read back")
+
+
+def load_passphrase(entry: str) -> str | None:
+    with _keyring() as keyring:
+        stored: str | None = keyring.get_password(SERVICE, entry)
+    return stored
+
+
+def delete_passphrase(entry: str) -> None:
+    with _keyring() as keyring:
+        if keyring.get_password(SERVICE, entry) is not None:
+            keyring.delete_password(SERVICE, entry)
+
+
+@contextmanager
+def _keyring() -> Iterator[Any]:
+    try:
+        import keyring
+    except ImportError as error:
+        raise UsageError("keyring support is not installed; run `pip install 'meshnode[keyring]'`") from error
+    try:
+        yield keyring
+    except Exception as error:  # backends raise platform-specific errors
+        raise _unusable(error) from error
+
+
+def _unusable(why: object) -> IdentityError:
+    reason = " ".join(str(why).split()) or type(why).__name__
+    return IdentityError(f"cannot use the system keyring ({reason}); unlock or install one, or omit --keyring")

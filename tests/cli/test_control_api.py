@@ -18,8 +18,7 @@ from meshnode.api.views.pairing import InvitedView, OpenInviteView
 from meshnode.control import address as control_address_module
 from meshnode.control import requests
 from meshnode.control.address import control_address
-from meshnode.control.client import ControlClient
-from meshnode.control.http_client import Exchange
+from meshnode.control.client import ControlClient, Exchange
 from meshnode.control.server import ControlServer
 from meshnode.errors import (
     BusyError,

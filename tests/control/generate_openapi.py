@@ -18,8 +18,7 @@ from meshnode import errors
 from meshnode.api.json_values import BYTES_NAME, INTEGER_HIGH, INTEGER_LOW
 from meshnode.api.views.metrics import CONTENT_TYPE
 from meshnode.control.app import DOCUMENT, DOCUMENT_PATH
-from meshnode.control.error_mapping import REQUEST_ERRORS, http_status
-from meshnode.control.requests import BODY_BYTES, Arguments, Failure
+from meshnode.control.requests import BODY_BYTES, REQUEST_ERRORS, Arguments, Failure, http_status
 from meshnode.control.responses import JSON_TYPE, LINES_TYPE
 from meshnode.control.routes import METRICS, ROUTES, Route
 from meshnode.errors import CorruptStateError, MeshError, StoreError, TransportError, UsageError

@@ -16,9 +16,8 @@ from support.memory_node import MemoryNode
 
 from meshnode.control import http_server, request_parser
 from meshnode.control.app import control_app, document_bytes
-from meshnode.control.error_mapping import RefusedError
 from meshnode.control.http_server import LimitedConnection
-from meshnode.control.requests import BODY_BYTES
+from meshnode.control.requests import BODY_BYTES, RefusedError
 from meshnode.control.responses import error_response
 from meshnode.control.routes import ROUTES
 from meshnode.control.server import ControlServer

@@ -10,7 +10,7 @@ from openapi_spec_validator import OpenAPIV31SpecValidator
 
 from meshnode import errors
 from meshnode.api.interface import Operations
-from meshnode.control.error_mapping import STATUSES
+from meshnode.control.requests import STATUSES
 from meshnode.control.routes import ROUTES
 from meshnode.errors import MeshError
 

@@ -1,4 +1,4 @@
-"""The dashboard's ASGI application and its loopback server."""
+"""The dashboard's loopback server, its ASGI application, and the shell around every page."""
 
 from __future__ import annotations
 
@@ -6,8 +6,9 @@ import asyncio
 import logging
 import socket
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
 from functools import partial
 from urllib.parse import urlencode
 
@@ -19,15 +20,16 @@ from starlette.routing import Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from meshnode.api.interface import Operations
+from meshnode.api.views.common import Status
 from meshnode.control.dashboard_view import DashboardView
-from meshnode.control.error_mapping import http_status
 from meshnode.control.http_server import loopback_listener, serve_http
-from meshnode.control.web.assets import Assets
+from meshnode.control.requests import http_status
+from meshnode.control.web.display.badges import State, badge_of
 from meshnode.control.web.doctor_runner import DoctorRunner
-from meshnode.control.web.guard import ALIVE, ENTER, Guard, login_response, new_secret
+from meshnode.control.web.guard import ALIVE, ENTER, TICKET_S, Guard, SessionStore, login_response, new_secret
 from meshnode.control.web.live import Hub, LiveFragment, LiveResponse, RefreshTrigger
-from meshnode.control.web.navigation import shell_context
 from meshnode.control.web.page_context import (
+    ADVANCED,
     Action,
     Context,
     Fragment,
@@ -39,9 +41,9 @@ from meshnode.control.web.page_context import (
     read_form,
 )
 from meshnode.control.web.pages import PAGES
-from meshnode.control.web.rendering import Renderer, named_home
-from meshnode.control.web.sessions import TICKET_S, SessionStore
+from meshnode.control.web.rendering import Assets, Renderer, named_home
 from meshnode.errors import ConfigError, MeshError
+from meshnode.features.status.summary import problems
 from meshnode.home.app_home import platform_home
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.log_events import LogEvent, log_event
@@ -197,3 +199,46 @@ async def _error_page(web: Web, request: Request, error: Exception) -> Response:
     elif isinstance(error, HTTPException):
         text, status = "Page not found." if error.status_code == 404 else error.detail, error.status_code
     return action_response(web, request, text, kind="bad", status=status)
+
+
+@dataclass(frozen=True, slots=True)
+class NavigationItem:
+    title: str
+    url: str
+    current: bool
+    count: int
+    urgent: bool
+
+
+def state_of(status: Status) -> State:
+    if problem := next(problems(status), None):
+        return State("bad" if problem.is_severe else "warn", problem.label)
+    peers = [peer for peer in status.peers if not peer.retired]
+    if not peers:
+        return State("idle", "no other devices yet")
+    linked = sum(peer.linked for peer in peers)
+    if not linked:
+        return State("idle", f"0 of {len(peers)} connected")
+    return State(badge_of(status.state).kind, f"{linked} of {len(peers)} connected, {status.state}")
+
+
+def shell_context(pages: Sequence[Page], current: Page, status: Status, now_ms: int) -> Context:
+    """Return the shell's variables: the tabs, the pages of the Advanced tab if it is open, and the shortcuts."""
+
+    def item(title: str, page: Page, covered: Sequence[Page]) -> NavigationItem:
+        counts = [(each.count(status), each.urgent) for each in covered]
+        is_urgent = any(number and urgent for number, urgent in counts)
+        return NavigationItem(title, page.url, current in covered, sum(number for number, _ in counts), is_urgent)
+
+    def pages_of(tab: str) -> list[Page]:
+        return [page for page in pages if tab in (page.name, page.under)]
+
+    advanced = pages_of(ADVANCED)
+    return {
+        "status": status,
+        "state": state_of(status),
+        "tabs": [item(page.tab, page, pages_of(page.name)) for page in pages if page.tab],
+        "sections": [item(page.title, page, [page]) for page in advanced if page.key and current in advanced],
+        "shortcuts": [page for page in pages if page.key],
+        "now_ms": now_ms,
+    }

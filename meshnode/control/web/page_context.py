@@ -8,17 +8,21 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Generic, TypeVar
 from urllib.parse import parse_qsl
 
+from msgspec.structs import replace
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
 from meshnode.api.interface import Operations
 from meshnode.api.views.common import Status
+from meshnode.api.views.pairing import InvitedView, InviteView
 from meshnode.control.web.doctor_runner import DoctorRunner
-from meshnode.control.web.invites import Invites
 from meshnode.control.web.live import Hub, RefreshTrigger
 from meshnode.control.web.rendering import Renderer
 from meshnode.control.web.throughput import EventCounter, SyncProgress, Throughput
 from meshnode.errors import UsageError
+
+KEPT: Final = 12  # most recent invites tracked
+WAITING: Final = ("open", "asks")
 
 FORM_BYTES: Final = 1024 * 1024  # maximum size of a form
 FORM_FIELDS: Final = 1000
@@ -34,6 +38,31 @@ Context = Mapping[str, Any]
 Form = Mapping[str, str]
 Action = Callable[["Web", Request, Form], Awaitable[Response]]
 Resource = Callable[["Web", Request], Awaitable[Response]]
+
+
+class Invites:
+    """Recent invites. Final states are cached because the store eventually deletes finished invites."""
+
+    def __init__(self) -> None:
+        self._made: dict[str, InviteView] = {}
+        self._finished: dict[str, InvitedView] = {}
+
+    def add(self, view: InviteView) -> None:
+        self._made[view.id] = replace(view, invite="")  # only the page that created it has the secret
+        while len(self._made) > KEPT:
+            oldest = next(iter(self._made))
+            del self._made[oldest]
+            self._finished.pop(oldest, None)
+
+    async def look(self, operations: Operations) -> list[tuple[InviteView, InvitedView]]:
+        """Return each invite with its state, newest first."""
+        states = []
+        for invite in reversed(tuple(self._made.values())):
+            view = self._finished.get(invite.id) or await operations.invited(invite.id)
+            if view.state not in WAITING:  # neither open nor awaiting approval, so its state is final
+                self._finished[invite.id] = view
+            states.append((invite, view))
+        return states
 
 
 class CachedQuery(Generic[T]):

@@ -19,7 +19,7 @@ import msgspec
 from meshnode.api.views.apps import ProjectionPage, TableShape
 from meshnode.errors import BusyError, ConfigError, CorruptStateError, StoreError
 from meshnode.features.apps import projection_tables
-from meshnode.features.apps.projection_rows import Feed, IncomingChange, Rows, SnapshotPruner
+from meshnode.features.apps.projection_tables import Feed, IncomingChange, Rows, SnapshotPruner
 from meshnode.features.retention.space_queries import vacuum
 from meshnode.features.tables.indexes import Indexes, set_indexes
 from meshnode.home.database_file import DatabaseFile

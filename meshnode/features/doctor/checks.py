@@ -10,21 +10,8 @@ from typing import Final
 
 from meshnode.api.views.doctor import FAIL, DoctorView, FindingView, worst
 from meshnode.errors import DamagedError, MeshError, UsageError
-from meshnode.features.doctor import (
-    adopted,
-    database,
-    home,
-    hyperswarm,
-    iroh,
-    keys,
-    mesh,
-    network,
-    ports,
-    rows,
-    software,
-)
-from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext
-from meshnode.features.doctor.findings import failed, warned
+from meshnode.features.doctor import database, home, mesh, network, ports, rows, software
+from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext, failed, warned
 from meshnode.features.status.overview import SOFTWARE
 from meshnode.model.formatting import did_you_mean, quoted
 from meshnode.util.log_events import LogEvent, log_event
@@ -50,9 +37,9 @@ def _in_thread(check: Callable[[DiagnosticContext], list[FindingView]]) -> _Run:
 CHECKS: Final = (
     Check("home", _in_thread(home.check_home), standalone=True),
     Check("config", _in_thread(home.check_config)),
-    Check("key", _in_thread(keys.check_key)),
-    Check("recovery", _in_thread(keys.check_recovery)),
-    Check("identity", _in_thread(keys.check_identity)),
+    Check("key", _in_thread(home.check_key)),
+    Check("recovery", _in_thread(home.check_recovery)),
+    Check("identity", _in_thread(home.check_identity)),
     Check("database", _in_thread(database.check_database)),
     Check("disk", _in_thread(database.check_disk)),
     Check("wal", _in_thread(database.check_wal)),
@@ -61,13 +48,13 @@ CHECKS: Final = (
     Check("interfaces", network.check_interfaces, standalone=True),
     Check("port", ports.check_port),
     Check("mdns", network.check_mdns, standalone=True),
-    Check("hyperswarm", hyperswarm.check_hyperswarm),
-    Check("iroh", iroh.check_iroh),
+    Check("hyperswarm", network.check_hyperswarm),
+    Check("iroh", network.check_iroh),
     Check("clock", mesh.check_clock),
     Check("links", mesh.check_links),
     Check("membership", mesh.check_membership),
     Check("schema", rows.check_schema),
-    Check("adopted", _in_thread(adopted.check_adopted)),
+    Check("adopted", _in_thread(rows.check_adopted)),
     Check("held", rows.check_held),
     Check("withheld", rows.check_withheld),
     Check("conflicts", rows.check_conflicts),

@@ -1,8 +1,8 @@
-"""The home, store and node that the checks inspect."""
+"""What every check uses: the home, store and node that it inspects, and constructors of its findings."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypeVar, cast
@@ -10,12 +10,15 @@ from typing import Any, TypeVar, cast
 from meshnode.api.interface import Operations
 from meshnode.api.views.common import Status, TableView
 from meshnode.api.views.discovery import DiscoverView
+from meshnode.api.views.doctor import FAIL, PASS, WARN, FindingView
 from meshnode.errors import ConfigError, StoreError
 from meshnode.home.config import Config
 from meshnode.home.database_file import DatabaseFile, database_of
 from meshnode.home.directory import Home
 
 T = TypeVar("T")
+
+MAX_LISTED = 5  # names listed in one finding; the rest are counted
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,3 +78,28 @@ class DiagnosticContext:
 
 class CheckSkippedError(StoreError):
     """A check cannot run because of a problem that another check reports."""
+
+
+def passed(check: str, found: str) -> list[FindingView]:
+    return [FindingView(check=check, verdict=PASS, found=_line(found))]
+
+
+def warned(check: str, found: str, todo: str) -> FindingView:
+    return FindingView(check=check, verdict=WARN, found=_line(found), todo=_line(todo))
+
+
+def failed(check: str, found: str, todo: str) -> FindingView:
+    return FindingView(check=check, verdict=FAIL, found=_line(found), todo=_line(todo))
+
+
+def format_list(names: Sequence[str]) -> str:
+    more = len(names) - MAX_LISTED
+    return ", ".join(names[:MAX_LISTED]) + (f" and {more} more" if more > 0 else "")
+
+
+def or_passed(check: str, findings: Iterable[FindingView], summary: str) -> list[FindingView]:
+    return list(findings) or passed(check, summary)
+
+
+def _line(text: str) -> str:
+    return " ".join(text.split())

@@ -12,8 +12,7 @@ from pathlib import Path
 
 from meshnode.api.views.doctor import FindingView
 from meshnode.errors import LockedError, MeshError, NoRoomError, NotAllowedError, reason_of
-from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext
-from meshnode.features.doctor.findings import failed, or_passed, passed, warned
+from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext, failed, or_passed, passed, warned
 from meshnode.features.doctor.home import SEE_HOME, UNLOCK_ADVICE, is_unreadable
 from meshnode.home.database_file import is_encrypted
 from meshnode.limits import MIB

@@ -9,8 +9,7 @@ from meshnode.api.views.common import PeerView, Status
 from meshnode.api.views.discovery import DiscoverView
 from meshnode.api.views.doctor import FindingView
 from meshnode.api.views.members import MemberView, only_authority
-from meshnode.features.doctor.context import DiagnosticContext
-from meshnode.features.doctor.findings import failed, format_list, or_passed, passed, warned
+from meshnode.features.doctor.context import DiagnosticContext, failed, format_list, or_passed, passed, warned
 from meshnode.home.config import DISABLED, ENABLE_HINT
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, SKEW_MS
 from meshnode.model.formatting import date_text, pluralize, transport_text

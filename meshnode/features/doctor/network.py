@@ -1,4 +1,7 @@
-"""Checks of network interfaces and mDNS (profile §11). The probes announce nothing."""
+"""Checks of network interfaces, mDNS and the transports (profile §7.7, §7.8, §11).
+
+They announce nothing, start no process and contact no server.
+"""
 
 from __future__ import annotations
 
@@ -8,13 +11,21 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 
 from meshnode.api.views.doctor import FindingView
-from meshnode.errors import MeshError
-from meshnode.features.doctor.context import DiagnosticContext
-from meshnode.features.doctor.findings import MAX_LISTED, format_list, passed, warned
+from meshnode.errors import ConfigError, MeshError
+from meshnode.features.doctor.context import MAX_LISTED, DiagnosticContext, failed, format_list, passed, warned
 from meshnode.home.interfaces import make_wifi_guard, select_interfaces
+from meshnode.home.iroh_settings import missing_extra, read_relay_token
 from meshnode.limits import DATAGRAM_BYTES
+from meshnode.model.transports import (
+    HYPERSWARM_CONNECTING,
+    HYPERSWARM_ON,
+    PUBLIC_RELAYS,
+    TRANSPORT_HYPERSWARM,
+    TRANSPORT_IROH,
+)
 from meshnode.net.host.adapters import mtu_of
 from meshnode.net.host.interfaces import ALLOW, DENY, Selection
+from meshnode.net.hyperswarm.installation import missing_software
 from meshnode.net.mdns.multicast import multicast_paths, multicast_problems
 
 IPV6_MTU = 1280  # the minimum for IPv6, in bytes (RFC 8200 §5)
@@ -129,3 +140,52 @@ async def _test_multicast(context: DiagnosticContext) -> str:
     except MeshError as error:
         return str(error)
     return "on" if paths.beyond_loopback else "; ".join((*paths.refused, "only loopback works"))
+
+
+async def check_hyperswarm(context: DiagnosticContext) -> list[FindingView]:
+    """Report whether the software is installed, and whether a running node has reached the DHT."""
+    if TRANSPORT_HYPERSWARM not in context.config.transports:
+        return passed("hyperswarm", "off")
+    state = missing_software() or ((await context.status()).hyperswarm if context.running else "")
+    if not state or state.startswith((HYPERSWARM_ON, HYPERSWARM_CONNECTING)):
+        return passed("hyperswarm", state or "enabled but not running")
+    found, _, advice = state.partition(": ")
+    if not advice.startswith(("run", "install", "check")):
+        found, advice = state, "if this recurs, update Node.js and install the package again"
+    return [warned("hyperswarm", found, advice)]
+
+
+async def check_iroh(context: DiagnosticContext) -> list[FindingView]:
+    """Report whether devices on other networks can reach this one."""
+    config, relays = context.config, context.config.iroh_relays
+    if TRANSPORT_IROH not in config.transports:
+        return passed(
+            "iroh", "off" if TRANSPORT_HYPERSWARM in config.transports else "off; this node contacts no outside server"
+        )
+    try:
+        await asyncio.to_thread(read_relay_token, config)
+    except ConfigError as error:
+        return [failed("iroh", str(error), "correct the file, or clear the setting")]
+    # The relay in use: None if iroh is not running, and empty if it has reached none.
+    relay = (await context.status()).iroh_relay if context.running else None
+    if relay is None and (missing := await asyncio.to_thread(missing_extra, config)):
+        return [failed("iroh", missing, 'install the extra, or remove "iroh" from `transports`')]
+    discovery = f"discovery is {'on' if config.iroh_discovery else 'off'}"
+    if not relays:
+        return passed("iroh", f"on without relays, so only direct paths work; {discovery}")
+    if relay is None:
+        return passed("iroh", f"enabled but not running; relays: {format_list(relays)}; {discovery}")
+    if not relay:
+        found = f"no relay has answered ({format_list(relays)}), so devices behind NAT cannot connect"
+        return [warned("iroh", found, _relay_advice(relays))]
+    return passed("iroh", f"on, with the relay {relay}; {discovery}")
+
+
+def _relay_advice(relays: list[str]) -> str:
+    """List the possible causes, since iroh does not report why a relay failed."""
+    if set(relays) == {PUBLIC_RELAYS}:
+        return "check the internet connection and the setting `iroh_relays`"
+    advice = "check that the relay in `iroh_relays` is reachable, and set `iroh_relay_token_file` if it needs a token"
+    if any(url.startswith("https:") for url in relays):
+        advice += "; its certificate must be from a public CA, because iroh rejects a private CA or a self-signed one"
+    return advice

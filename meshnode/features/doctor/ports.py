@@ -12,8 +12,7 @@ from pathlib import Path
 from meshnode.api.views.common import Status
 from meshnode.api.views.doctor import FindingView
 from meshnode.errors import reason_of
-from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext
-from meshnode.features.doctor.findings import failed, passed, warned
+from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext, failed, passed, warned
 from meshnode.home.config import Config
 from meshnode.home.lock import live_holder
 from meshnode.net.udp.datagram_socket import open_socket

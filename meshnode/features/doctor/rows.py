@@ -1,20 +1,33 @@
-"""Checks of schemas, held events, withheld rows, conflicts, streams and notices (SSP/1 §13.6)."""
+"""Checks of the data: schemas, adopted files, unapplied events, withheld rows, conflicts, streams and notices."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import closing
 
 from meshnode.api.views.common import LaggingView, NoticeView
 from meshnode.api.views.doctor import FindingView
 from meshnode.api.views.replication import SyncStateView
-from meshnode.features.doctor.context import DiagnosticContext
-from meshnode.features.doctor.findings import failed, format_list, or_passed, passed, warned
+from meshnode.engine.members.membership import load_membership
+from meshnode.features.adoption import status
+from meshnode.features.doctor.context import (
+    CheckSkippedError,
+    DiagnosticContext,
+    failed,
+    format_list,
+    or_passed,
+    passed,
+    warned,
+)
 from meshnode.features.mismatches.comparison import UPGRADE
+from meshnode.features.whole_files import status as whole_status
 from meshnode.limits import SKEW_MS
 from meshnode.model.formatting import date_text, pluralize
 from meshnode.model.verdict import UNRESOLVED_KEY, key_mismatch_message
 from meshnode.store.log.watermarks import HELD, REJECTED
+from meshnode.store.sqlite import meta, migrations
+from meshnode.store.tables import whole_files
 
 DRIFT = "schema-drift"  # notice kind: peers write columns that are missing locally
 
@@ -147,3 +160,25 @@ async def check_notices(context: DiagnosticContext) -> list[FindingView]:
         return passed("notices", "none")
     found = format_list([f"{kind} ×{count}" for kind, count in kinds.most_common()])
     return [warned("notices", found, "run `meshnode status` for details")]
+
+
+def check_adopted(context: DiagnosticContext) -> list[FindingView]:
+    """Report the files that are not current, and the tables that should sync and do not."""
+    if not context.home.database_path.exists():
+        raise CheckSkippedError("the database is missing (see the `database` check)")
+    with closing(context.database().reader()) as reader, reader.snapshot() as tx:
+        if migrations.format_of(tx) != migrations.FORMAT:
+            raise CheckSkippedError("the database has a different format version (see the `database` check)")
+        files = status.file_views(tx, context.home.path)
+        # A running node catches up by itself, so pending work is a problem only while it is stopped.
+        problems = (status.lasting_problems if context.running else status.unfinished_work)(tx, context.home.path)
+        gaps = status.schema_gaps(tx, context.home.path)
+        if whole := whole_files.read_all(tx):
+            find = whole_status.lasting_problems if context.running else whole_status.unfinished_work
+            problems |= find(tx, context.home.path, load_membership(tx, meta.read_bytes(tx, meta.FOUNDER)))
+    todo = "see `meshnode status` if it persists" if context.running else "run `meshnode up`"
+    findings = [warned("adopted", f"{path} is not current: {why}", todo) for path, why in problems.items()]
+    findings += [warned("adopted", *gap) for gap in gaps]
+    counts = ((sum(len(file.tables) for file in files), "table"), (len(whole), "whole file"))
+    watched = " and ".join(pluralize(count, noun) for count, noun in counts if count)
+    return or_passed("adopted", findings, f"{watched} watched" if watched else "no table is adopted")

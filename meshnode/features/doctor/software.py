@@ -13,8 +13,7 @@ from importlib import metadata
 from meshnode import __version__
 from meshnode.api.views.doctor import FindingView
 from meshnode.errors import MeshError
-from meshnode.features.doctor.context import DiagnosticContext
-from meshnode.features.doctor.findings import failed, or_passed, warned
+from meshnode.features.doctor.context import DiagnosticContext, failed, or_passed, warned
 from meshnode.home.database_file import adopted_paths
 from meshnode.store.sqlite.connection import UPGRADE_SQLITE, WAL_RESET_ADVICE, has_wal_reset_fix, version_problem
 from meshnode.store.sqlite.id_maps import TableNumbers

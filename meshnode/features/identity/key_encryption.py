@@ -11,10 +11,9 @@ from pathlib import Path
 from meshnode.api.views.common import KeysView
 from meshnode.errors import IdentityError, MeshError
 from meshnode.features.identity.renewal import finish_renewal
-from meshnode.home import os_keyring
 from meshnode.home.directory import Home
 from meshnode.home.key_file import is_protected, keyring_entry_name, read_key, write_key
-from meshnode.home.passphrase import Passphrase, normalize_passphrase
+from meshnode.home.passphrase import Passphrase, delete_passphrase, normalize_passphrase, save_passphrase
 from meshnode.model.site import SiteKey, site_text
 
 
@@ -40,7 +39,7 @@ def _rewrite(home: Home, passphrase: str | None, *, keyring: bool) -> KeysView:
     other_keys = [(path, _read_secondary_key(home, path, passphrase)) for path in other_paths]
     entry = site_text(site_key.site) if keyring else None
     if entry is not None and passphrase is not None:
-        os_keyring.save_passphrase(entry, passphrase)
+        save_passphrase(entry, passphrase)
     for path, file_key in (*other_keys, (home.site_key_path, site_key)):
         write_key(path, file_key.seed, secret, entry)
     if secret is None:
@@ -49,7 +48,7 @@ def _rewrite(home: Home, passphrase: str | None, *, keyring: bool) -> KeysView:
         home.passphrase.become(secret)
     if old_entry is not None and old_entry != entry:
         with suppress(MeshError):  # the old entry is no longer used
-            os_keyring.delete_passphrase(old_entry)
+            delete_passphrase(old_entry)
     files = [str(path) for path in (*other_paths, home.site_key_path)]
     return KeysView(files=files, protected=secret is not None, keyring=keyring)
 

@@ -12,8 +12,7 @@ from meshnode.engine.conflicts import revoked_shares
 from meshnode.engine.members.authority import check_can_leave
 from meshnode.errors import MembershipError
 from meshnode.features.members import administration
-from meshnode.features.members.queries import MemberQueries
-from meshnode.features.members.retirement_acks import await_acknowledgements
+from meshnode.features.members.queries import MemberQueries, await_acknowledgements
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.replication.service import WAIT_POLL_S, ReplicationService
 from meshnode.model.site import site_text

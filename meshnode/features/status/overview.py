@@ -14,7 +14,7 @@ from meshnode.features.adoption.status import file_views, reader_changes, unfini
 from meshnode.features.blobs.wanted import blobs_view
 from meshnode.features.clock.service import clock_warning
 from meshnode.features.conflicts.conflict_queries import count_open
-from meshnode.features.members.roster import membership_warnings
+from meshnode.features.members.queries import membership_warnings
 from meshnode.features.mismatches.report import MISMATCHES_SHOWN, find_mismatches
 from meshnode.features.pairing import approval, invite_store
 from meshnode.features.replication.peer_status import (

@@ -16,7 +16,7 @@ from support.memory_node import MemoryNode
 
 from meshnode.control.dashboard_view import login_page_path
 from meshnode.control.server import ControlServer, DashboardPort
-from meshnode.control.web import dashboard, sessions
+from meshnode.control.web import dashboard, guard
 from meshnode.errors import ConfigError
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
@@ -41,7 +41,7 @@ def answers(url: str) -> int:
 async def test_url_is_printed_and_works_once(home: Home, node: MemoryNode) -> None:
     shown = await meshnode("dashboard", "--no-browser", "--output", "json", home=home.path)
     assert set(shown.json) == {"url", "expires_ms"}
-    assert 0 < shown.json["expires_ms"] - time.time() * 1000 <= sessions.TICKET_S * 1000
+    assert 0 < shown.json["expires_ms"] - time.time() * 1000 <= guard.TICKET_S * 1000
     assert re.fullmatch(r"http://127\.0\.0\.1:\d+/enter\?token=[\w-]{43}", shown.json["url"])
     again = await meshnode("dashboard", "--no-browser", home=home.path)
     assert again.out.partition("/enter")[0] == shown.json["url"].partition("/enter")[0]

@@ -12,7 +12,7 @@ from support.dashboard import Served, overflows, violations, visiting
 
 from meshnode.control.web import live
 from meshnode.control.web.doctor_runner import NAMES
-from meshnode.control.web.sessions import SESSION_IDLE_S
+from meshnode.control.web.guard import SESSION_IDLE_S
 
 HOSTILE = "<script>document.title='owned'</script>\u202egnihton <img src=x onerror=alert(1)>\x00"
 LONG = HOSTILE + "x" * 1_000_000

@@ -8,10 +8,10 @@ import math
 import pytest
 from support.dashboard import MeshInMemory, large_mesh, peer
 
+from meshnode.control.web.dashboard import state_of
 from meshnode.control.web.display import texts
-from meshnode.control.web.display.mesh_diagram import NARROW, WIDE, picture_of, summary_of
 from meshnode.control.web.display.notice_help import KINDS
-from meshnode.control.web.navigation import state_of
+from meshnode.control.web.pages.connections import NARROW, WIDE, picture_of, summary_of
 from meshnode.control.web.pages.mesh import attention_of
 from meshnode.control.web.throughput import Rate
 from meshnode.errors import CloseCode

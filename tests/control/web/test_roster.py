@@ -14,7 +14,7 @@ from meshnode.api.views.pairing import InvitedView
 from meshnode.control.web.display import roster
 from meshnode.control.web.display.qr import QUIET, qr_of
 from meshnode.control.web.display.texts import left
-from meshnode.control.web.invites import KEPT, Invites
+from meshnode.control.web.page_context import KEPT, Invites
 
 
 def test_qr_path_matches_the_matrix() -> None:

@@ -16,8 +16,17 @@ from support.dashboard import MeshInMemory, Served, peer
 from meshnode.control import http_server as connections
 from meshnode.control.http_server import LimitedConnection
 from meshnode.control.web import page_context
-from meshnode.control.web.guard import CSP, HEADERS, RequestFacts, refusal_of
-from meshnode.control.web.sessions import SESSION_IDLE_S, SESSIONS, TICKET_S, TICKETS, SessionStore
+from meshnode.control.web.guard import (
+    CSP,
+    HEADERS,
+    SESSION_IDLE_S,
+    SESSIONS,
+    TICKET_S,
+    TICKETS,
+    RequestFacts,
+    SessionStore,
+    refusal_of,
+)
 
 PORT = 4711
 ACTION = "/mesh/request-sync"

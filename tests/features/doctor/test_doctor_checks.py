@@ -20,7 +20,7 @@ from meshnode.api.views.doctor import FindingView, worst
 from meshnode.api.views.members import MemberView
 from meshnode.api.views.replication import SyncStateView
 from meshnode.errors import LockedError, NoRoomError, NotAllowedError, StoreError
-from meshnode.features.doctor import database, home, iroh, mesh, network, ports, rows, software
+from meshnode.features.doctor import database, home, mesh, network, ports, rows, software
 from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.network import InterfaceFacts, evaluate_interfaces
 from meshnode.home.config import Config
@@ -161,7 +161,7 @@ GOOD: dict[str, tuple[Judge, Any]] = {
     "links": (run(mesh.check_links), LINKS),
     "links at rest": (run(mesh.check_links), Scene(running=False, peers=(PEER,))),
     "nobody else": (run(mesh.check_links), Scene()),
-    "iroh": (run(iroh.check_iroh), Scene(config=RELAY, iroh_relay="https://relay.example.org")),
+    "iroh": (run(network.check_iroh), Scene(config=RELAY, iroh_relay="https://relay.example.org")),
     "home": (real_home, {"site.key": b"key"}),
     "database": (database.evaluate_database, DATABASE),
     "versions": (software.evaluate_versions, VERSIONS),

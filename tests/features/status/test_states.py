@@ -11,7 +11,7 @@ from support.table_mesh import devices
 from meshnode.api.states import file_state
 from meshnode.api.views.common import AdoptedFileView, AvailableDatabaseView, ConflictCounts, PeerView, Status
 from meshnode.cli import status_report
-from meshnode.control.web.navigation import state_of
+from meshnode.control.web.dashboard import state_of
 from meshnode.features.replication.peer_status import wait_result
 from meshnode.features.status.summary import with_states
 

@@ -1,4 +1,4 @@
-"""Member states and available actions for the Devices page (profile §9).
+"""The names and states of devices, and the actions that the Devices page offers (profile §9).
 
 These only guide the user. The node enforces the rules when it signs a record.
 """
@@ -6,8 +6,10 @@ These only guide the user. The node enforces the rules when it signs a record.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Final
 
+from meshnode.api.views.common import Status
 from meshnode.api.views.members import MemberView, only_authority
 from meshnode.control.web.display.badges import State
 from meshnode.control.web.display.texts import shown
@@ -19,6 +21,25 @@ ROLE_DESCRIPTIONS: Final = {
     "member": "reads and writes",
     "reader": "receives everything but cannot write",
 }
+
+
+@dataclass(frozen=True, slots=True)
+class SiteLabel:
+    site: str
+    short: str
+    name: str
+    own: bool = False
+
+
+class SiteLabels:
+    def __init__(self, status: Status) -> None:
+        own = SiteLabel(status.site, status.short, status.name, own=True)
+        self.all = [own, *(SiteLabel(peer.site, peer.short, peer.name) for peer in status.peers)]
+        self._by_site = {each.site: each for each in self.all}
+
+    def of(self, site: str) -> SiteLabel:
+        """Return a site's label. A site that was never a member has no name."""
+        return self._by_site.get(site) or SiteLabel(site, site[:8], "")
 
 
 def member_state(member: MemberView) -> State:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from meshnode.control.web.display.site_labels import SiteLabels
+from meshnode.control.web.display.roster import SiteLabels
 from meshnode.control.web.display.values import address, key_token
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web

@@ -9,7 +9,7 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
 from meshnode.api.views.events import VERDICTS, EventPage, EventQuery, EventView
-from meshnode.control.web.display.site_labels import SiteLabels
+from meshnode.control.web.display.roster import SiteLabels
 from meshnode.control.web.display.texts import shown
 from meshnode.control.web.display.values import DisplayValue, address, display_value, key_token
 from meshnode.control.web.live import RefreshTrigger

@@ -11,7 +11,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from meshnode.api.views.history import RevertReport
-from meshnode.control.web.display.site_labels import SiteLabels
+from meshnode.control.web.display.roster import SiteLabels
 from meshnode.control.web.display.texts import parse_local_time, shown
 from meshnode.control.web.display.values import address, display_changes, display_value, key_of, key_token
 from meshnode.control.web.page_context import OVERVIEW, Context, Form, Page, Query, Web, action_response

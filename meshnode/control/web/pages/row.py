@@ -10,7 +10,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from meshnode.api.views.common import CellView, ClockView, RowExplanation
-from meshnode.control.web.display.site_labels import SiteLabel, SiteLabels
+from meshnode.control.web.display.roster import SiteLabel, SiteLabels
 from meshnode.control.web.display.texts import exact_time, shown
 from meshnode.control.web.display.values import (
     CLEARED,
@@ -24,9 +24,9 @@ from meshnode.control.web.display.values import (
     key_of,
     key_token,
 )
-from meshnode.control.web.hidden_rows import hidden_rows
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import OVERVIEW, Context, Fragment, Page, Query, Web
+from meshnode.control.web.pages.rows import hidden_rows
 from meshnode.errors import NotFoundError
 from meshnode.features.conflicts.versions import content_id_of
 from meshnode.model.tokens import is_internal, without_internal

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import asdict, dataclass
-from typing import Final
+from typing import Any, Final, NamedTuple
 
+from meshnode.api.interface import CONFLICTS_PER_PAGE
 from meshnode.api.views.common import RowView, TableView, Values
 from meshnode.control.web.display.pagination import number_of
-from meshnode.control.web.display.texts import shown
+from meshnode.control.web.display.texts import parse_local_time, shown
 from meshnode.control.web.display.values import (
     DisplayValue,
     address,
@@ -18,13 +19,21 @@ from meshnode.control.web.display.values import (
     key_token,
     parse_typed_key,
 )
-from meshnode.control.web.hidden_rows import hidden_rows
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import OVERVIEW, Context, Fragment, Page, Query, Web
-from meshnode.control.web.row_selection import PARAMETERS, TESTS, RowSelection, selection_of
 from meshnode.errors import NotFoundError, UsageError
+from meshnode.features.conflicts.versions import content_id_of
 from meshnode.features.table_files.formats import EXPORT_FORMATS
 from meshnode.store.tables.definition import quote
+
+PARAMETERS: Final = ("column", "test", "text", "sort", "descending", "at")
+TESTS: Final = {  # SQLite converts the text to the column's type for a comparison
+    "contains": "instr(lower({}), lower(?))",
+    "equals": "{} = ?",
+    "is at least": "{} >= ?",
+    "is at most": "{} <= ?",
+    "is empty": "coalesce({}, '') = ?",
+}
 
 ROWS: Final = 50  # per page
 COLUMNS: Final = 10  # non-key columns shown; the row's page shows all
@@ -35,6 +44,59 @@ CLASS_DESCRIPTIONS: Final = {
     "raw": "it syncs only while replicate_raw_ingress is on",
     "private": "it never leaves this device",
 }
+
+
+class HiddenRows(NamedTuple):
+    reasons: dict[str, str]  # by the URL form of the row's key
+    is_partial: bool = False  # older conflicts may name more
+
+
+async def hidden_rows(web: Web, table: str, key: Values | None = None) -> HiddenRows:
+    """Return why a table's rows, or those with `key`, are hidden. One can stay hidden after its conflict is closed."""
+    if not (await web.reads.status()).files:  # no file is adopted
+        return HiddenRows({})
+    content_id = None if key is None else content_id_of(key)
+    conflicts = await web.operations.conflicts(table, everything=True, limit=CONFLICTS_PER_PAGE, content_id=content_id)
+    # `detail` says why a row is hidden. A plain conflict between two writes hides nothing from the file.
+    reasons = {key_token(each.key): each.detail for each in conflicts if each.detail and each.kind != "write"}
+    return HiddenRows(reasons, is_partial=len(conflicts) >= CONFLICTS_PER_PAGE)
+
+
+@dataclass(frozen=True, slots=True)
+class RowSelection:
+    """Arguments of `find_rows`."""
+
+    where: str
+    params: list[Any]
+    order_by: list[str]
+    at_ms: int | None
+
+
+def selection_of(table: TableView, query: Query, now_ms: int) -> RowSelection | None:
+    """Return the selection, or None for all current rows in key order. Raises UsageError."""
+    names = [column.name for column in (*table.key, *table.columns)]
+    column = query.get("column", "")
+    sort = query.get("sort", "")
+    test = query.get("test") or "contains"
+    for name in (column, sort):
+        if name and name not in names:
+            raise UsageError(f"table {shown(table.table)} has no column {shown(name)!r}")
+    if test not in TESTS:
+        raise UsageError(f"unknown filter {shown(test)!r}; choose from {', '.join(TESTS)}")
+    # "is empty" compares with "". Other tests filter only if text is given, in every column unless one is named.
+    text = "" if test == "is empty" else query.get("text", "")
+    searched = ([column] if column else names) if text or test == "is empty" else []
+    at = query.get("at", "").strip()
+    if not (searched or sort or at):
+        return None
+    # A list, unlike a chain of ORs, stays within SQLite's expression depth on wide tables.
+    conditions = ", ".join(f"({TESTS[test].format(quote(name))}) > 0" for name in searched)
+    return RowSelection(
+        where=f"1 IN ({conditions})" if searched else "",
+        params=[text] * len(searched),
+        order_by=[("-" if query.get("descending") else "+") + sort] if sort else [],
+        at_ms=parse_local_time(at, now_ms) if at else None,
+    )
 
 
 @dataclass(frozen=True, slots=True)
