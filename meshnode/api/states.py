@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from meshnode.api.views.common import AdoptedFileView, PeerView
+from meshnode.api.views.common import AdoptedFileView, LaggingView, PeerView
 from meshnode.model.formatting import pluralize
 
 UP_TO_DATE: Final = "up to date"
@@ -62,14 +62,25 @@ def _remaining_work(peer: PeerView) -> str:
     # `in_folder` means that all outgoing data is already in the shared sync folder.
     parts, outgoing = [], LEFT_IN_FOLDER if peer.in_folder else "to send"
     if peer.behind:  # events that the peer has not acknowledged
-        parts.append(f"{pluralize(peer.behind, 'event')} {outgoing}")
+        parts.append(f"{pluralize(peer.behind, 'change')} {outgoing}")
     if peer.blobs_behind:
         blobs = "large value or attachment" if peer.blobs_behind == 1 else "large values or attachments"
         parts.append(f"{peer.blobs_behind:,} {blobs} {outgoing}")
     # `ahead` says that the peer has newer events. Their number, `incoming`, is known only in a large transfer.
     if peer.incoming or peer.ahead:
-        parts.append(f"{pluralize(peer.incoming, 'event') if peer.incoming else 'changes'} to receive")
+        parts.append(f"{pluralize(peer.incoming, 'change') if peer.incoming else 'changes'} to receive")
     return ", ".join(parts) or ("has not confirmed that it sent everything" if peer.awaits_backlog else "")
+
+
+def lag_reason(lag: LaggingView) -> str:
+    """Explain why this device has not applied some of one author's changes to a table."""
+    reasons = {
+        "held": f"{pluralize(lag.events, 'change')} waiting for the table",
+        "rejected": "some changes were rejected and will be resent",
+        "hole": "later changes arrived but earlier ones may be missing",
+        "missing": f"{lag.told_by or 'another device'} reported later changes",
+    }
+    return reasons.get(lag.reason, lag.reason)
 
 
 def file_state(file: AdoptedFileView) -> str:

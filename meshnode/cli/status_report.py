@@ -9,7 +9,7 @@ import time
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from meshnode.api.states import UP_TO_DATE, is_delivered
+from meshnode.api.states import UP_TO_DATE, is_delivered, lag_reason
 from meshnode.api.views.common import CatchUpView, GroupView, LaggingView, PeerView, Status
 from meshnode.api.views.schema import MismatchView
 from meshnode.cli.output import printable
@@ -17,10 +17,6 @@ from meshnode.model.formatting import pluralize
 
 _OWN_LINES: Final = 5  # lagging groups shown; JSON output lists the rest
 _SPANS: Final = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1_000, "s"), (1, "ms"))
-_WHY: Final = {
-    "rejected": "some events were rejected and will be resent",
-    "hole": "later events arrived but earlier ones may be missing",
-}
 
 
 def peer_lines(peers: Iterable[PeerView]) -> Iterator[str]:
@@ -34,10 +30,10 @@ def peer_lines(peers: Iterable[PeerView]) -> Iterator[str]:
         # Watermarks trail acknowledgements even in a healthy mesh, so a gap alone is not reported.
         if peer.groups_behind and peer.behind:
             largest = _largest_gap(peer, "behind", "no progress reported")
-            yield f"{_label(peer)}: {_groups(peer.groups_behind)} behind{largest}{age}"
+            yield f"{_label(peer)}: behind, {pluralize(peer.groups_behind, 'gap')}{largest}{age}"
         if peer.groups_ahead and peer.state != UP_TO_DATE:
             largest = _largest_gap(peer, "ahead", "nothing applied here")
-            yield f"{_label(peer)}: {_groups(peer.groups_ahead)} ahead of this node{largest}{age}"
+            yield f"{_label(peer)}: ahead of this device, {pluralize(peer.groups_ahead, 'gap')}{largest}{age}"
 
 
 def own_lines(status: Status) -> Iterator[str]:
@@ -45,10 +41,10 @@ def own_lines(status: Status) -> Iterator[str]:
     yield from map(_catch_up_line, status.catching_up)
     for view in status.lagging[:_OWN_LINES]:
         gap = "nothing applied" if view.gap_ms is None else f"{span(view.gap_ms)} behind"
-        yield f"this node: {_group(view)}: {gap}, {_why(view)}"
+        yield f"this device: {_group(view)}: {gap}, {printable(lag_reason(view))}"
     more = len(status.lagging[_OWN_LINES:]) + status.lagging_more  # the status itself lists a limited number
     if more:
-        yield f"this node: {_groups(more)} more, `--output json` lists them"
+        yield f"this device: {pluralize(more, 'more gap')}, `--output json` lists them"
 
 
 def span(ms: int) -> str:
@@ -63,7 +59,7 @@ def _catch_up_line(view: CatchUpView) -> str:
     """Describe a catch-up, in which a peer sends the current rows (the phase `state`) and then their history."""
     if view.phase == "state":
         phases = (
-            f"current rows {view.percent}% ({view.done:,} of {pluralize(view.total, 'event')}), history not started"
+            f"current rows {view.percent}% ({view.done:,} of {pluralize(view.total, 'change')}), history not started"
         )
     else:
         phases = f"current rows complete, history {view.percent}%"
@@ -77,16 +73,7 @@ def _largest_gap(peer: PeerView, side: str, nothing: str) -> str:
     if group is None:
         return ""
     by = f", {nothing}" if group.gap_ms is None else f", {span(group.gap_ms)}"
-    return f", largest gap: {_group(group)}{by}"
-
-
-def _why(view: LaggingView) -> str:
-    """Explain why this node is behind in a group. `told_by` is the peer that reported the newest event."""
-    if view.reason == "held":
-        return f"held until the table exists: {pluralize(view.events, 'event')}"
-    if view.reason == "missing":
-        return f"{printable(view.told_by)} reported later events"
-    return _WHY.get(view.reason, view.reason)
+    return f", largest: {_group(group)}{by}"
 
 
 def _group(view: GroupView | LaggingView) -> str:
@@ -95,10 +82,6 @@ def _group(view: GroupView | LaggingView) -> str:
 
 def _label(peer: PeerView) -> str:
     return printable(peer.name or peer.short)
-
-
-def _groups(count: int) -> str:
-    return pluralize(count, "group")
 
 
 def ago(at_ms: int) -> str:

@@ -34,16 +34,16 @@ def test_a_peer_that_has_everything_needs_no_line() -> None:
 def test_one_line_for_each_side_with_the_largest_gap() -> None:
     groups = [group("behind", 120_000), group("ahead", 5_999, "s.t", "lap"), group("behind", 1)]
     assert lines(groups_behind=3, groups_ahead=1, groups=groups) == [
-        "nas: 3 groups behind, largest gap: notes from desk, 2 min",
-        "nas: 1 group ahead of this node, largest gap: s.t from lap, 5 s",
+        "nas: behind, 3 gaps, largest: notes from desk, 2 min",
+        "nas: ahead of this device, 1 gap, largest: s.t from lap, 5 s",
     ]
 
 
 def test_unreported_progress_is_labelled() -> None:
     groups = [group("behind", None), group("ahead", None, "t")]
     assert lines(groups_behind=12, groups_ahead=1, groups=groups) == [
-        "nas: 12 groups behind, largest gap: notes from desk, no progress reported",
-        "nas: 1 group ahead of this node, largest gap: t from desk, nothing applied here",
+        "nas: behind, 12 gaps, largest: notes from desk, no progress reported",
+        "nas: ahead of this device, 1 gap, largest: t from desk, nothing applied here",
     ]
 
 
@@ -56,7 +56,7 @@ def test_disconnected_peer_shows_the_age_of_its_report() -> None:
     told_ms = time.time_ns() // 1_000_000 - 3 * 3_600_000 - 60_000
     peer = replace(PEER, groups_behind=1, groups=[group("behind", 0)], told_ms=told_ms)
     assert list(status_report.peer_lines([peer])) == [
-        "nas: 1 group behind, largest gap: notes from desk, less than 1 ms (as of 3 h ago)"
+        "nas: behind, 1 gap, largest: notes from desk, less than 1 ms (as of 3 h ago)"
     ]
 
 
@@ -102,16 +102,16 @@ def test_local_lag_includes_the_reason() -> None:
         lagging("missing", 5, told_by="nas\x1b[31m"),
     ]
     assert list(status_report.own_lines(status(*views))) == [
-        "this node: t from lap: nothing applied, held until the table exists: 4 events",
-        "this node: *.* from lap: 1 min behind, some events were rejected and will be resent",
-        "this node: t from lap: 1 s behind, later events arrived but earlier ones may be missing",
-        "this node: t from lap: 5 ms behind, nas\\x1b[31m reported later events",
+        "this device: t from lap: nothing applied, 4 changes waiting for the table",
+        "this device: *.* from lap: 1 min behind, some changes were rejected and will be resent",
+        "this device: t from lap: 1 s behind, later changes arrived but earlier ones may be missing",
+        "this device: t from lap: 5 ms behind, nas\\x1b[31m reported later changes",
     ]
 
 
 def test_a_few_groups_have_a_line_and_the_others_are_counted() -> None:
     shown = list(status_report.own_lines(status(*[lagging("hole", 1)] * 7, more=10)))
-    assert (len(shown), shown[-1]) == (6, "this node: 12 groups more, `--output json` lists them")
+    assert (len(shown), shown[-1]) == (6, "this device: 12 more gaps, `--output json` lists them")
 
 
 class LateNode(MemoryNode):
@@ -127,7 +127,7 @@ async def test_status_shows_lag_as_text_and_json(tmp_path: Path) -> None:
     home.write_incarnation(bytes(16))
     async with ControlServer(LateNode(), home):
         shown = await meshnode("status", home=home.path)
-        assert "nas: 1 group behind, largest gap: notes from a\\x1b[0m, 4 s" in shown.out.splitlines()
+        assert "nas: behind, 1 gap, largest: notes from a\\x1b[0m, 4 s" in shown.out.splitlines()
         as_json = (await meshnode("status", "--output", "json", home=home.path)).json
     [listed] = as_json["peers"][0]["groups"]
     assert (listed["side"], listed["gap_ms"], listed["told"]) == ("behind", 4_000, None)

@@ -56,7 +56,7 @@ def _print_table_problems(status: Status) -> None:
     for table, held_count in status.waiting.items():
         added = f"is added with `meshnode table add {cell(table)} …` or `meshnode adopt FILE`"
         until = "is fixed" if table in status.unusable else added
-        print(f"events held until table {cell(table)} {until}: {held_count}")
+        print(f"changes waiting until table {cell(table)} {until}: {held_count}")
     for line in status_report.mismatch_lines(status.mismatches, status.mismatches_more):
         print(line)
 
@@ -153,8 +153,8 @@ def _print(status: Status) -> None:
     print(f"{printable(status.name)!r} ({status.short}), {role} mesh {status.mesh_tag}: {_state(status)}")
     print(f"home {status.home}, database {status.database}{' (encrypted)' if status.encrypted else ''}")
     shown = f"{'at least ' if status.rows_more else ''}{pluralize(status.shown_rows, 'row')}"
-    events = pluralize(status.events, "event")
-    print(f"{pluralize(status.tables, 'table')}, {shown}, {events}, {status.held} held")
+    events = pluralize(status.events, "change")
+    print(f"{pluralize(status.tables, 'table')}, {shown}, {events}, {status.held} waiting")
     _print_table_problems(status)
     for file in status.files:
         _print_file(file, is_running=status.running)
@@ -181,7 +181,7 @@ def _print(status: Status) -> None:
         print(f"Warning: {printable(warning)}.")
     for who in status.asking:
         print(
-            f"{printable(repr(who.name))} (site {who.short}) has an invite and wants to join: "
+            f"{printable(repr(who.name))} ({who.short}) has an invite and wants to join: "
             f"run `meshnode invite approve {who.short}` or `deny`"
         )
     _print_peers(status)

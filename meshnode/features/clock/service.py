@@ -50,12 +50,12 @@ class ClockService:
 def clock_warning(tx: Tx, membership: Membership, now_ms: int) -> str:
     """Return how a wrong clock affects this device's writes, or "" if no clock looks wrong."""
     if now_ms < EARLIEST_PLAUSIBLE_MS:
-        return f"the system clock shows {time_text(now_ms)}; set it, or this device will reject its peers' changes"
+        return f"the system clock shows {time_text(now_ms)}; set it, or this device will reject other devices' changes"
     future, hlc = FutureData(tx, membership, now_ms), meta.read_clock(tx)
     if hlc > future.limit:
         return (
             f"this device dates its changes {time_text(hlc.physical)}, but its system clock shows {time_text(now_ms)}. "
-            f"Peers reject changes from the future. {HOW_TO_REPAIR}; otherwise set it"
+            f"Other devices reject changes from the future. {HOW_TO_REPAIR}; otherwise set it"
         )
     if others := future.other_authors():
         return (
@@ -65,7 +65,5 @@ def clock_warning(tx: Tx, membership: Membership, now_ms: int) -> str:
     active = [peer for peer in peers.read_all(tx).values() if membership.retired(peer.site) is None]
     # The offset is the peer's clock minus ours.
     if active and all(peer.clock_offset_ms < -SKEW_MS for peer in active):
-        return (
-            "this device's clock was ahead of every peer's at last contact; they reject its changes until clocks agree"
-        )
+        return "this device's clock was ahead of all others at last contact; they reject its changes until clocks agree"
     return ""

@@ -126,11 +126,11 @@ def _content_problems(facts: DatabaseFacts) -> Iterator[FindingView]:
         found = f"the database format is {facts.format}, older than {facts.known_format}"
         yield warned(check, found, "run `meshnode up`, or any command that writes, to upgrade it")
     if facts.lost and not facts.problems:
-        lost = pluralize(facts.lost, "event")
+        lost = pluralize(facts.lost, "change")
         found = f"{lost} missing from the log after a manual edit or corruption; delivery is stalled there"
-        yield failed(check, found, "run `meshnode check --repair` to skip them and request them from peers")
+        yield failed(check, found, "run `meshnode check --repair` to skip them and request them from other devices")
     if not facts.history_days and facts.events >= max(HISTORY_EVENTS, HISTORY_PER_ROW * facts.rows):
-        found = f"{_summary(facts)}: mostly history, with {facts.events:,} events for {pluralize(facts.rows, 'row')}"
+        found = f"{_summary(facts)}: mostly history, with {facts.events:,} changes for {pluralize(facts.rows, 'row')}"
         todo = "to keep only recent history, run `meshnode config set history_days 90`; keep it all on one device"
         yield warned(check, found, todo)
     if not facts.finished and not facts.problems:

@@ -172,9 +172,9 @@ def check_key(context: DiagnosticContext) -> list[FindingView]:
         return [failed("key", str(error), SEE_HOME if _has_wrong_permissions(path) else FROM_BACKUP)]
     stored_site = _stored_identity(context).site
     if stored_site not in ("", site):
-        found = f"{path} belongs to site {site[:8]}, but the database to site {stored_site[:8]}"
+        found = f"{path} belongs to device {site[:8]}, but the database to device {stored_site[:8]}"
         return [failed("key", found, "restore a matching key and database with `meshnode restore FILE`")]
-    return passed("key", f"site {site[:8]}, {protection}{', matches the database' if stored_site else ''}")
+    return passed("key", f"device {site[:8]}, {protection}{', matches the database' if stored_site else ''}")
 
 
 def _protection(path: Path) -> str:
@@ -220,7 +220,7 @@ def _identity_problems(context: DiagnosticContext) -> Iterator[FindingView]:
             found = f"sending is paused because the database may be a copy: the home's incarnation file {why}"
             yield failed("identity", found, IDENTITY_CHOICE_HINT)
     if stored.twin:
-        found = "sending is paused because a peer saw two copies of this device running at once"
+        found = "sending is paused because another device saw two copies of this device running at once"
         yield failed("identity", found, IDENTITY_CHOICE_HINT)
     if home.renewed_key_path.exists():
         todo = "run `meshnode identity renew INVITE` again; any other command that writes undoes or finishes it"

@@ -27,10 +27,10 @@ async def check_clock(context: DiagnosticContext) -> list[FindingView]:
     ]
     findings = [*_peer_clock_problems(reported, now_ms), *_own_clock_problems(reported, now_ms, status.hlc[0])]
     if not reported:
-        return or_passed("clock", findings, "no peer reported its time in the last day; nothing to compare")
+        return or_passed("clock", findings, "no other device reported its time in the last day; nothing to compare")
     largest_offset_ms = max(abs(peer.clock_offset_ms or 0) for peer in reported)
     return or_passed(
-        "clock", findings, f"within {largest_offset_ms / 1000:.0f} s of {pluralize(len(reported), 'peer')}"
+        "clock", findings, f"within {largest_offset_ms / 1000:.0f} s of {pluralize(len(reported), 'device')}"
     )
 
 
@@ -44,7 +44,7 @@ def _peer_clock_problems(reported: Sequence[PeerView], now_ms: int) -> Iterator[
         when = "is" if peer.linked else f"was, {(now_ms - (peer.last_seen_ms or 0)) // 60_000} min ago,"
         found = f"the clock of {peer.name} ({peer.short}) {when} {offset / 1000:+.0f} s off this device's"
         todo = (
-            "correct this device's clock; it differs from all peers"
+            "correct this device's clock; it differs from all others"
             if is_ours_wrong
             else "correct the clock that is wrong"
         )
@@ -62,10 +62,10 @@ def _own_clock_problems(reported: Sequence[PeerView], now_ms: int, hlc_ms: int) 
     skewed = [peer for peer in linked if abs(peer.clock_offset_ms or 0) >= CLOCK_OFFSET_NOTICE_MS]
     if len(skewed) < len(linked) - len(skewed):  # most connected peers agree with the local clock
         if ahead > SKEW_MS:  # peers accept a smaller lead
-            found = f"this device's clock agrees with its peers, but its writes are dated {ahead / 1000:.0f} s ahead"
+            found = f"this device's clock agrees with the others, but its changes are dated {ahead / 1000:.0f} s ahead"
             todo = (
-                "leave the system clock as it is and run `meshnode clock --repair`; otherwise peers reject them until "
-                f"{date_text(hlc_ms - SKEW_MS, now_ms)}, when they are resent automatically"
+                "leave the system clock as it is and run `meshnode clock --repair`; otherwise other devices reject "
+                f"them until {date_text(hlc_ms - SKEW_MS, now_ms)}, when they are resent automatically"
             )
             yield warned("clock", found, todo)
     elif ahead >= CLOCK_OFFSET_NOTICE_MS:
@@ -82,7 +82,7 @@ async def check_links(context: DiagnosticContext) -> list[FindingView]:
         return [warned("links", DISABLED, f"to sync, {ENABLE_HINT}")]
     if not context.running:
         peers = sum(not peer.retired for peer in status.peers)
-        return passed("links", f"the node is not running; not connecting to {pluralize(peers, 'peer')}")
+        return passed("links", f"the node is not running; not connecting to {pluralize(peers, 'device')}")
     if not status.online:
         return [warned("links", "this node was set offline", "call `set_online(True)` or restart the node")]
     return _link_findings(status, await context.discovery())
@@ -109,7 +109,7 @@ def _link_findings(status: Status, discovery: DiscoverView) -> list[FindingView]
     unreachable += [(each.address, each.dial) for each in discovery.peers if each.dial.state != "linked"]
     todo = "check that it is running and reachable; see the `interfaces` and `mdns` checks"
     if status.retired:
-        todo = "members refuse connections from a retired device; see the `membership` check"
+        todo = "the others refuse connections from a retired device; see the `membership` check"
     findings = [warned("links", f"not connected to {who}: {dial.why}", todo) for who, dial in unreachable]
     if status.folder_problem:
         found = f"cannot use the sync folder {status.folder_problem}"
@@ -117,13 +117,13 @@ def _link_findings(status: Status, discovery: DiscoverView) -> list[FindingView]
     if by_folder:
         return findings + passed("links", f"not connected, using the sync folder: {format_list([*by_folder.values()])}")
     if relayed:
-        summary = f"every member is connected or up to date through another: {format_list([*relayed.values()])}"
+        summary = f"every device is connected or up to date through another: {format_list([*relayed.values()])}"
     elif members:
         paths = [f"{names[peer.short]} {path}" for peer in peers if (path := transport_text(peer.transport))]
-        summary = f"connected to {len(members)} of {pluralize(len(members), 'peer')}"
+        summary = f"connected to {len(members)} of {pluralize(len(members), 'device')}"
         summary += f": {format_list(paths)}" if paths else ""
     else:
-        summary = "no other members yet; add one with `meshnode invite`"
+        summary = "no other devices yet; add one with `meshnode invite`"
     return or_passed("links", findings, summary)
 
 
@@ -142,18 +142,18 @@ def _own_membership(own: MemberView | None) -> Iterator[FindingView]:
         yield failed("membership", "this device is not a member of its mesh", todo)
     elif own.retired:
         found = f"this device was retired{f' by {own.retired_by}' if own.retired_by else ''}"
-        todo = "peers reject its writes; run `meshnode identity renew INVITE` to rejoin and keep the rows"
+        todo = "other devices reject its changes; run `meshnode identity renew INVITE` to rejoin and keep the rows"
         yield failed("membership", found, todo)
 
 
 def _authorities(members: Sequence[MemberView]) -> Iterator[FindingView]:
     if members and not any(member.seniority is not None for member in members):
         todo = "appoint an authority with `meshnode role SITE authority --recovery FILE`"
-        yield warned("membership", "no device can add or retire members", todo)
+        yield warned("membership", "no device can add or retire devices", todo)
     only = only_authority(members)
     if only is not None and only.own:
         todo = "run `meshnode role SITE authority` to appoint a second authority in case this device is lost"
-        yield warned("membership", f"{only.name} is the only device that can add or retire members", todo)
+        yield warned("membership", f"{only.name} is the only device that can add or retire devices", todo)
 
 
 def _invites(status: Status) -> Iterator[FindingView]:

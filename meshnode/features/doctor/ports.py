@@ -21,7 +21,7 @@ UDP, TCP = ("udp", "07"), ("tcp", "0A")  # (table in /proc/net, state of a liste
 _SOCKETS = 4096  # most file descriptors to search per process
 _PROCESSES = 8192  # most processes to search
 _PORT_TAKEN = (
-    "stop that program, or set another `port` in config.toml; until then, members can find this node by mDNS but not "
+    "stop that program, or set another `port` in config.toml; until then, others can find this device by mDNS but not "
     "at its usual address"
 )
 

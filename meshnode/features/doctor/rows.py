@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing
 
+from meshnode.api.states import lag_reason
 from meshnode.api.views.common import LaggingView, NoticeView
 from meshnode.api.views.doctor import FindingView
 from meshnode.api.views.replication import SyncStateView
@@ -59,7 +60,7 @@ async def check_schema(context: DiagnosticContext) -> list[FindingView]:
 
 
 def _unresolved(each: NoticeView) -> FindingView:
-    found = f"table {each.table}: {pluralize(each.count, 'event')} from {each.site[:8]} with an incompatible key"
+    found = f"table {each.table}: {pluralize(each.count, 'change')} from {each.site[:8]} with an incompatible key"
     return warned("schema", found, f"{key_mismatch_message(each.table)}; `meshnode verify` lists the differences")
 
 
@@ -76,15 +77,15 @@ async def check_held(context: DiagnosticContext) -> list[FindingView]:
     findings += [_rejected_finding(each, context.now_ms) for each in rejected]
     others = [each for each in status.lagging if each.reason not in (HELD, REJECTED)]
     if others:
-        groups = format_list([f"{each.table} from {each.name or each.site[:8]} ({each.reason})" for each in others])
-        todo = "run `meshnode request-sync` to request missing events; `meshnode status` shows the progress"
-        findings.append(warned("held", f"some events are not applied yet: {groups}", todo))
-    return or_passed("held", findings, "no events are held or known to be missing")
+        gaps = format_list([f"{each.table} from {each.name or each.site[:8]} ({lag_reason(each)})" for each in others])
+        todo = "run `meshnode request-sync` to request missing changes; `meshnode status` shows the progress"
+        findings.append(warned("held", f"some changes are not applied yet: {gaps}", todo))
+    return or_passed("held", findings, "no changes are waiting or known to be missing")
 
 
 def _rejected_finding(group: LaggingView, now_ms: int) -> FindingView:
     """Explain rejected events: they are dated too far in the future, or else they exceed a limit."""
-    found = f"events from {group.name or group.site[:8]} for table {group.table} were rejected and will be resent"
+    found = f"changes from {group.name or group.site[:8]} for table {group.table} were rejected and will be resent"
     # `known` is the HLC of the author's newest known event. Events are accepted up to `SKEW_MS` before their date.
     accepted_from_ms = group.known[0] - SKEW_MS
     if accepted_from_ms > now_ms:
@@ -97,7 +98,7 @@ def _rejected_finding(group: LaggingView, now_ms: int) -> FindingView:
 
 
 def _held_finding(table: str, events: int, unusable: bool) -> FindingView:
-    found = f"{pluralize(events, 'event')} held for table {table}"
+    found = f"{pluralize(events, 'change')} waiting for table {table}"
     if unusable:
         return warned("held", f"{found}, which cannot be used", "see the `schema` check")
     return warned("held", f"{found}, which is missing", f"create it with `meshnode table add {table} …`")
@@ -107,13 +108,13 @@ async def check_withheld(context: DiagnosticContext) -> list[FindingView]:
     findings = [
         warned(
             "withheld",
-            f"{pluralize(each.withheld, 'row')} of table {each.table} withheld for violating its constraints",
+            f"{pluralize(each.withheld, 'row')} of table {each.table} rejected for violating its constraints",
             f"see `meshnode get {each.table} KEY --explain`; a row appears once it satisfies the constraints",
         )
         for each in await context.tables()
         if each.withheld
     ]
-    return or_passed("withheld", findings, "no rows are withheld")
+    return or_passed("withheld", findings, "no rows violate their table's constraints")
 
 
 async def check_conflicts(context: DiagnosticContext) -> list[FindingView]:
@@ -132,20 +133,20 @@ async def check_streams(context: DiagnosticContext) -> list[FindingView]:
     reported = [state for state in await context.require_node.sync_state() if state.site not in retired]
     findings = [finding for state in reported for finding in _stream_problems(state)]
     if not reported:
-        return passed("streams", "no other members yet")
+        return passed("streams", "no other devices yet")
     members = {state.site for state in reported}  # bundles have a stream of their own
-    return or_passed("streams", findings, f"no delivery problems with {pluralize(len(members), 'member')}")
+    return or_passed("streams", findings, f"no delivery problems with {pluralize(len(members), 'device')}")
 
 
 def _stream_problems(state: SyncStateView) -> Iterator[FindingView]:
     """Yield a stream's most serious problem, if any. A `stuck` stream has stopped because its state is unreadable."""
-    who = f"{state.name or 'a member'} ({state.short})"
+    who = f"{state.name or 'a device'} ({state.short})"
     if state.stuck:
         todo = "`meshnode check --repair` restarts the stream within a minute; see `meshnode sync-state`"
         yield failed("streams", f"sync with {who} is stalled: {state.why or state.last_error}", todo)
     elif state.rejected:
         todo = "check that device's clock and storage limits; `meshnode sync-state` shows the count"
-        yield warned("streams", f"{pluralize(state.rejected, 'event')} rejected by {who} will be resent", todo)
+        yield warned("streams", f"{pluralize(state.rejected, 'change')} rejected by {who} will be resent", todo)
     elif state.last_error:
         todo = "the node retries automatically; if the error persists, see `meshnode sync-state`"
         yield warned("streams", f"sync with {who} failed: {state.last_error}", todo)

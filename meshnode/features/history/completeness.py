@@ -29,17 +29,17 @@ from meshnode.store.tables.adopted_files import AdoptedFile, Wait
 _NOT_SYNCED: Final = "not synced"
 _CAUSES: Final = {
     removed_ranges.COMPACTED: "the log was compacted",
-    removed_ranges.EVICTED: "old events were evicted",
-    history_gaps.EVICTED_ALL: "old events were evicted",
-    removed_ranges.LOST: "events were lost to damage",
+    removed_ranges.EVICTED: "old changes were evicted",
+    history_gaps.EVICTED_ALL: "old changes were evicted",
+    removed_ranges.LOST: "changes were lost to damage",
     history_gaps.OPTED_IN: "this device opted into the table later",
-    history_gaps.ARRIVING: "the current rows came first, and older events have not all arrived",
+    history_gaps.ARRIVING: "the current rows came first, and older changes have not all arrived",
     _NOT_SYNCED: "the table was not synced yet",
 }
 _PEER_CAUSES: Final = {
-    history_gaps.NOT_SENT: "{} compacted, evicted or left out events before they reached this device",
-    history_gaps.EVICTED_ALL: "{} evicted or lost events before they reached this device",
-    history_gaps.OLD_PEER: "{} ran an older release, which does not report the events that it compacts or evicts",
+    history_gaps.NOT_SENT: "{} compacted, evicted or left out changes before they reached this device",
+    history_gaps.EVICTED_ALL: "{} evicted or lost changes before they reached this device",
+    history_gaps.OLD_PEER: "{} ran an older release, which does not report the changes that it compacts or evicts",
 }
 
 

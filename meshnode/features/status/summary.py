@@ -156,7 +156,7 @@ def _data_problems(status: Status) -> Iterator[Problem]:
     not_adopted = {table for database in status.available for table in database.tables}
     for table, held in status.waiting.items():
         if table not in status.unusable and table not in not_adopted:
-            yield Problem("table missing", f"{pluralize(held, 'event')} held for missing table {table}.")
+            yield Problem("table missing", f"{pluralize(held, 'change')} waiting for missing table {table}.")
     for mismatch in status.mismatches:
         if not mismatch.fix_elsewhere and mismatch.table not in not_adopted:
             yield Problem(states.TABLES_DIFFER, f"Mismatch in {mismatch.message}.")
@@ -206,7 +206,7 @@ def _table_problem(
         if group.side == "ahead" and group.table in unusable:
             return f"table {group.table} cannot sync: {unusable[group.table]}"
         if group.side == "ahead" and group.table in held:
-            return f"{pluralize(held[group.table], 'event')} held for table {group.table}, which is missing here"
+            return f"{pluralize(held[group.table], 'change')} waiting for table {group.table}, which is missing here"
         # The peer has received everything and still has not applied it, so its table may be missing or differ.
         if group.side == "behind" and not peer.behind and not peer.unconfirmed:
             for mismatch in mismatches:

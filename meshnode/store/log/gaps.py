@@ -22,8 +22,8 @@ _DECLINED: Final = "declined_history"
 
 _REMOVALS: Final = (
     (removed_ranges.COMPACTED, "its log was compacted"),
-    (removed_ranges.EVICTED, "old events were evicted"),
-    (removed_ranges.LOST, "events were lost to damage"),
+    (removed_ranges.EVICTED, "old changes were evicted"),
+    (removed_ranges.LOST, "changes were lost to damage"),
 )
 
 

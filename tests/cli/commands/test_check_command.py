@@ -74,7 +74,7 @@ async def test_doctor_suggests_repair_and_running_node_repairs_itself(tmp_path: 
         with closing(sqlite3.connect(tmp_path / "n" / "meshnode.db", isolation_level=None)) as connection:
             connection.execute("DELETE FROM meshnode_log WHERE position = 2")
         found = (await node.doctor(["database"])).findings
-        assert [(each.verdict, each.found.split(" from")[0]) for each in found] == [("fail", "1 event missing")]
+        assert [(each.verdict, each.found.split(" from")[0]) for each in found] == [("fail", "1 change missing")]
         assert "check --repair" in found[0].todo
         report = await node.check(repair=True)
         assert (report.count, report.mended, report.mendings[0].where) == (0, 1, "log position 2")

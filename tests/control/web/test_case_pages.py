@@ -60,10 +60,10 @@ def test_notices_appear_live_and_can_be_acknowledged(browser: Browser) -> None:
         node.book.insert(0, notice(7, "bad-signature", sample="an event at 1-0"))
         served.do(ring(node))
         first = page.locator(".notice").first
-        expect(first).to_contain_text("Events with an invalid signature")
+        expect(first).to_contain_text("Changes with an invalid signature")
         expect(first).to_contain_text("7 times")
         expect(page.locator(".notice")).to_have_count(20)
-        page.get_by_role("button", name="Acknowledge notice 7: Events with an invalid signature, lap").press("Enter")
+        page.get_by_role("button", name="Acknowledge notice 7: Changes with an invalid signature, lap").press("Enter")
         expect(page.locator("#said")).to_contain_text("Notice 7 acknowledged")
         expect(page.locator("#notice-50")).to_be_focused()
         page.get_by_role("link", name="A device joined").click()

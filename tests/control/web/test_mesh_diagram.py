@@ -117,7 +117,7 @@ async def test_problems_are_listed_worst_first() -> None:
     )
     status = await node.status()
     assert [each.kind for each in attention_of(status)] == ["bad", "bad", "warn", "warn", "warn", "info"]
-    assert any("3 events held for missing table tasks" in each.text for each in attention_of(status))
+    assert any("3 changes waiting for missing table tasks" in each.text for each in attention_of(status))
     assert summary_of(status) == "desk is connected to 1 of 1 other device."
 
 

@@ -42,7 +42,7 @@ def test_commands_include_a_non_default_home():
             "run `meshnode adopt` again with `--local log`",
             'add it on the <a href="/databases">Databases</a> page, and under Options keep local <code>log</code>',
         ),
-        ("3 events held for table events", "3 changes waiting for table events"),
+        ("no connected member has table members", "no connected device has table members"),
     ],
 )
 def test_a_page_replaces_a_command(text, html):

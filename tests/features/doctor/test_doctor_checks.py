@@ -319,7 +319,7 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # facts, verdict and expected t
         run(mesh.check_clock),
         replace(CLOCK, peers=(off(90_000), off(91_000, site=B))),
         "warn",
-        "all peers",
+        "all others",
     ),
     "our clock went back": (
         run(mesh.check_clock),
@@ -404,7 +404,7 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # facts, verdict and expected t
         "warn",
         "`schema`",
     ),
-    "a hole": (run(rows.check_held), replace(TABLES, lagging=(LAGGING,)), "warn", "notes from nas (hole)"),
+    "a hole": (run(rows.check_held), replace(TABLES, lagging=(LAGGING,)), "warn", "notes from nas (later changes"),
     "conflicts": (
         run(rows.check_conflicts),
         Scene(conflicts=ConflictCounts(certain=2, possible=1)),
@@ -429,7 +429,7 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # facts, verdict and expected t
         run(rows.check_streams),
         Scene(streams=[changed(STREAM, rejected=3, reoffers=3)]),
         "warn",
-        "3 events",
+        "3 changes",
     ),
     "an error of a stream": (run(rows.check_streams), Scene(streams=[changed(STREAM, last_error="oh")]), "warn", "oh"),
     "a notice": (run(rows.check_notices), Scene(notices=[DRIFT, changed(DRIFT, count=2)]), "warn", "schema-drift ×3"),

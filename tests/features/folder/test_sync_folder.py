@@ -46,7 +46,7 @@ async def test_changes_are_left_in_the_folder_and_then_received(two, folder):
     async with a.on() as node:
         assert (await node.status()).summary == "Syncing: changes were left in the folder for device1."
         assert "left in the folder" in (await node.wait(timeout_s=0)).behind[0].reason
-        assert "1 event left in the folder" in str(await node.doctor(["links"]))
+        assert "1 change left in the folder" in str(await node.doctor(["links"]))
         assert await b.visit() == {"n1": "MARKER"}
         assert (await node.wait(timeout_s=30)).complete
         assert "received everything" in str(await node.doctor(["links"]))
@@ -358,4 +358,4 @@ async def test_doctor_counts_each_member_once(two):
         answers = AsyncMock(status=node.status, sync_state=AsyncMock(return_value=streams))
         (finding,) = await check_streams(DiagnosticContext(node.home, 0, node=answers))
     assert len(streams) == 2
-    assert "with 1 member" in finding.found
+    assert "with 1 device" in finding.found

@@ -126,12 +126,12 @@ async def comes_back_as_another(
 ) -> None:
     before = (await a.client.status()).site
     nobody = await meshnode("status", home=homes[1])
-    assert "no device can add or retire members" in nobody.out
+    assert "no device can add or retire devices" in nobody.out
     made = await meshnode("role", "b", "authority", "--recovery", recovery, home=homes[1])
     assert (made.code, made.out.startswith("'b'")) == (0, True), made
     warned = await meshnode("status", home=homes[1])
     assert "'b'" in warned.out
-    assert "is the only device that can add or retire members" in warned.out
+    assert "is the only device that can add or retire devices" in warned.out
     invite = (await b.client.invite()).invite
     await a.stop()
     renewed = await meshnode("identity", "renew", "-", "--name", "found", home=homes[0], stdin=invite.encode())

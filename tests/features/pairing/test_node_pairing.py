@@ -143,8 +143,7 @@ async def test_another_command_can_answer_an_interrupted_prompt(desk: Process, t
     (who,) = (await desk.client.status()).asking
     shown = await meshnode("status", home=desk.home)
     assert (
-        f"'lap' (site {who.short}) has an invite and wants to join: run `meshnode invite approve {who.short}`"
-        in shown.out
+        f"'lap' ({who.short}) has an invite and wants to join: run `meshnode invite approve {who.short}`" in shown.out
     )
     nobody = await meshnode("invite", answer, "somebody", home=desk.home)
     assert (nobody.code, nobody.err.count("\n"), "no device named 'somebody'" in nobody.err) == (1, 1, True)

@@ -77,7 +77,7 @@ async def test_status_wait_and_past_rows_tell_the_truth_in_each_phase(tmp_path, 
     async with Node(homes[0], config=loopback(port=ports[0])) as a:
         between, gate.events = await write_versions(a), 6
         async with Node(homes[1], config=loopback(ports[0], port=ports[1])) as b:
-            assert "current rows 30% (6 of 20 events)" in next(status_report.own_lines(await reach(b, "state", 6)))
+            assert "current rows 30% (6 of 20 changes)" in next(status_report.own_lines(await reach(b, "state", 6)))
             gate.events = 1000
             assert "current rows complete, history 0%" in next(status_report.own_lines(await reach(b, "history")))
             assert await b.digest() == await a.digest()
@@ -101,7 +101,7 @@ async def test_a_device_without_history_is_in_sync_and_says_what_it_lacks(tmp_pa
             for node in (a, b):
                 assert (await node.wait(timeout_s=PATIENCE_S)).complete
             assert ((await b.status()).events, await b.digest()) == (ROWS, await a.digest())
-            assert "left out events" in (await past(b, between))[1]
+            assert "left out changes" in (await past(b, between))[1]
             await b.revert(TABLE, to_ms=between)
             assert await b.digest() == await a.digest()
             assert not (await b.check()).differences

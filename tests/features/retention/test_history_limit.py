@@ -136,7 +136,7 @@ async def test_doctor_suggests_the_setting_and_the_node_then_compacts_by_itself(
         assert (await node.doctor(["database"])).verdict == "pass"
         await write_days(node, clock, [9])
         (finding,) = (await node.doctor(["database"])).findings
-        assert "200 events for 20 rows" in finding.found
+        assert "200 changes for 20 rows" in finding.found
         assert "history_days" in finding.todo
         clock.ms += 2 * DAY_MS
         await node.set_config({"history_days": 1})

@@ -29,10 +29,7 @@ _PAGES: Final = (  # the commands that each page replaces, its title and its URL
 _ANSWERS: Final = re.compile(  # how to answer a file's question by a command, for which the Databases page has a form
     r"(: |, or )(run `meshnode adopt`( again)?|adopt it again) (with `--(existing|missing) |and name the table).*"
 )
-_PHRASES: Final = (  # whole phrases, because a single word such as "events" may be the name of a table
-    (r"(\d) event(s?) held for", r"\1 change\2 waiting for"),
-    (r"(\d) event(s?) (to send|to receive|left in)", r"\1 change\2 \3"),
-    (r"\b(old|older|lost|out) events\b", r"\1 changes"),
+_PHRASES: Final = (  # whole phrases, because a single word such as "members" may be the name of a table
     (r"\b(retire|another|other|connected) member(s?)\b", r"\1 device\2"),
     (r"\brun `meshnode config set (\w+) ([^`]+)`", r"set `\1` to `\2` with `meshnode config show`"),
     (r"\bafter `meshnode wait`", "once this device is up to date"),

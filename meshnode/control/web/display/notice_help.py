@@ -46,21 +46,21 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     ),
     "clock-recovered": NoticeHelp("Future-dated changes were reissued", _NO_ACTION),
     "voided": NoticeHelp("A change that its author has since reissued was ignored", _NO_ACTION),
-    "quota": NoticeHelp("A device exceeded its quota of held events", "Add the missing tables: see Tables."),
+    "quota": NoticeHelp("A device sent too many changes for missing tables", "Add the missing tables: see Tables."),
     "hlc-reuse": NoticeHelp(
-        "A device wrote two events with the same timestamp",
+        "A device wrote two changes with the same timestamp",
         "Its home was copied, or restored from a backup: run `meshnode identity resume` on the copy to keep, and "
         "`meshnode identity renew INVITE` on the other.",
     ),
-    "malformed": NoticeHelp("A malformed event was received", _UPDATE),
+    "malformed": NoticeHelp("A malformed change was received", _UPDATE),
     "unknown-signer": NoticeHelp(
-        "Events from a non-member", "If the device should be a member, invite it: see Devices."
+        "Changes from an unknown device", "If it should be in the mesh, invite it: see Devices."
     ),
     "bad-signature": NoticeHelp(
-        "Events with an invalid signature", "Check that device: the events differ from what was signed."
+        "Changes with an invalid signature", "Check that device: the changes differ from what was signed."
     ),
     "retired-signer": NoticeHelp("A retired device kept writing", "Its new writes were rejected. See Devices."),
-    "late-below-cutoff": NoticeHelp("Events arrived from before a device's retirement", _NO_ACTION),
+    "late-below-cutoff": NoticeHelp("Changes arrived from before a device's retirement", _NO_ACTION),
     "retired-claim": NoticeHelp(
         "A device claims to be retired", "If that is correct, retire it here too: see Devices."
     ),
@@ -76,7 +76,9 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
         "A row has an incompatible key", "Compare the table's primary key on both devices: see Tables."
     ),
     "forgotten": NoticeHelp("Writes to a forgotten row", _NO_ACTION),
-    "schema-drift": NoticeHelp("Peers write columns that are missing here", "Add the columns here: see Tables."),
+    "schema-drift": NoticeHelp(
+        "Other devices write columns that are missing here", "Add the columns here: see Tables."
+    ),
     "schema-limit": NoticeHelp("A table definition exceeds a limit", "Add the table on each device that needs it."),
     "renumbered": NoticeHelp(
         "A new row got another id", "Another device had used its id. Correct it wherever you have written it down."
@@ -98,23 +100,24 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
         "Rows violate a table's constraints", "Relax the CHECK, NOT NULL or trigger that rejects them."
     ),
     "blob-damaged": NoticeHelp(
-        "A large value or attachment was damaged", "It is fetched again if a member has it. Check this device's disk."
+        "A large value or attachment was damaged",
+        "It is fetched again if another device has it. Check this device's disk.",
     ),
     "blob-invalid": NoticeHelp(
-        "A member sent wrong content", "It was discarded. If this recurs, run `meshnode check` on that device."
+        "A device sent wrong content", "It was discarded. If this recurs, run `meshnode check` on that device."
     ),
-    "blob-lost": NoticeHelp("No member has one value of a conflict", "Choose the other value, or write the row again."),
+    "blob-lost": NoticeHelp("No device has one value of a conflict", "Choose the other value, or write the row again."),
     "blob-no-room": NoticeHelp(
         "No room for large values or attachments", "Free disk space, or raise the setting `blob_quota_mib`."
     ),
-    "blob-unsupported": NoticeHelp("A member cannot receive large values or attachments", "Upgrade meshnode there."),
+    "blob-unsupported": NoticeHelp("A device cannot receive large values or attachments", "Upgrade meshnode there."),
     "partial": NoticeHelp(
-        "Rows may be missing earlier writes", "Run `meshnode rehydrate` to request the history from peers."
+        "Rows may be missing earlier writes", "Run `meshnode rehydrate` to request the history from other devices."
     ),
     "history-incomplete": NoticeHelp(
-        "Reverted rows may be missing older values", "Bring the other members online, then check the table."
+        "Reverted rows may be missing older values", "Bring the other devices online, then check the table."
     ),
-    "evicted-unconfirmed": NoticeHelp("A member may lack evicted events"),
+    "evicted-unconfirmed": NoticeHelp("A device may lack evicted changes"),
     "resurrected": NoticeHelp("A deleted row exists again", "Delete it again if you do not want it."),
     "joined": NoticeHelp("A device joined", "If you do not know it, retire it: see Devices."),
     "pairing-refused": NoticeHelp("A join attempt was refused", "If it was you, create a new invite."),
@@ -151,7 +154,7 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     "retired": NoticeHelp(
         "A retired device was refused", "Retirement is permanent. It can rejoin as a new device: see Devices."
     ),
-    "not-a-member": NoticeHelp("A non-member was refused", "If the device should be a member, invite it: see Devices."),
+    "not-a-member": NoticeHelp("An unknown device was refused", "If it should be in the mesh, invite it: see Devices."),
     "not-authenticated": NoticeHelp("A device failed to authenticate", _UPDATE),
     "protocol-error": NoticeHelp("A device violated the protocol", _UPDATE),
     "version": NoticeHelp("A device uses a different protocol version", "Install the same version on both."),

@@ -9,7 +9,7 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from meshnode.api.states import STALLED, SYNCING, TABLES_DIFFER, UP_TO_DATE
+from meshnode.api.states import STALLED, SYNCING, TABLES_DIFFER, UP_TO_DATE, lag_reason
 from meshnode.api.views.common import LaggingView, Status, TableView, table_text
 from meshnode.control.web.display.badges import State, badge_of
 from meshnode.control.web.display.texts import asked, sentence, shown, span
@@ -20,12 +20,6 @@ from meshnode.features.status.summary import download_text, problems
 from meshnode.model.formatting import pluralize
 
 LINES: Final = 12  # most warnings, and most tables, that are shown
-_WHY: Final = {
-    "held": "changes wait for a missing table",
-    "rejected": "some changes were rejected and will be resent",
-    "hole": "earlier changes may be missing",
-    "missing": "another device reported newer changes",
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,11 +88,9 @@ def attention_of(status: Status) -> Iterator[Attention]:
 
 
 def _lagging_text(group: LaggingView) -> str:
-    """Describe why this node lacks some of one author's events in a table, and which peer reported them, if any."""
     gap = "" if group.gap_ms is None else f" by {span(group.gap_ms)}"
-    reporter = f" ({shown(group.told_by, 40)})" if group.told_by else ""
     name = shown(group.name or group.site[:8], 40)
-    return f"Table {shown(group.table)} is behind {name}{gap}: {_WHY.get(group.reason, group.reason)}{reporter}."
+    return f"Table {shown(group.table)} is behind {name}{gap}: {lag_reason(group)}."
 
 
 async def request_sync(web: Web, request: Request, form: Form) -> Response:
