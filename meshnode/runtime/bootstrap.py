@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import replace
+from functools import partial
 
 import msgspec
 
@@ -45,9 +47,8 @@ def _create_mesh(home: Home, name: str) -> MeshCreatedView:
     key = home.write_site_key(secrets.token_bytes(SEED_BYTES))
     mesh_id = secrets.token_bytes(MESH_ID_BYTES)
 
-    def first_records(engine: Engine) -> None:
-        with engine.context.transaction() as tx:
-            issue_initial_records(engine.context, tx, recovery, name)
+    def first_records(context: Context, tx: Tx) -> None:
+        issue_initial_records(context, tx, recovery, name)
 
     chosen_port = _initialize_home(home, key, mesh_id, recovery.public_key, name, first_records)
     return MeshCreatedView(
@@ -70,12 +71,7 @@ class JoinedMesh(msgspec.Struct, frozen=True):
 
 
 def initialize_joined_home(home: Home, key: SiteKey, mesh: JoinedMesh, name: str) -> int:
-
-    def store_records(engine: Engine) -> None:
-        with engine.context.transaction() as tx:
-            store_admission(engine.context, tx, mesh)
-
-    return _initialize_home(home, key, mesh.mesh_id, mesh.founder, name, store_records)
+    return _initialize_home(home, key, mesh.mesh_id, mesh.founder, name, partial(store_admission, mesh=mesh))
 
 
 def store_admission(context: Context, tx: Tx, mesh: JoinedMesh) -> None:
@@ -101,25 +97,18 @@ def join_view(home: Home, key: SiteKey, mesh: JoinedMesh, name: str, inviter_nam
 
 
 def _initialize_home(
-    home: Home, key: SiteKey, mesh_id: bytes, founder: bytes, name: str, fill: Callable[[Engine], None]
+    home: Home, key: SiteKey, mesh_id: bytes, founder: bytes, name: str, fill: Callable[[Context, Tx], None]
 ) -> int:
     """Create the database after `Home.begin`, populate it with `fill`, and finish the home. Return its port."""
     _remove_unfinished(home, key)
     incarnation = secrets.token_bytes(INCARNATION_BYTES)
     file = _new_database(home, key)
-    database = file.writer()
-    try:
-        engine = Engine.create(
-            database,
-            environment(file),
-            key=key,
-            mesh_id=mesh_id,
-            founder_public_key=founder,
-            incarnation=incarnation,
-        )
-        fill(engine)
-    finally:
-        database.close()
+    with closing(file.writer()) as database:
+        context = Engine.create(
+            database, environment(file), key=key, mesh_id=mesh_id, founder_public_key=founder, incarnation=incarnation
+        ).context
+        with context.transaction() as tx:
+            fill(context, tx)
     port = choose_port(home)
     home.write_config(Config(name=name, port=port))
     home.write_port(port)  # needed if config.toml already existed without a port
@@ -144,13 +133,9 @@ def _remove_unfinished(home: Home, key: SiteKey) -> None:
         for suffix in ("", "-wal", "-shm"):
             home.database_path.with_name(home.database_path.name + suffix).unlink(missing_ok=True)
     elif home.database_path.exists():
-        database = database_of(home).writer()
-        try:
-            with database.transaction() as tx:
-                if migrations.is_present(tx) and meta.read(tx, meta.SITE) in (None, key.site):
-                    migrations.remove(tx)
-        finally:
-            database.close()
+        with closing(database_of(home).writer()) as database, database.transaction() as tx:
+            if migrations.is_present(tx) and meta.read(tx, meta.SITE) in (None, key.site):
+                migrations.remove(tx)
 
 
 def _new_database(home: Home, key: SiteKey) -> DatabaseFile:

@@ -45,15 +45,10 @@ class LogService:
         self, query: EventQuery = ALL_EVENTS, *, after: int = 0, before: int | None = None, limit: int = EVENTS_PER_PAGE
     ) -> EventPage:
         """Return a page of the events after the log position `after` or, to page backward, before `before`."""
-        if before is not None:
-            if after:
-                raise UsageError("pass either `after` or `before`, not both")
-            return await self._runtime.storage.read(
-                lambda tx: event_page_back(tx, self._runtime.membership(tx), query, before, limit)
-            )
-        return await self._runtime.storage.read(
-            lambda tx: event_page(tx, self._runtime.membership(tx), query, after, limit)
-        )
+        if before is not None and after:
+            raise UsageError("pass either `after` or `before`, not both")
+        read, start = (event_page, after) if before is None else (event_page_back, before)
+        return await self._runtime.storage.read(lambda tx: read(tx, self._runtime.membership(tx), query, start, limit))
 
     async def notices(self, *, kind: str | None = None, everything: bool = False) -> list[NoticeView]:
         _check_kind(kind)
