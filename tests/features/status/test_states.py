@@ -135,7 +135,7 @@ async def test_three_healthy_devices_look_healthy(tmp_path):
         for name in ("desk", "lap"):
             shown = await said(name, "status")
             assert shown.startswith("Up to date.\n")
-            assert " group" not in shown
+            assert " gap" not in shown
             assert "notice " not in shown
             assert ("is the only device" in shown) == (name == "desk")
 
