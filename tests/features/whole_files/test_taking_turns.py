@@ -322,3 +322,15 @@ async def test_through_a_sync_folder(tmp_path):
             if body:
                 execute(paths[at], f"INSERT INTO note VALUES ('{body}')")
     assert notes(paths[1]) == ["first", "second", "third"]
+
+
+async def test_switching_to_rows_keeps_the_table_of_versions_out_of_the_file(mesh, tmp_path):
+    device = Device(next(iter(mesh)), tmp_path / "app.db")
+    device.do("CREATE TABLE note (body TEXT PRIMARY KEY); INSERT INTO note VALUES ('Monday')")
+    await device.adopt()
+    for _ in range(2):
+        await device.node.release_file()
+        await device.node.adopt_file(device.path, whole=False)
+        await device.node.wait_synced()
+        assert query(device.path, "SELECT name FROM sqlite_master WHERE name = 'meshnode-versions'") == []
+    assert await device.node.conflicts() == []

@@ -31,7 +31,7 @@ from meshnode.model.policy import TableClass
 from meshnode.model.profiles import Ids
 from meshnode.model.schema_records import ColumnDefinition, FileTable, TableDefinition
 from meshnode.model.tokens import is_internal
-from meshnode.store.tables import adopted_files
+from meshnode.store.tables import adopted_files, whole_files
 from meshnode.store.tables.adopted_files import AdoptedFile, Existing, FileOptions, FileState
 from meshnode.store.tables.definition import quote
 
@@ -111,7 +111,7 @@ def include_added_tables(workspace: Workspace, options: FileOptions, present: Co
     for table in context.tables.registered(workspace.tx):
         has_plain_name = table.schema == "main" and table.name == table.text
         is_in_a_file = table.no in context.adopted or table.name in taken
-        if not has_plain_name or is_in_a_file:
+        if not has_plain_name or is_in_a_file or table.name == whole_files.TABLE:
             continue
         is_excluded = options.profile.is_local(table.name) or ledgers.is_tool_table(table.name, options)
         # A table from a member's file is for the application to create.
