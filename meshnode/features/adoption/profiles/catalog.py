@@ -78,7 +78,18 @@ def load(choice: str | Path) -> tuple[Profile, str]:
     if not text.strip():  # a failed draft leaves an empty file behind
         raise UsageError(f"the profile {path} is empty: to use none, pass `--profile {NONE}`")
     profile = parse(text, str(path))
-    return replace(profile, name=profile.name or path.stem), text
+    profile = replace(profile, name=profile.name or path.stem)
+    with naming_lines(text, str(path)):
+        _check_shipped_keys(text, profile.name)
+    return profile, text
+
+
+def _check_shipped_keys(text: str, name: str) -> None:
+    """Raise ProfileError for one of the ShippedKeys, unless the shipped profile of that name has the same value."""
+    in_effect = load_toml(_shipped_texts().get(name, ""))
+    for key, value in load_toml(text).items():
+        if key in ShippedKeys.__struct_fields__ and value != in_effect.get(key):
+            raise ProfileError((key,), f"{quoted(key)} can be set only by a shipped profile: remove it")
 
 
 @cache

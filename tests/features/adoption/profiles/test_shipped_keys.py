@@ -128,3 +128,28 @@ def test_file_sync_tool_is_told_to_ignore_the_companion(libraries):
 
 def test_every_shipped_profile_lists_the_tables_that_it_was_tested_with():
     assert all(catalog.shipped_keys(each).tested_tables for each in catalog.shipped().values())
+
+
+@pytest.mark.parametrize("name", ["", 'name = "mine"', 'name = "darktable"'])
+@pytest.mark.parametrize(
+    "line",
+    [
+        'lookup_tables = ["a"]',
+        'tested_tables = ["a"]',
+        'ignore = ["*.tmp"]',
+        'companion = { file = "n.db", table = "n", column = "item", where = "1" }',
+        "lookup_tables = 5",
+    ],
+)
+def test_users_profile_is_refused_if_one_of_these_keys_would_have_no_effect(name, line, tmp_path):
+    path = tmp_path / "mine.toml"
+    path.write_text(f"{name}\n{line}\n")
+    with pytest.raises(UsageError, match=f"line 2: '{line.split()[0]}' can be set only by a shipped profile"):
+        catalog.load(path)
+
+
+@pytest.mark.parametrize("name", catalog.shipped())
+def test_copy_of_a_shipped_profile_may_keep_these_keys(name, tmp_path):
+    profile, text = catalog.load(name)
+    (tmp_path / "copy.toml").write_text(text)
+    assert catalog.load(tmp_path / "copy.toml")[0] == profile
