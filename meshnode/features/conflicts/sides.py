@@ -169,12 +169,15 @@ def _format_delete_sides(causes: Causes, group: Group) -> list[CardSide]:
         write = load_side(causes.tx, SiteNumbers(), entry.write, None)
         now = causes.values(entry.row)
         # The write has no cells if its content is missing; the current values then stand in.
-        cells = {**now, **(write.value if isinstance(write.value, dict) else {})}
+        written = write.value if isinstance(write.value, dict) else {}
+        cells = {**now, **written}
         # The row before this write, as it would be without its last delete.
         before = whole_rows.undeleted(
             each for each in whole_rows.history(causes.tx, *entry.row) if each.rank < write.rank
         )
-        edited = [name for name in before if not same_value(before[name], cells.get(name))]
+        # `before` lacks the key, and the columns that were null.
+        compared = {*before, *written}.difference(queries.key_of(entry.row[1])) if before else ()
+        edited = [name for name in compared if not same_value(before.get(name), cells.get(name))]
         heading = f"{causes.device(write)}'s {causes.noun(entry.row)}"
         is_shown = not gone and all(same_value(value, now.get(name)) for name, value in cells.items())
         side = CardSide(heading=heading, written_ms=_time(write), shown=is_shown)

@@ -228,3 +228,11 @@ async def test_deleting_a_parent_names_the_children_that_it_would_hide(tmp_path)
         await k.sync()
         assert k.agreed("SELECT name FROM tasks") == ["Read"]
         assert len(await k.ids()) == 2
+
+
+async def test_edit_of_a_deleted_row_is_marked_in_a_column_that_was_null(tmp_path):
+    schema = "CREATE TABLE tasks (id INTEGER PRIMARY KEY, title, due, done)"
+    async with kitchen(tmp_path, schema, "INSERT INTO tasks VALUES (1, 'Dentist', NULL, 0)") as k:
+        await k.apart(("DELETE FROM tasks", "UPDATE tasks SET due = 'Monday'"))
+        _, edit = (await k.card("Dentist")).sides
+        assert [each.column for each in edit.fields if each.clashes] == ["due"]
