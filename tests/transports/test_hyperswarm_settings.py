@@ -120,3 +120,10 @@ async def test_a_process_that_fails_is_reported(programs, tmp_path, monkeypatch)
         await eventually(has_failed)
         with pytest.raises(UsageError, match="cannot pair through Hyperswarm"):
             await node.invite()
+
+
+async def test_doctor_says_that_the_setting_needs_a_restart(programs, tmp_path):
+    async with Node(tmp_path / "home", config=loopback()) as node:
+        await node.set_config({"transports": ["quic", "hyperswarm"], "hyperswarm_bootstrap": PRIVATE})
+        (finding,) = (await node.doctor(checks=["hyperswarm"])).findings
+        assert (finding.found, finding.todo) == ("off, but `transports` has changed", "restart the node to apply it")

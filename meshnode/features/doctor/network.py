@@ -145,6 +145,8 @@ async def _test_multicast(context: DiagnosticContext) -> str:
 async def check_hyperswarm(context: DiagnosticContext) -> list[FindingView]:
     """Report whether the software is installed, and whether a running node has reached the DHT."""
     if TRANSPORT_HYPERSWARM not in context.config.transports:
+        if context.running and "transports" in (await context.status()).restart_required:
+            return [warned("hyperswarm", "off, but `transports` has changed", "restart the node to apply it")]
         return passed("hyperswarm", "off")
     state = missing_software() or ((await context.status()).hyperswarm if context.running else "")
     if not state or state.startswith((HYPERSWARM_ON, HYPERSWARM_CONNECTING)):
