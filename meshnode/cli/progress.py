@@ -13,7 +13,7 @@ Advance = Callable[[int, int | None, int], None]
 
 
 @contextmanager
-def progress(what: str, things: str) -> Iterator[Advance]:
+def progress(what: str, things: str, *, transient: bool = False) -> Iterator[Advance]:
     if not sys.stderr.isatty():
         yield lambda _completed, _total, _count: None
         return
@@ -22,7 +22,7 @@ def progress(what: str, things: str) -> Iterator[Advance]:
 
     columns = (TextColumn("{task.description}"), BarColumn(), TaskProgressColumn(), TimeRemainingColumn())
     counted = TextColumn(f"{{task.fields[count]}} {things}")
-    with Progress(*columns, counted, console=Console(stderr=True)) as bar:
+    with Progress(*columns, counted, console=Console(stderr=True), transient=transient) as bar:
         task = bar.add_task(printable(what), total=None, count=0)
         yield lambda completed, total, count: bar.update(task, completed=completed, total=total, count=count)
 

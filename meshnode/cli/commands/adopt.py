@@ -266,7 +266,8 @@ async def _adopt(node: Operations, options: argparse.Namespace, references: dict
     )
     try:
         # `advance` takes the bar's position, its length, and the number of signed rows to display.
-        with progress(os.path.basename(path), "bytes" if options.whole else "rows signed") as advance:
+        things = "bytes" if options.whole else "rows signed"
+        with progress(os.path.basename(path), things, transient=options.dry_run) as advance:
             total = 0
             while sys.stderr.isatty():
                 await asyncio.wait([adopting], timeout=_POLL_S)
@@ -283,7 +284,7 @@ async def _adopt(node: Operations, options: argparse.Namespace, references: dict
                         else:
                             advance(total + done, 2 * total, done)
             view = await adopting
-            if not view.waiting:  # the file now syncs, so fill the bar
+            if not (view.waiting or view.dry_run):  # the file now syncs, so fill the bar
                 advance(1, 1, total)
             return view
     finally:

@@ -102,6 +102,7 @@ async def test_a_terminal_offers_the_whole_file_or_rows(answer, result, tmp_path
     code, shown = await asyncio.to_thread(at_terminal, "adopt", path, home=home, typed=[("Choose 1 to 2:", answer)])
     before, _, after = shown.partition("Choose 1 to 2:")
     assert all(each in before for each in ("'sides' stays on this device", "32 bits", "Whole file, recommended"))
+    assert "100%" not in before  # nothing has been adopted yet
     assert (code, result in after, "--whole" in after) == (0, True, False), shown
 
 
