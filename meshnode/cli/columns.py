@@ -38,7 +38,7 @@ async def find_table(operations: Operations, text: str) -> TableView:
     tables = {table.table: table for table in await operations.tables()}
     if wanted not in tables:
         hint = suggestion(wanted, tables) or "; see `meshnode table list`"
-        raise NotFoundError(f"no table {wanted!r} in the mesh{hint}")
+        raise NotFoundError(f"no table {wanted!r} syncs on this device{hint}")
     if tables[wanted].unusable:
         raise NotFoundError(f"table {wanted!r} cannot be used: {tables[wanted].unusable}")
     return tables[wanted]

@@ -94,7 +94,7 @@ async def _find_table(node: Operations, name: str, options: ImportOptions) -> Ta
         if options.create:
             return None
         hint = suggestion(name, tables) or "; see `meshnode table list`, or pass --create --key COLUMN"
-        raise NotFoundError(f"no table {name!r} in the mesh{hint}")
+        raise NotFoundError(f"no table {name!r} syncs on this device{hint}")
     if table.unusable:
         raise NotFoundError(f"table {name!r} cannot be used: {table.unusable}")
     key = [column.name for column in table.key]

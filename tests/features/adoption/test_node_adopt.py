@@ -278,6 +278,8 @@ def test_forget_erases_a_row_from_the_file_and_the_store(tmp_path: Path) -> None
         if each.is_file() and b"t secret" in each.read_bytes().replace(b"d secret", b"t secret")
     ] == []
     done(home, "forget", "t", "id:=1", "--undo")
+    done(home, "release")
+    assert "no table 't' syncs on this device" in call(home, "forget", "t", "id:=2").err
 
 
 async def test_an_embedded_node_adopts_tables_in_its_database(tmp_path: Path) -> None:
