@@ -59,7 +59,6 @@ def peer_state(peer: PeerView, table_problem: str, *, has_connection: bool) -> t
 
 def _remaining_work(peer: PeerView) -> str:
     """Describe what has yet to be sent to a peer or received from it."""
-    # `in_folder` means that all outgoing data is already in the shared sync folder.
     parts, outgoing = [], LEFT_IN_FOLDER if peer.in_folder else "to send"
     if peer.behind:  # events that the peer has not acknowledged
         parts.append(f"{pluralize(peer.behind, 'change')} {outgoing}")

@@ -8,7 +8,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from meshnode.bench.goodput import own_goodput
+from meshnode.bench.goodput import stream_rate
 from meshnode.bench.nodes import TIMEOUT_S
 from meshnode.bench.results import AttachmentTransfer, safe_ratio
 from meshnode.bench.two_nodes import NodePair, live, pair
@@ -28,7 +28,7 @@ async def attachment_transfer(folder: Path, size: int, stream_s: float) -> Attac
         await live(both, 10)  # loads the code that any sync needs
         peaks = a.peak_mb(), b.peak_mb()
         attachment = await _attach(both, folder / "file", size)
-        bulk = await own_goodput(stream_s)
+        bulk = await stream_rate("own", stream_s)
         transfer = asyncio.ensure_future(_timed_download(both, attachment))
         try:
             # Time small writes for as long as the transfer runs.
@@ -37,7 +37,7 @@ async def attachment_transfer(folder: Path, size: int, stream_s: float) -> Attac
         finally:
             transfer.cancel()
         added = a.peak_mb() - peaks[0], b.peak_mb() - peaks[1]
-        bulk = (bulk + await own_goodput(stream_s)) / 2
+        bulk = (bulk + await stream_rate("own", stream_s)) / 2
         resent = await _resent_after_kill(both, await _attach(both, folder / "file", size))
     return AttachmentTransfer(
         mb=size / 1e6,

@@ -14,14 +14,10 @@ _PROGRAM: Final = "meshnode.bench.bulk"
 
 
 async def goodput(seconds: float) -> Goodput:
-    return Goodput(bare_mb_per_s=await _stream("bare", seconds), own_mb_per_s=await own_goodput(seconds))
+    return Goodput(bare_mb_per_s=await stream_rate("bare", seconds), own_mb_per_s=await stream_rate("own", seconds))
 
 
-async def own_goodput(seconds: float) -> float:
-    return await _stream("own", seconds)
-
-
-async def _stream(kind: str, seconds: float) -> float:
+async def stream_rate(kind: str, seconds: float) -> float:
     """Run both ends of a stream and return its MB/s. The server prints a line when ready, and then the rate."""
     port, pipe = free_port(), asyncio.subprocess.PIPE
     processes = []

@@ -189,7 +189,6 @@ class NodeProcess:
         return time.perf_counter()
 
     async def _answers(self) -> bool:
-        """Try to connect to the node's control socket, keep the client, and return whether there is one."""
         with suppress(MeshError):
             self._client = await ControlClient.connect(self.home)
         return self._client is not None

@@ -12,46 +12,28 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class BenchPlan:
-    """Durations apply to one measurement. Results are medians over `rounds`."""
+    """Durations apply to one measurement. Results are medians over `rounds`. The defaults are the quick plan."""
 
-    rounds: int
-    ceiling_s: float  # per ceiling
-    stream_s: float  # per bulk stream implementation
-    author_s: float  # for batched writes, and again for single writes
-    apply_s: float  # verified and durable
-    apply_events: int  # upper limit
-    load_s: float  # time spent writing the catch-up backlog
-    catch_up_events: int  # upper limit of the backlog
-    live_writes: int
-    attachment_bytes: int
-    fan_out_events: int
-    fan_out_peers: int
-    idle_s: float
-    idle_peers: int
-    starts: int
-    read_rows: tuple[int, ...]  # the table sizes at which reads are measured
-    growth_events: int  # size of a separate catch-up for the growth curve; 0 reuses the normal one
+    rounds: int = 1
+    ceiling_s: float = 0.3  # per ceiling
+    stream_s: float = 0.6  # per bulk stream implementation
+    author_s: float = 0.8  # for batched writes, and again for single writes
+    apply_s: float = 2.0  # verified and durable
+    apply_events: int = 40_000  # upper limit
+    load_s: float = 3.5  # time spent writing the catch-up backlog
+    catch_up_events: int = 40_000  # upper limit of the backlog
+    live_writes: int = 100
+    attachment_bytes: int = 50_000_000
+    fan_out_events: int = 1_000
+    fan_out_peers: int = 8
+    idle_s: float = 2.0
+    idle_peers: int = 20
+    starts: int = 1
+    read_rows: tuple[int, ...] = (10_000,)  # the table sizes at which reads are measured
+    growth_events: int = 0  # size of a separate catch-up for the growth curve; 0 reuses the normal one
 
 
-QUICK: Final = BenchPlan(
-    rounds=1,
-    ceiling_s=0.3,
-    stream_s=0.6,
-    author_s=0.8,
-    apply_s=2.0,
-    apply_events=40_000,
-    load_s=3.5,
-    catch_up_events=40_000,
-    live_writes=100,
-    attachment_bytes=50_000_000,
-    fan_out_events=1_000,
-    fan_out_peers=8,
-    idle_s=2.0,
-    idle_peers=20,
-    starts=1,
-    read_rows=(10_000,),
-    growth_events=0,
-)
+QUICK: Final = BenchPlan()
 
 FULL: Final = BenchPlan(
     rounds=5,
@@ -65,9 +47,7 @@ FULL: Final = BenchPlan(
     live_writes=300,
     attachment_bytes=1_000_000_000,
     fan_out_events=5_000,
-    fan_out_peers=8,
     idle_s=20.0,
-    idle_peers=20,
     starts=3,
     read_rows=(10_000, 100_000),
     growth_events=1_000_000,

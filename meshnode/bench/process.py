@@ -39,15 +39,10 @@ def family(pid: int) -> list[int]:
 def fine_cpu_s(pid: int) -> float:
     """Return the CPU seconds of the live threads with nanosecond resolution, for measuring an idle node."""
     try:
-        return (
-            sum(
-                int((task / "schedstat").read_text(encoding="ascii").split()[0])
-                for task in Path(f"/proc/{pid}/task").iterdir()
-            )
-            / _NS
-        )
+        threads = [(task / "schedstat").read_text(encoding="ascii") for task in Path(f"/proc/{pid}/task").iterdir()]
     except OSError:  # there is no `schedstat` on this system, or a thread has just exited
         return cpu_s(pid)
+    return sum(int(text.split()[0]) for text in threads) / _NS
 
 
 def memory_mb(pid: int, *, peak: bool = False) -> float:

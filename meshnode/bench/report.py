@@ -141,7 +141,6 @@ def _of_apply(found: Apply) -> Iterator[Line]:
 
 
 def _of_catch_up(found: CatchUpResult, group: str) -> Iterator[Line]:
-    """Yield the lines of a catch-up under the heading `group`."""
     note = f"{found.events:,} events of {found.event_bytes:.0f} bytes in {number(found.seconds)} s"
     yield Line(group, "between two processes", number(found.per_s), "events/s", note)
     synced = f"{number(found.receiver_fsyncs_per_1000)} fsyncs per 1,000 at the receiver"

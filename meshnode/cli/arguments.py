@@ -10,8 +10,6 @@ Run: TypeAlias = Callable[[argparse.Namespace], Any]
 """A command: a function or coroutine function that may return an exit code. Its docstring is its help."""
 R = TypeVar("R", bound=Run)
 
-GLOBAL_OPTIONS_TITLE: Final = "global options"
-
 
 class Arguments:
     """A decorator that gives a command the arguments which `add_to` adds to a parser. They keep their written order."""
@@ -88,7 +86,7 @@ def add_global_options(parser: argparse.ArgumentParser, *, defaults: bool = Fals
         argument("--app", metavar="NAME", default=absent, help="use this application's node instead of --home"),
         argument("--output", choices=("table", "json", "jsonl"), default=absent, help="output format (default: table)"),
         descriptor("--passphrase-fd", "the passphrase of the keys", default=absent),
-    ).add_to(parser.add_argument_group(GLOBAL_OPTIONS_TITLE))
+    ).add_to(parser.add_argument_group("global options"))
 
 
 def table_name(text: str) -> str:

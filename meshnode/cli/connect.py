@@ -54,7 +54,7 @@ def loaded_home(options: argparse.Namespace) -> Home:
 def _home_without_config(options: argparse.Namespace) -> Home:
     """Return an existing home without reading its config, so that an invalid file does not hide a running node."""
     home = Home(home_path(options), Config())
-    home.refuse_empty()  # raises if the home has no node
+    home.refuse_empty()
     return home
 
 
@@ -139,7 +139,7 @@ async def open_for_rows(options: argparse.Namespace, capturing_for: str = "") ->
     With the name of a command in `capturing_for`, first capture those writes if the node can be opened for writing.
     """
     async with open_for_reading(options) as node:
-        stale = await _stale_files(node)
+        stale = await node.stale_files() if hasattr(node, "stale_files") else {}  # a running node captures by itself
         should_capture = (
             stale
             and capturing_for
@@ -155,12 +155,6 @@ async def open_for_rows(options: argparse.Namespace, capturing_for: str = "") ->
             await writer.run_query("SELECT 1")  # any query first captures pending SQL writes
     async with open_for_rows(options) as node:
         yield node
-
-
-async def _stale_files(node: Operations) -> dict[str, str]:
-    """Return why each adopted file differs from the stored rows, by path."""
-    stale_files = getattr(node, "stale_files", None)  # a running node captures before it reads
-    return await stale_files() if stale_files else {}
 
 
 @asynccontextmanager

@@ -31,14 +31,13 @@ def log_to_stderr(*, level: str = "info", form: str = "text") -> None:
 
 
 class Limit(logging.Filter):
-    """Limits lines per event and peer. The first line of the next interval reports how many were dropped."""
+    """Limits lines per event and peer. The next interval's first line has the number dropped, as `left_out`."""
 
     def __init__(self) -> None:
         super().__init__()
         self._seen: dict[tuple[str, str], tuple[float, int]] = {}  # interval start and line count
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Pass at most LINES lines per event and peer in each period, and tell the next how many were dropped."""
         line = line_of(record)
         # A committed batch names its source as `lane` instead of `peer`.
         subject = (line.event.value, str(line.values.get("peer") or line.values.get("lane") or ""))
@@ -63,8 +62,7 @@ class TextLines(logging.Formatter):
     """`2026-12-01T09:30:00.125Z INFO link-up peer=1eed29b1 address=192.0.2.7:4747`; tracebacks are indented."""
 
     def format(self, record: logging.LogRecord) -> str:
-        # The number of similar lines that the rate limit dropped.
-        left_out = f" left_out={_left_out(record)}" if _left_out(record) else ""
+        left_out = f" left_out={count}" if (count := getattr(record, "left_out", 0)) else ""
         lines = [f"{_time(record)} {record.levelname} {line_of(record)}{left_out}"]
         return "\n".join(lines + [f"    {printable(each)}" for each in _trace(self, record)])
 
@@ -77,8 +75,8 @@ class JsonLines(logging.Formatter):
         fields = {name: sanitize(value) if isinstance(value, str) else value for name, value in line.values.items()}
         entry: dict[str, object] = {"time": _time(record), "level": record.levelname.lower(), "event": line.event.value}
         entry.update(fields)
-        if _left_out(record):  # the number of lines that rate limiting suppressed
-            entry["left_out"] = _left_out(record)
+        if count := getattr(record, "left_out", 0):
+            entry["left_out"] = count
         trace = _trace(self, record)
         if trace:
             entry["trace"] = [printable(each) for each in trace]
@@ -90,11 +88,6 @@ def _trace(formatter: logging.Formatter, record: logging.LogRecord) -> Sequence[
     if not record.exc_info:
         return ()
     return [redact_invites(line) for line in formatter.formatException(record.exc_info).split("\n")]
-
-
-def _left_out(record: logging.LogRecord) -> int:
-    """Return how many similar lines were dropped before this one."""
-    return int(getattr(record, "left_out", 0))
 
 
 def _time(record: logging.LogRecord) -> str:

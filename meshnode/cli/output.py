@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import json
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from meshnode.api.json_values import to_json_builtins
+from meshnode.api.json_values import to_json, to_json_builtins
 
 if TYPE_CHECKING:
     from meshnode.cli.terminal_table import TerminalTable
@@ -22,13 +21,13 @@ T = TypeVar("T")
 
 def printable(text: str) -> str:
     """Escape terminal control characters and bidirectional overrides."""
-    return _UNSAFE.sub(_escape, text).encode("utf-8", "backslashreplace").decode()
+    escaped = _UNSAFE.sub(lambda found: found[0].encode("unicode_escape").decode(), text)
+    return escaped.encode("utf-8", "backslashreplace").decode()
 
 
 def json_line(value: Any) -> str:
     """Encode a value as one line of terminal-safe JSON."""
-    text = json.dumps(to_json_builtins(value), ensure_ascii=False, separators=(",", ":"))
-    return _JSON_UNSAFE.sub(_json_escape, text)
+    return _JSON_UNSAFE.sub(lambda found: f"\\u{ord(found[0]):04x}", to_json(value))
 
 
 def print_one(value: Any, output: str | None) -> None:
@@ -195,11 +194,3 @@ def _layout(names: Sequence[str]) -> _PipedTable | TerminalTable:
     from meshnode.cli.terminal_table import TerminalTable
 
     return TerminalTable(names, shutil.get_terminal_size().columns)
-
-
-def _escape(match: re.Match[str]) -> str:
-    return match[0].encode("unicode_escape").decode()
-
-
-def _json_escape(match: re.Match[str]) -> str:
-    return f"\\u{ord(match[0]):04x}"

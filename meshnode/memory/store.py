@@ -186,7 +186,6 @@ class MemoryStore:
             snapshot: Any = table.decode(row["content_id"], row)
         except ValueError:
             return None  # `rejected` lists it
-        # Prefix a peer's sources with its site id, so that none passes for a local source.
         if isinstance(snapshot, GroundTruth) and row["origin"] != self.origin:
             snapshot = with_namespaced_sources(snapshot, row["origin"])
         return Stored(row["id"], row["origin"], snapshot)

@@ -8,16 +8,13 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Self, TypeVar, Unpack
 
-from meshnode.api.views.common import (
-    ChangeView,
-    NoticeView,
-)
+from meshnode.api.views.common import ChangeView, NoticeView
 from meshnode.api.views.conflicts import ConflictView
 from meshnode.api.views.replication import SyncStatus
 from meshnode.errors import ClosedError
 from meshnode.home.directory import Home
 from meshnode.home.lock import LOCK_WAIT_S
-from meshnode.node.blocking_queries import BlockingTables
+from meshnode.node.blocking_table import BlockingTables
 from meshnode.node.callbacks import Deliver, ErrorCallback, Subscription
 from meshnode.node.database.blocking import BlockingDatabase
 from meshnode.node.node import Node

@@ -8,7 +8,7 @@ from typing import Self
 from meshnode.api.views.common import PeerView, TableView
 from meshnode.control.attached.app import TIMEOUT_S, Attached, attach
 from meshnode.home.directory import Home
-from meshnode.node.blocking_queries import BlockingTables
+from meshnode.node.blocking_table import BlockingTables
 from meshnode.node.callbacks import Deliver
 from meshnode.node.threaded import blocking, blocking_stream
 from meshnode.util.loop_thread import LoopThread

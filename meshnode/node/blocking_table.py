@@ -1,25 +1,77 @@
-"""The blocking version of `Table`."""
+"""Blocking tables and queries. They read on the caller's own thread where they can."""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from itertools import chain
 from typing import Any, Generic, Self, TypeVar
 
 from meshnode.api.views.common import Receipt
 from meshnode.features.tables.change import Change
+from meshnode.features.tables.live_query import live_rows, query_rows, rows_until
 from meshnode.features.tables.pydantic_models import copy_row
 from meshnode.features.tables.read_cache import ReadCache
+from meshnode.features.tables.row_types import DICT, RowT
 from meshnode.features.tables.row_writes import RequestedWrite, check_one_base, no_row_to_edit
+from meshnode.features.tables.sql_query import Params, SqlQuery
 from meshnode.features.tables.table import Key, MismatchHandler, Table
 from meshnode.features.tables.where import Where
 from meshnode.node.callbacks import Subscription
-from meshnode.node.direct_reads import BlockingRows, read_directly
-from meshnode.node.threaded import BlockingIterator, ErrorCallback, Threaded
+from meshnode.node.threaded import BlockingIterator, ErrorCallback, N, Threaded
 from meshnode.store.sqlite.database import Tx
 
 T = TypeVar("T")
 R = TypeVar("R")
+
+
+class BlockingTables(Threaded[N], Generic[N]):
+    def table(self, name: str, row: type[RowT] = DICT) -> BlockingTable[RowT]:
+        """Return a handle to a table. `row` is a dataclass, msgspec.Struct or pydantic model; the default is dict."""
+        return BlockingTable(self, Table(self._node, name, row))
+
+    def live(
+        self, sql: str, params: Params = (), *, row: type[RowT] = DICT, misfit: MismatchHandler | None = None
+    ) -> BlockingIterator[list[RowT]]:
+        """Iterate over the results of a SELECT: the current one, then a new one whenever it changes."""
+        return self.follow(lambda node: live_rows(node, sql, params, row, misfit))
+
+    def query(
+        self, sql: str, params: Params = (), *, row: type[RowT] = DICT, misfit: MismatchHandler | None = None
+    ) -> list[RowT]:
+        """Run a SELECT and return its rows."""
+        if (page := _read_directly(self, SqlQuery(sql, params, row).run)) is not None:
+            return list(page.rows(misfit))
+        return self.run(lambda node: query_rows(node, sql, params, row, misfit))
+
+    def until(
+        self,
+        sql: str,
+        params: Params = (),
+        *,
+        row: type[RowT] = DICT,
+        when: Callable[[list[RowT]], object] = bool,
+        timeout_s: float | None = None,
+    ) -> list[RowT]:
+        """Wait until a SELECT returns rows, or until `when(rows)` is true, and return the rows.
+
+        `when` runs on the node's thread. Raises BehindError after `timeout_s` seconds.
+        """
+        return self.run(lambda node: rows_until(node, sql, params, row, when, timeout_s))
+
+    def on_live(
+        self,
+        callback: Callable[[list[RowT]], object],
+        sql: str,
+        params: Params = (),
+        *,
+        row: type[RowT] = DICT,
+        misfit: MismatchHandler | None = None,
+        failed: ErrorCallback | None = None,
+    ) -> Subscription[list[RowT]]:
+        """Call `callback` with the result of a SELECT, now and whenever it changes. Errors go to `failed`."""
+        return self.subscribe(lambda node: live_rows(node, sql, params, row, misfit), callback, failed)
 
 
 class BlockingTable(Generic[T]):
@@ -113,12 +165,11 @@ class BlockingTable(Generic[T]):
 
     def _read(self, read: Callable[[Tx, ReadCache], R], *, slow: bool = False) -> R:
         table = self._table
-        found = read_directly(self._node, read, (table.schema, table.plain_name))
+        found = _read_directly(self._node, read, (table.schema, table.plain_name))
         return self._node.run(lambda _: table._read(read, slow=slow)) if found is None else found
 
     def changes(self, *, since: int | None = None) -> BlockingIterator[Change[T]]:
         """Iterate over the changes after `since`, or from now on, blocking until each arrives."""
-        # Fix the position now, so that no write is missed while the subscription starts.
         since = self._node.beginning(since)
         return self._node.follow(lambda _: self._table.changes(since=since))
 
@@ -126,7 +177,6 @@ class BlockingTable(Generic[T]):
         self, callback: Callable[[Change[T]], object], *, since: int | None = None, failed: ErrorCallback | None = None
     ) -> Subscription[Change[T]]:
         """Call `callback` for each change, until the subscription is cancelled or the node closes."""
-        # Fix the position now, so that no write is missed while the subscription starts.
         since = self._node.beginning(since)
         return self._node.subscribe(lambda _: self._table.changes(since=since), callback, failed)
 
@@ -150,3 +200,42 @@ class BlockingTable(Generic[T]):
 
     def __repr__(self) -> str:
         return f"Blocking{self._table!r}"
+
+
+def _read_directly(
+    node: Threaded[Any], read: Callable[[Tx, ReadCache], T], table: tuple[str, str] | None = None
+) -> T | None:
+    """Run a read of one table, or of any. Return None, without running it, if it must go through the node's thread.
+
+    That thread first syncs adopted files, and applies schema changes that an application has made in SQL.
+    """
+    node._loop.check_open()
+    if asyncio._get_running_loop() is not None:  # the storage refuses another loop, and its own must not block
+        return None
+    storage = node._node.storage
+
+    def attempt(tx: Tx) -> T | None:
+        cache = ReadCache.of(tx)
+        needs_files = cache.has_files and table not in cache.only_in_store
+        return None if needs_files or not storage.knows_schema(cache.schema_version) else read(tx, cache)
+
+    result: T | None = storage.pool.run(attempt)
+    return result
+
+
+class BlockingRows(BlockingIterator[T]):
+    """An iterator over pages of rows that the iterating thread reads. An error ends it."""
+
+    def __init__(self, node: Threaded[Any], pages: Iterator[Iterator[T]]) -> None:
+        node._loop.check_open()
+        self._rows: Iterator[T] = chain.from_iterable(pages)
+
+    def __next__(self) -> T:
+        try:
+            return next(self._rows)
+        except BaseException:
+            self.cancel()
+            raise
+
+    def cancel(self) -> None:
+        self._rows = iter(())

@@ -358,3 +358,7 @@ def test_script_has_valid_syntax(shell: str) -> None:
 async def test_missing_shell_lists_the_choices(tmp_path: Path) -> None:
     asked = await meshnode("completion", home=tmp_path)
     assert (asked.code, "bash, zsh, fish" in asked.err) == (2, True)
+
+
+def test_an_application_name_is_not_completed_as_a_table() -> None:
+    assert "'--app tables'" not in script("bash")

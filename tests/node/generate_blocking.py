@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 
 from meshnode import Node
-from meshnode.node.blocking_queries import BlockingTables
+from meshnode.node.blocking_table import BlockingTables
 
 TARGET = Path(__file__).parents[2] / "meshnode" / "node" / "blocking.py"
 

@@ -172,7 +172,6 @@ class AdoptedFileView(View, frozen=True, kw_only=True):
     @property
     def versions_here(self) -> list[str]:
         """Those of `versions` that the user of this device can act on."""
-        # Each line describes a difference in application versions. In `versions_elsewhere`, the other device is behind.
         return [line for line in self.versions if line not in self.versions_elsewhere]
 
 

@@ -110,7 +110,7 @@ def _parse_root(text: str) -> tuple[str, str]:
 @argument("--id-block", type=int, metavar="N", help="ids that a device takes at a time; use 1024 for 32-bit ids")
 @flag("--own-numbers", "the application chooses INTEGER keys that are unique across devices")
 @argument("--class", dest="table_class", metavar="CLASS", help="shared (the default), raw or private", type=class_name)
-def run_adopt(options: argparse.Namespace) -> int:
+def run_adopt(options: argparse.Namespace) -> None:
     """Sync an application's SQLite database as it is, including writes that any program makes with SQL.
 
     With --whole, the file syncs as a unit, for use on one device at a time. That is safe for any application, and
@@ -130,7 +130,11 @@ def run_adopt(options: argparse.Namespace) -> int:
     rows are compared with the mesh's once the node has caught up with a peer, and never overwrite newer data.
     """
     if options.draft_profile:
-        return _print_draft(options)
+        from meshnode.features.adoption.profiles.draft import draft_profile  # it needs no node, but loads the engine
+
+        draft = draft_profile(Path(options.database).absolute())
+        print(json.dumps({"profile": draft}) if options.as_json else draft.rstrip())
+        return
     references = dict(map(_parse_reference, options.reference))
     is_interactive = sys.stdin.isatty() and sys.stderr.isatty() and not options.as_json
     view = (_adopt_asking if is_interactive and not options.dry_run else _adopt_once)(options, references)
@@ -148,15 +152,6 @@ def run_adopt(options: argparse.Namespace) -> int:
     print_warnings([*view.warnings, *warnings])
     if view.waiting:
         print(f"meshnode: the file does not sync yet: {printable(view.waiting)}", file=sys.stderr)
-    return 0
-
-
-def _print_draft(options: argparse.Namespace) -> int:
-    from meshnode.features.adoption.profiles.draft import draft_profile  # it needs no node, but loads the engine
-
-    draft = draft_profile(Path(options.database).absolute())
-    print(json.dumps({"profile": draft}) if options.as_json else draft.rstrip())
-    return 0
 
 
 def _parse_reference(text: str) -> tuple[str, str]:
@@ -265,7 +260,6 @@ async def _adopt(node: Operations, options: argparse.Namespace, references: dict
         )
     )
     try:
-        # `advance` takes the bar's position, its length, and the number of signed rows to display.
         things = "bytes" if options.whole else "rows signed"
         with progress(os.path.basename(path), things, transient=options.dry_run) as advance:
             total = 0
@@ -307,7 +301,6 @@ def _print_whole(view: AdoptedView) -> None:
 def _print(view: AdoptedView) -> None:
     if view.profile:
         print(f"Using the profile {cell(view.profile)}.")
-    # `waiting` is set if the file was adopted but does not sync yet.
     verb = "Would sync" if view.dry_run else "Adopted" if view.waiting else "Syncing"
     names = ", ".join(map(cell, view.tables))
     names = names or "it gets those that the application or other devices create"

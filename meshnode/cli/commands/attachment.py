@@ -121,7 +121,6 @@ async def _show_progress(steps: AsyncIterator[AttachmentProgress], name: str) ->
     attachment = None
     with progress(os.path.basename(name), "bytes") as advance:
         async for step in steps:
-            # The arguments are the bar's position, its total (None while unknown) and the number shown beside it.
             advance(step.bytes, step.size or None, step.bytes)
             attachment = step.attachment
     if attachment is None:

@@ -129,7 +129,6 @@ def run_restore(options: argparse.Namespace) -> None:
 
 
 def _restore_lines(view: RestoreView) -> Iterator[str]:
-    """Describe what the restore did, or would do in a dry run."""
     date = f" as of {time_text(view.created_ms)}" if view.created_ms else ""
     yield f"{'Would restore' if view.dry_run else 'Restored'} {_describe(view)}{date} to {view.home}."
     # `adopted` files are in the backup. `unchanged` files already exist here and are not replaced.

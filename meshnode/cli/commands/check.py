@@ -53,11 +53,11 @@ def _print(report: CheckReport, *, repaired: bool) -> None:
         # Data that could not be salvaged is listed among the repairs, but is a loss.
         print(printable(line if item.where == NOT_SALVAGED else f"repaired: {line}"), file=sys.stderr)
     if report.mended > len(report.mendings):
-        print(f"and {report.mended - len(report.mendings)} more", file=sys.stderr)
+        print_note(f"and {report.mended - len(report.mendings)} more")
     if report.differences:
         print_table([to_json_builtins(item) for item in report.differences], ("table", "where", "what"))
     if report.count > len(report.differences):
-        print(f"and {report.count - len(report.differences)} more", file=sys.stderr)
+        print_note(f"and {report.count - len(report.differences)} more")
     verdict = "clean" if not report.count else pluralize(report.count, "difference")
     if report.mended:
         verdict = f"{report.mended} repaired, {verdict}"
@@ -66,9 +66,9 @@ def _print(report: CheckReport, *, repaired: bool) -> None:
     events, rows = pluralize(report.events, "event"), pluralize(report.rows, "row")
     print(printable(f"{verdict}: {events}, {rows} of {pluralize(report.tables, 'table')}{unchecked}"))
     if report.mendable and repaired:  # `mendable`: some remaining difference is of a kind that --repair fixes
-        print("peers resend lost events while the node runs; then run `meshnode check` again", file=sys.stderr)
+        print_note("peers resend lost events while the node runs; then run `meshnode check` again")
     elif report.mendable:
-        print("run `meshnode check --repair` to repair from the log and fetch the rest from peers", file=sys.stderr)
+        print_note("run `meshnode check --repair` to repair from the log and fetch the rest from peers")
 
 
 async def _repair(options: argparse.Namespace, invite: str) -> CheckReport:

@@ -14,7 +14,7 @@ from meshnode.errors import UsageError, unreadable_file
 
 _RUNNERS = {  # by file name: the module with its `run_NAME`, imported on demand
     **dict.fromkeys(("cbor.json", "identity.json", "hlc.json", "signatures.json"), "encodings"),
-    **dict.fromkeys(("records.json", "frames.json", "pairing.json", "membership.json"), "structures"),
+    **dict.fromkeys(("records.json", "frames.json", "pairing.json", "membership.json"), "encodings"),
     **dict.fromkeys(("events.json", "merge.json"), "engine_cases"),
 }
 

@@ -73,7 +73,6 @@ def _lines(found: DiscoverView) -> Iterator[dict[str, Any]]:
 
 def _print(found: DiscoverView, unreachable: str) -> None:
     """Print the results. `unreachable` is a note if an application runs the node without a control socket."""
-    # `deaf` says why announcements cannot be received.
     off = f" ({printable(found.deaf)})" if found.discovery == "off" and found.deaf else ""
     print(f"discovery: {printable(found.discovery)}{off}")
     if not found.running:

@@ -33,7 +33,7 @@ _VALUE_CHARACTERS = 30
     metavar="N",
     help=f"how many to show (default: {ACTIVITY_PER_PAGE} transactions, or all of a row)",
 )
-def run_history(options: argparse.Namespace) -> int:
+def run_history(options: argparse.Namespace) -> None:
     """List recent transactions, or show who changed one row and when, newest first.
 
     Without a key, each transaction has an id that `meshnode revert ID` undoes. With one, the row's changes have their
@@ -45,7 +45,8 @@ def run_history(options: argparse.Namespace) -> int:
     if options.limit is not None and options.limit < 1:
         raise UsageError("--limit must be at least 1")
     if not options.fields:
-        return _print_transactions(connect.run(_transactions(options)), options.output)
+        _print_transactions(connect.run(_transactions(options)), options.output)
+        return
     entries, warnings = connect.run(_history(options))
     if options.as_json:
         print_many(entries, options.output)
@@ -55,7 +56,6 @@ def run_history(options: argparse.Namespace) -> int:
         lines = [line for entry in entries for line in _entry_lines(entry)]
         print_table(lines, ["time", "device", *reused, "action", "column", "old", "new"])
     print_warnings(warnings)
-    return 0
 
 
 async def _transactions(options: argparse.Namespace) -> list[TransactionView]:
@@ -73,7 +73,7 @@ async def _transactions(options: argparse.Namespace) -> list[TransactionView]:
                 return transactions
 
 
-def _print_transactions(transactions: list[TransactionView], output: str) -> int:
+def _print_transactions(transactions: list[TransactionView], output: str) -> None:
     if output in ("json", "jsonl"):
         print_many(transactions, output)
     elif transactions:
@@ -83,7 +83,6 @@ def _print_transactions(transactions: list[TransactionView], output: str) -> int
         print_note(f"To undo one{', or bring back a version' if has_versions else ''}, run `meshnode revert ID`.")
     else:
         print("No changes yet.")
-    return 0
 
 
 def _transaction_lines(each: TransactionView) -> Iterator[Row]:
@@ -93,7 +92,6 @@ def _transaction_lines(each: TransactionView) -> Iterator[Row]:
         columns = f" ({', '.join(row.columns)})" if row.columns else ""
         yield {**head, "action": row.action, "table": row.table, "row": row.label + columns}
         head = {}
-    # `rest` is a text that sums up the rows which are not listed.
     if each.rest:
         yield {"row": each.rest}
 

@@ -60,7 +60,6 @@ async def _create_mesh(home: Home, name: str | None) -> MeshCreatedView:
 
 
 def _created_text(created: MeshCreatedView) -> str:
-    """Describe a new mesh and what to do with its recovery key."""
     return (
         f"Created mesh {created.mesh_tag}; this device is {printable(created.name)!r}, site {created.short}, "
         f"in {created.home}\n"
@@ -120,7 +119,7 @@ async def _up(options: argparse.Namespace) -> None:
         log_event(LOG, logging.INFO, LogEvent.NODE_UP, site=status.site, port=status.port)
         if options.log_format == "text":
             where = f"on UDP port {status.port}" if status.enabled else "without a network, because `enabled` is false"
-            print(f"meshnode {status.short} is up {where}; stop it with Ctrl-C", file=sys.stderr)
+            print_note(f"meshnode {status.short} is up {where}; stop it with Ctrl-C")
         notify("READY=1", os.environ)  # for systemd, if it started the node
         if status.retired:
             log_event(LOG, logging.WARNING, LogEvent.RETIRED, reason=RETIRED_HERE)

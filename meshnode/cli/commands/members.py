@@ -116,7 +116,7 @@ def run_vouch(options: argparse.Namespace) -> None:
 @flag("--and-whom-it-let-in", "also remove devices that only it admitted after the cutoff, and their writes")
 @RECOVERY
 @YES
-def run_retire(options: argparse.Namespace) -> int:
+def run_retire(options: argparse.Namespace) -> None:
     """Permanently revoke a device that was lost, stolen or given away.
 
     Its connections are closed. Every node drops its writes dated after the cutoff and reverts any already applied;
@@ -146,7 +146,7 @@ def run_retire(options: argparse.Namespace) -> int:
     )
     if options.as_json:
         print_one(view, options.output)
-        return 0
+        return
     print(f"{printable(view.name)!r} ({view.short}) was retired by {printable(view.by)}.")
     print_acknowledgements(view)
     print_warnings([each for each in view.warnings if each not in warnings])
@@ -155,7 +155,6 @@ def run_retire(options: argparse.Namespace) -> int:
             "No longer members, because only the retired device had admitted them: "
             f"{printable(', '.join(view.lost))}. Run `meshnode vouch SITE` to readmit one."
         )
-    return 0
 
 
 async def _warnings(options: argparse.Namespace, site: str, at_ms: int | None, *, alone: bool) -> list[str]:

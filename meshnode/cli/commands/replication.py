@@ -60,7 +60,6 @@ def run_peers(options: argparse.Namespace) -> None:
     if not options.as_json:
         peers.sort(key=lambda peer: peer.retired)
     print_many(peers, options.output, _PEER_COLUMNS)
-    # If an application runs the node without a control socket, its connections cannot be seen from here.
     if note := connect.unreachable_note(options):
         print_note(note)
 
@@ -90,7 +89,7 @@ def run_wait(options: argparse.Namespace) -> int:
             print_confirmation(f"Up to date with all {'connected ' if options.live else ''}devices.")
     if result.complete:
         return 0
-    print(f"meshnode: {_behind_text(result)}", file=sys.stderr)
+    print_note(f"meshnode: {_behind_text(result)}")
     return BEHIND
 
 
@@ -108,7 +107,7 @@ async def _wait(options: argparse.Namespace) -> WaitResult:
             return result
         connect.check_reachable(options)  # raises if an application runs the node without a control socket
         if not announced:
-            print("meshnode: waiting for a node to start; run `meshnode up` if needed", file=sys.stderr)
+            print_note("meshnode: waiting for a node to start; run `meshnode up` if needed")
             announced = True
         await asyncio.sleep(min(_POLL_S, max(0.0, end - clock())))
 
@@ -156,7 +155,6 @@ def _state_row(state: SyncStateView) -> dict[str, object]:
 
 
 def _state_details(state: SyncStateView) -> list[str]:
-    """Return the details that do not fit in the table."""
     frames = [
         f"frame {each.no}: {each.items} {each.kind}, {pluralize(each.bytes, 'byte')}, "
         f"resent {pluralize(each.attempts, 'time')}"

@@ -122,7 +122,6 @@ def _print_definition(details: TableDetails) -> None:
     if table.unusable:
         print(f"{name}: {table.table_class}, cannot sync: {printable(table.unusable)}")
         return
-    # `rows_more` means that counting stopped early.
     print(f"{name}: {table.table_class}, {'at least ' if table.rows_more else ''}{pluralize(table.shown_rows, 'row')}")
     print_table(
         [

@@ -1,9 +1,6 @@
 """Generates completion scripts by inserting a table of commands into each shell's template.
 
 Names chosen by peers reach the shell as lines of text. The scripts quote them and never evaluate them.
-
-For each command, the table has `values`, the kind of each option's value, `places`, the kind of each positional
-argument, and `more`, which is 1 if the last argument repeats.
 """
 
 from __future__ import annotations
@@ -12,7 +9,11 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from importlib.resources import files
 
-from meshnode.cli.help.command_tree import Command, Option, all_commands, build_command_tree
+from meshnode.cli.help.command_tree import Command, all_commands, build_command_tree
+from meshnode.cli.registry import COMMANDS
+from meshnode.features.doctor.checks import CHECKS
+from meshnode.home.config import POLICY, SETTINGS
+from meshnode.model.policy import TableClass
 
 FILES, FOLDERS, ANYTHING = "files", "folders", "anything"
 ASKED = ("tables", "members", "conflicts", "notices")
@@ -42,68 +43,33 @@ _BY_COMMAND = {  # for ambiguous metavars
 _ABOUT = 60  # maximum length of a candidate's description
 
 
-@dataclass(frozen=True, slots=True)
-class CompletionKind:
-    """One of the kinds above, or the kind "words" with a fixed list of candidates."""
-
-    name: str
-    words: tuple[str, ...] = ()
-
-
-def argument_kinds(command: Command, command_names: Sequence[str]) -> tuple[tuple[CompletionKind, ...], bool]:
-    """Return the kind of each positional argument, and whether the last one repeats."""
-    kinds = [_argument_kind(command, each.name, each.choices, command_names) for each in command.arguments]
-    if command.name == "config set":
-        return (kinds[0], CompletionKind(ANYTHING)), True  # a setting, then its value
-    return tuple(kinds), bool(command.arguments) and command.arguments[-1].many
+def _kind(command: Command, name: str, choices: Sequence[str], flag: str = "") -> str:
+    """Return how to complete the value `name`: with one of the kinds above, or with "words" and a fixed list."""
+    if words := choices or _words(command, name):
+        return " ".join(("words", *words))
+    return _BY_COMMAND.get((command.name, flag or name)) or _BY_METAVAR.get(name, ANYTHING)
 
 
-def option_kind(command: Command, option: Option, command_names: Sequence[str]) -> CompletionKind | None:
-    """Return the kind of an option's value, or None if it takes no value."""
-    if option.value is None:
-        return None
-    override = _BY_COMMAND.get((command.name, option.flags[-1]))  # for options whose metavar is ambiguous
-    return (
-        CompletionKind(override) if override else _argument_kind(command, option.value, option.choices, command_names)
-    )
-
-
-def _argument_kind(
-    command: Command, name: str, choices: tuple[str, ...], command_names: Sequence[str]
-) -> CompletionKind:
-    """Return how to complete the argument `name`: by its choices, by fixed words, or by what its metavar means."""
-    if choices:
-        return CompletionKind("words", choices)
-    known = _words(command, name, command_names)
-    if known:
-        return CompletionKind("words", tuple(known))
-    return CompletionKind(_BY_COMMAND.get((command.name, name)) or _BY_METAVAR.get(name, ANYTHING))
-
-
-def _words(command: Command, name: str, command_names: Sequence[str]) -> Sequence[str]:
+def _words(command: Command, name: str) -> Sequence[str]:
     """Return fixed candidates that the parser does not declare as choices."""
-    from meshnode.features.doctor.checks import CHECKS
-    from meshnode.home.config import POLICY, SETTINGS
-    from meshnode.model.policy import TableClass
-
     if name in ("KEY", "KEY VALUE"):
         return list(POLICY) if command.words[0] == "policy" else list(SETTINGS)
     known: dict[str, Sequence[str]] = {
         "CLASS": list(TableClass),
         "CHECK": [check.name for check in CHECKS],
-        "COMMAND": command_names,
+        "COMMAND": [spec.name for spec in COMMANDS],
     }
-    return [str(word) for word in known.get(name, ())]
+    return known.get(name, ())
 
 
 @dataclass(frozen=True, slots=True)
 class CommandCompletion:
     name: str
-    commands: tuple[tuple[str, str], ...]
-    options: tuple[tuple[str, str], ...]
-    values: tuple[tuple[str, CompletionKind], ...]
-    places: tuple[CompletionKind, ...]  # one per positional argument
-    repeats: bool
+    commands: list[tuple[str, str]]
+    options: list[tuple[str, str]]
+    values: list[str]  # each flag that takes a value, followed by its kind
+    places: list[str]  # the kind of each positional argument
+    repeats: bool  # the last of them; `more` in the scripts
 
 
 def script(shell: str) -> str:
@@ -114,19 +80,18 @@ def script(shell: str) -> str:
 
 def entries(root: Command) -> Iterator[CommandCompletion]:
     """Yield an entry for the program, then one for each command."""
-    commands = [each.name for each in root.commands]
     for command in all_commands(root):
-        option_kinds = [
-            (flag, option_kind(command, option, commands)) for option in command.options for flag in option.flags
-        ]
-        positional_kinds, repeats = argument_kinds(command, commands)
+        flags = [(flag, option) for option in command.options for flag in option.flags]
+        places = [_kind(command, each.name, each.choices) for each in command.arguments]
+        if command.name == "config set":
+            places.append(ANYTHING)  # the value after the setting
         yield CommandCompletion(
             command.name,
-            tuple((each.words[-1], each.about) for each in command.commands),
-            tuple((flag, option.about) for option in command.options for flag in option.flags),
-            tuple((flag, kind) for flag, kind in option_kinds if kind is not None),
-            positional_kinds,
-            repeats,
+            [(each.words[-1], each.about) for each in command.commands],
+            [(flag, option.about) for flag, option in flags],
+            [f"{flag} {_kind(command, each.value, each.choices, flag)}" for flag, each in flags if each.value],
+            places,
+            repeats=bool(command.arguments) and command.arguments[-1].many,
         )
 
 
@@ -135,8 +100,8 @@ def _bash(entry: CommandCompletion) -> Iterator[str]:
     yield f"    '{entry.name}')"
     yield f"        verbs='{' '.join(word for word, _ in entry.commands)}'"
     yield f"        options='{' '.join(flag for flag, _ in entry.options)}'"
-    yield f"        values=({' '.join(_quoted(f'{flag} {_kind(kind)}') for flag, kind in entry.values)})"
-    yield f"        places=({' '.join(_quoted(_kind(kind)) for kind in entry.places)}) more={int(entry.repeats)} ;;"
+    yield f"        values=({' '.join(map(_quoted, entry.values))})"
+    yield f"        places=({' '.join(map(_quoted, entry.places))}) more={int(entry.repeats)} ;;"
 
 
 def _zsh(entry: CommandCompletion) -> Iterator[str]:
@@ -144,8 +109,8 @@ def _zsh(entry: CommandCompletion) -> Iterator[str]:
     yield f"    '{entry.name}')"
     yield f"        verbs=({' '.join(_quoted(f'{word}:{_about(about)}') for word, about in entry.commands)})"
     yield f"        flags=({' '.join(_quoted(f'{flag}:{_about(about)}') for flag, about in entry.options)})"
-    yield f"        values=({' '.join(_quoted(f'{flag} {_kind(kind)}') for flag, kind in entry.values)})"
-    yield f"        places=({' '.join(_quoted(_kind(kind)) for kind in entry.places)}) more={int(entry.repeats)} ;;"
+    yield f"        values=({' '.join(map(_quoted, entry.values))})"
+    yield f"        places=({' '.join(map(_quoted, entry.places))}) more={int(entry.repeats)} ;;"
 
 
 def _fish(entry: CommandCompletion) -> Iterator[str]:
@@ -157,16 +122,12 @@ def _fish(entry: CommandCompletion) -> Iterator[str]:
     yield f"        case '{entry.name}'"
     yield listed("verbs", [f"{word}\t{_about(about)}" for word, about in entry.commands])
     yield listed("options", [f"{flag}\t{_about(about)}" for flag, about in entry.options])
-    yield listed("values", [f"{flag} {_kind(kind)}" for flag, kind in entry.values])
-    yield listed("places", [_kind(kind) for kind in entry.places])
+    yield listed("values", entry.values)
+    yield listed("places", entry.places)
     yield listed("more", [str(int(entry.repeats))])
 
 
 RENDERERS: dict[str, Callable[[CommandCompletion], Iterator[str]]] = {"bash": _bash, "zsh": _zsh, "fish": _fish}
-
-
-def _kind(kind: CompletionKind) -> str:
-    return " ".join((kind.name, *kind.words))
 
 
 def _about(text: str) -> str:

@@ -100,5 +100,4 @@ def same_value(left: Any, right: Any) -> bool:
 
 
 def decode_hlc(pair: list[int]) -> Hlc:
-    """Convert `[physical, logical]` to an HLC."""
     return Hlc(pair[0], pair[1])

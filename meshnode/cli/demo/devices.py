@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 import signal
 import sys
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 
 from meshnode.api.views.common import Status
@@ -27,11 +26,11 @@ class DemoDevice:
     home: Path
     extra: Sequence[str] = ()
     process: asyncio.subprocess.Process | None = None
-    log: Path = field(init=False)
     _node: ControlClient | None = None
 
-    def __post_init__(self) -> None:
-        self.log = self.home.with_name(f"{self.name}.log")
+    @property
+    def log(self) -> Path:
+        return self.home.with_name(f"{self.name}.log")
 
     @property
     def node(self) -> ControlClient:
@@ -50,9 +49,6 @@ class DemoDevice:
         if process.returncode:
             raise StoreError(f"`meshnode {arguments[0]}` failed on {self.name}: {err.decode(errors='replace').strip()}")
         return out.decode()
-
-    async def command_json(self, *arguments: str) -> object:
-        return json.loads(await self.run_command(*arguments, "--output", "json"))
 
     async def start(self) -> None:
         """Run `meshnode up` and return once it answers."""
@@ -101,7 +97,6 @@ class DemoDevice:
             return None
 
     async def _answers(self) -> bool:
-        """Try to connect to the node, keep the client, and return whether it answered."""
         try:
             self._node = await ControlClient.connect(Home(self.home))
         except MeshError:

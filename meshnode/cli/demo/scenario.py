@@ -7,7 +7,6 @@ import time
 from dataclasses import dataclass, field
 from importlib import resources
 from pathlib import Path
-from typing import cast
 
 from meshnode.api.interface import ROWS_PER_IMPORT
 from meshnode.api.views.common import RowChange
@@ -63,11 +62,8 @@ class Scenario:
 
     async def _wait_for_connections(self, device: DemoDevice, peers: int) -> None:
         async with asyncio.timeout(WAIT_S):
-            while await self._connection_count(device) < peers:  # noqa: ASYNC110  # there is no event to wait for
+            while sum(peer.linked for peer in await device.node.peers()) < peers:  # noqa: ASYNC110  # another process
                 await asyncio.sleep(POLL_S)
-
-    async def _connection_count(self, device: DemoDevice) -> int:
-        return sum(peer.linked for peer in await device.node.peers())
 
     async def _load(self, laptop: DemoDevice) -> None:
         for device in self.devices:
@@ -140,13 +136,13 @@ class Scenario:
 
     async def _node_result(self, device: DemoDevice) -> NodeResult:
         status = await device.node.status()
-        digests = cast("list[dict[str, object]]", await device.command_json("digest", TABLE))
+        (table,) = await device.node.digest(TABLE)
         return NodeResult(
             name=device.name,
             site=status.site,
             home=str(device.home),
-            state_digest=str(digests[0]["digest"]),
-            rows=int(str(digests[0]["rows"])),
+            state_digest=table.digest,
+            rows=table.rows,
             events=status.events,
         )
 

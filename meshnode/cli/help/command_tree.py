@@ -9,8 +9,7 @@ import argparse
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from meshnode.cli.arguments import GLOBAL_OPTIONS_TITLE
-from meshnode.cli.help.formatter import first_clause
+from meshnode.cli.help.formatter import GLOBAL, first_clause
 from meshnode.cli.main import command_parser, main_parser
 from meshnode.cli.registry import COMMANDS
 
@@ -78,14 +77,13 @@ def _command(
     notes = parser.epilog or ""
     parser.format_help()  # installs the formatter that format_usage() needs
     options, arguments = [], []
-    global_ids = _shared(parser)
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
             commands = tuple(_command(sub, (*words, name), first_clause(sub)) for name, sub in action.choices.items())
         elif action.help == argparse.SUPPRESS:
             continue
         elif action.option_strings:
-            options.append(_option(action, shared=id(action) in global_ids))
+            options.append(_option(action, shared=action.dest in GLOBAL))
         else:
             arguments.append(_argument(action))
     usage = " ".join(parser.format_usage().split()).removeprefix("usage: ")
@@ -93,15 +91,7 @@ def _command(
     return Command(words, about, description, notes, usage, tuple(options), tuple(arguments), commands)
 
 
-def _shared(parser: argparse.ArgumentParser) -> set[int]:
-    """Return the object ids of the global options."""
-    groups = [group for group in parser._action_groups if group.title == GLOBAL_OPTIONS_TITLE]
-    helps = [action for action in parser._actions if isinstance(action, argparse._HelpAction)]
-    return {id(action) for action in (*helps, *(each for group in groups for each in group._group_actions))}
-
-
 def _option(action: argparse.Action, *, shared: bool) -> Option:
-    """Convert an option. `shared` marks a global one. A flag that takes no value has no placeholder."""
     choices = tuple(str(each) for each in action.choices or ())
     placeholder = _metavar(action) or "|".join(choices) or action.dest.upper()
     value = None if action.nargs == 0 else placeholder

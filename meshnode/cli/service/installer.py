@@ -39,14 +39,14 @@ class ServiceStatus:
     manager: str
     service: str
     file: str
-    installed: bool
-    enabled: bool | None
-    running: bool | None
-    says: str
-    home: str
-    program: str | None
-    as_this_version: bool | None
-    todo: str
+    installed: bool = False
+    enabled: bool | None = False
+    running: bool | None = False
+    says: str = ""
+    home: str = ""
+    program: str | None = None
+    as_this_version: bool | None = None
+    todo: str = ""
 
 
 def install(service: Service, manager: Manager, run: ToolRunner, *, now: bool) -> Done:
@@ -62,7 +62,6 @@ def install(service: Service, manager: Manager, run: ToolRunner, *, now: bool) -
     did = [f"{'Wrote' if written else 'Nothing to change in'} {path}."]
     did += _run_steps(manager.start(service, now=now), run, f"wrote {path}, but the service did not start")
     starts = "The node is running and will start at each login." if now else "The node will start at the next login."
-    # `untested` is a caveat for a service manager on which meshnode has not been tested.
     notes = (starts, manager.advice(service), *((f"Note: {manager.untested}.",) if manager.untested else ()))
     return Done(manager.name, manager.label(service), str(path), tuple(did), notes)
 
@@ -95,16 +94,7 @@ def inspect(service: Service, manager: Manager, run: ToolRunner) -> ServiceStatu
     status = partial(ServiceStatus, manager.name, manager.label(service), str(path))
     text = _read(path)
     if text is None:
-        return status(
-            installed=False,
-            enabled=False,
-            running=False,
-            says="no service file",
-            home=service.home,
-            program=None,
-            as_this_version=None,
-            todo="`meshnode service install`",
-        )
+        return status(says="no service file", home=service.home, todo="`meshnode service install`")
     stored = manager.read(text, usual=service.usual)  # None if meshnode did not write the file
     state = manager.state(service, run)
     is_current = stored is not None and _renewed(stored, service, manager) == text

@@ -7,23 +7,15 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from meshnode.cli.service.manager import (
-    Service,
-    ServiceCommand,
-    ServiceState,
-    ToolRunner,
-    check_serializable,
-    parse_service,
-)
+from meshnode.cli.service.manager import Manager, Service, ServiceCommand, ServiceState, ToolRunner, parse_service
 
 RESTART_S = 30  # delay between restarts; launchd retries any failure forever
 # `bootout` returns before the old node has exited, and until then `bootstrap` fails with EIO or EALREADY.
 _STILL_UNLOADING = (5, 37)
 
 
-class Launchd:
+class Launchd(Manager):
     name = "launchd"
-    module = "meshnode"
     untested = "untested on macOS: the file follows the launchd documentation but has never been run"
 
     def __init__(self, user_home: Path, user_id: int) -> None:
@@ -38,7 +30,7 @@ class Launchd:
 
     def text(self, service: Service) -> bytes:
         """Render the property list. It sets no log file, because nothing would rotate it."""
-        check_serializable(service)
+        service.check_serializable()
         plist: dict[str, Any] = {
             "Label": self.label(service),
             "ProgramArguments": list(service.command),
@@ -57,7 +49,6 @@ class Launchd:
         return plistlib.dumps(plist, sort_keys=False)
 
     def read(self, text: bytes, *, usual: bool) -> Service | None:
-        """Parse a property list, or return None if meshnode did not write it. `usual` marks the default home."""
         try:
             plist = plistlib.loads(text)
             command = [str(word) for word in plist["ProgramArguments"]]
@@ -82,12 +73,6 @@ class Launchd:
         """Unload the agent. This fails harmlessly if it is not loaded."""
         return [ServiceCommand(("launchctl", "bootout", f"{self._domain}/{self.label(service)}"), optional=True)]
 
-    def files(self, service: Service) -> Sequence[Path]:
-        return [self.path(service)]
-
-    def cleanup(self, service: Service) -> Sequence[ServiceCommand]:
-        return []
-
     def state(self, service: Service, run: ToolRunner) -> ServiceState:
         """Query `launchctl print`, which fails if the agent is not loaded."""
         ran = run(("launchctl", "print", f"{self._domain}/{self.label(service)}"))
@@ -97,5 +82,4 @@ class Launchd:
         return ServiceState(enabled=True, running=running, message="loaded")
 
     def advice(self, service: Service) -> str:
-        """Return a note about logging."""
         return "It runs while you are logged in and keeps no log. If it does not start, run `meshnode up` to see why."

@@ -42,6 +42,17 @@ class Service:
         descriptor = () if self.passphrase_file is None else (_DESCRIPTOR, "0")
         return (*self.program, "--home", self.home, "up", *level, *descriptor)
 
+    def check_serializable(self) -> None:
+        """Raise UsageError for a value that could corrupt a service file or inject lines into it."""
+        words = [*self.command, self.passphrase_file or "", *(text for pair in self.environment for text in pair)]
+        for word in words:
+            if any(ord(character) < 0x20 or 0x7F <= ord(character) < 0xA0 for character in word):
+                raise UsageError(f"a service file cannot contain {word!r}: it has a line break or control character")
+            try:
+                word.encode()
+            except UnicodeEncodeError:
+                raise UsageError(f"a service file cannot contain {word!r}: it is not UTF-8") from None
+
 
 def program_command(executable: str, module: str = "meshnode") -> tuple[str, ...]:
     """Return the command that runs `module`. `-P` keeps the working directory off the import path.
@@ -73,18 +84,6 @@ def parse_service(
     program, home = tuple(command[:at]), "".join(command[at + 1 : at + 2])
     service = Service(program, home, usual, level, passphrase_file, tuple(environment))
     return service if service.command == tuple(command) else None
-
-
-def check_serializable(service: Service) -> None:
-    """Raise UsageError for a value that could corrupt a service file or inject lines into it."""
-    words = [*service.command, service.passphrase_file or "", *(text for pair in service.environment for text in pair)]
-    for word in words:
-        if any(ord(character) < 0x20 or 0x7F <= ord(character) < 0xA0 for character in word):
-            raise UsageError(f"a service file cannot contain {word!r}: it has a line break or control character")
-        try:
-            word.encode()
-        except UnicodeEncodeError:
-            raise UsageError(f"a service file cannot contain {word!r}: it is not UTF-8") from None
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,8 +119,8 @@ class Manager(Protocol):
     """The service file and commands of one platform."""
 
     name: str
-    untested: str
-    module: str  # the Python module that the service runs
+    untested: str = ""  # a caveat, if meshnode has not been tested on it
+    module: str = "meshnode"  # the Python module that the service runs
 
     def label(self, service: Service) -> str:
         """Return the service's name in the manager."""
@@ -143,9 +142,11 @@ class Manager(Protocol):
 
     def files(self, service: Service) -> Sequence[Path]:
         """Return the files to delete."""
+        return [self.path(service)]
 
     def cleanup(self, service: Service) -> Sequence[ServiceCommand]:
         """Return the steps to run after deleting the files."""
+        return []
 
     def state(self, service: Service, run: ToolRunner) -> ServiceState:
         """Query the service's state."""

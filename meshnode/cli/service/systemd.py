@@ -6,14 +6,7 @@ import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from meshnode.cli.service.manager import (
-    Service,
-    ServiceCommand,
-    ServiceState,
-    ToolRunner,
-    check_serializable,
-    parse_service,
-)
+from meshnode.cli.service.manager import Manager, Service, ServiceCommand, ServiceState, ToolRunner, parse_service
 from meshnode.errors import UsageError
 
 _USER = ("systemctl", "--user")
@@ -52,10 +45,8 @@ _REFUSED = re.compile(r"[\"'\\]")  # systemd rejects these in a program path, ev
 _INPUT = "StandardInput=file:"
 
 
-class Systemd:
+class Systemd(Manager):
     name = "systemd"
-    module = "meshnode"
-    untested = ""
 
     def __init__(self, environment: Mapping[str, str], user_home: Path) -> None:
         xdg = environment.get("XDG_CONFIG_HOME", "")
@@ -64,7 +55,6 @@ class Systemd:
         self._folder = configuration / "systemd" / "user"
 
     def label(self, service: Service) -> str:
-        """Return `meshnode.service` or an instance name."""
         return f"meshnode@{service.instance}.service" if service.instance else "meshnode.service"
 
     def path(self, service: Service) -> Path:
@@ -72,7 +62,7 @@ class Systemd:
 
     def text(self, service: Service) -> bytes:
         """Render the unit. The colon before the program turns off variable expansion."""
-        check_serializable(service)
+        service.check_serializable()
         if service.passphrase_file is not None and service.passphrase_file[-1:] in (" ", "\\"):
             raise UsageError(
                 f"systemd cannot use {service.passphrase_file!r}, which ends in a space or backslash: rename it"
@@ -88,7 +78,6 @@ class Systemd:
         return _UNIT.format(about=_escape_specifiers(service.home), command=command, extra=lines).encode()
 
     def read(self, text: bytes, *, usual: bool) -> Service | None:
-        """Parse a unit file, or return None if meshnode did not write it. `usual` marks the default home."""
         command: list[str] = []
         environment: list[tuple[str, str]] = []
         passphrase_file = None
@@ -128,7 +117,6 @@ class Systemd:
         ]
 
     def state(self, service: Service, run: ToolRunner) -> ServiceState:
-        """Query `systemctl show`."""
         ran = run((*_USER, "show", "--property=UnitFileState,ActiveState,Result", self.label(service)))
         if ran.code:
             return ServiceState(None, None, ran.message)
@@ -138,7 +126,6 @@ class Systemd:
         return ServiceState(properties.get("UnitFileState", "").startswith("enabled"), active == "active", active + why)
 
     def advice(self, service: Service) -> str:
-        """Return a note about lingering and the journal."""
         return (
             "It runs while you are logged in; use `loginctl enable-linger` to start it at boot. "
             f"Logs: `journalctl --user --unit {self.label(service)}`."

@@ -10,11 +10,11 @@ from xml.etree import ElementTree
 from xml.sax.saxutils import escape
 
 from meshnode.cli.service.manager import (
+    Manager,
     Service,
     ServiceCommand,
     ServiceState,
     ToolRunner,
-    check_serializable,
     parse_service,
     program_command,
 )
@@ -59,7 +59,7 @@ _TASK = """\
 """
 
 
-class Windows:
+class Windows(Manager):
     """Manages a task with `schtasks`. Its file stays in the node's home so that `status` can compare it."""
 
     name = "windows"
@@ -78,7 +78,7 @@ class Windows:
 
     def text(self, service: Service) -> bytes:
         """Render the task as UTF-16 with a byte order mark, as `schtasks` requires."""
-        check_serializable(service)
+        service.check_serializable()
         if service.passphrase_file is not None:
             raise UsageError(
                 "the Task Scheduler cannot supply a passphrase file: use `meshnode identity protect --keyring`"
@@ -93,16 +93,13 @@ class Windows:
         text = _TASK.format(
             namespace=_NAMESPACE,
             about=escape(f"meshnode (node in {service.home})"),
-            user=f"      <UserId>{escape(self._user)}</UserId>\n"
-            if self._user
-            else "",  # defaults to the user who registers the task
+            user=self._user and f"      <UserId>{escape(self._user)}</UserId>\n",  # default: whoever registers it
             command=escape(program),
             arguments=escape(subprocess.list2cmdline(rest)),
         )
         return text.replace("\n", "\r\n").encode("utf-16")
 
     def read(self, text: bytes, *, usual: bool) -> Service | None:
-        """Parse a task file, or return None if meshnode did not write it. `usual` marks the default home."""
         try:
             task = ElementTree.fromstring(text.decode("utf-16").partition("?>")[2])  # noqa: S314 - the user's own file
         except (ElementTree.ParseError, UnicodeError):
@@ -128,16 +125,9 @@ class Windows:
         return [create, stop, end, ServiceCommand(("schtasks", "/Run", "/TN", label))]
 
     def stop(self, service: Service) -> Sequence[ServiceCommand]:
-        """End and delete the task."""
         label = self.label(service)
         end = ServiceCommand(("schtasks", "/End", "/TN", label), optional=True)
         return [end, ServiceCommand(("schtasks", "/Delete", "/TN", label, "/F"))]
-
-    def files(self, service: Service) -> Sequence[Path]:
-        return [self.path(service)]
-
-    def cleanup(self, service: Service) -> Sequence[ServiceCommand]:
-        return []
 
     def state(self, service: Service, run: ToolRunner) -> ServiceState:
         """Check whether the task exists. Its run state is localized text, so it is not parsed."""
@@ -145,7 +135,6 @@ class Windows:
         return ServiceState(ran.code == 0, None, ran.message)
 
     def advice(self, service: Service) -> str:
-        """Return a note about the console window."""
         return "It runs while you are logged in, in its own console window."
 
 
