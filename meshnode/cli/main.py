@@ -147,7 +147,8 @@ def main_parser() -> Parser:
         prog="meshnode",
         usage="meshnode [--home DIR | --app NAME] COMMAND … [--output table|json|jsonl]",
         description="A peer-to-peer mesh node: plain SQLite tables that sync.",
-        epilog="See `meshnode COMMAND --help` or `meshnode help COMMAND` for details of a command.",
+        epilog="If something is wrong, run `meshnode doctor` first. For details of a command, see "
+        "`meshnode COMMAND --help` or `meshnode help COMMAND`.",
         allow_abbrev=False,
     )
     parser.add_argument(

@@ -19,7 +19,7 @@ RETIRED_HERE: Final = (
 )
 NO_MEMBER_HERE: Final = (
     "this device is no longer a member of the mesh because the device that admitted it was retired, so its "
-    "writes are ignored; run `meshnode vouch SITE` on an authority to readmit it"
+    "writes are ignored; run `meshnode vouch DEVICE` on an authority to readmit it"
 )
 READER_HERE: Final = "this device is a reader of the mesh: it receives changes but cannot write"
 

@@ -36,6 +36,18 @@ INTERNAL = {
     *(f"{name}.__init__" for name in ("Table", "BlockingTable", "WritableTable", "Database", "BlockingDatabase")),
 }
 
+# What most applications need. The Python reference lists it first.
+EVERYDAY = {
+    "Start and stop": "Node.open BlockingNode.open Node.close",
+    "Add a device": "Node.invite Node.join Node.members",
+    "Use your own SQL": "Node.database Database.connect Database.on_changes Database.undo",
+    "Use typed tables": "Node.table Table.create Table.upsert Table.get Table.rows Table.delete Node.transaction",
+    "Query": "Node.query Node.live",
+    "Show the state of sync": "Node.on_status Node.status Node.wait_synced",
+    "Conflicts and undo": "Node.conflicts Node.resolve_conflict Node.history Node.revert",
+    "Find a problem": "Node.doctor",
+}
+
 
 def table(head, rows):
     """Return a Markdown table without its empty columns, or "" if there are no rows."""
@@ -55,13 +67,14 @@ def fenced(language, text):
 
 
 def link(heading):
-    return f"[{heading}](#{heading.lower().replace(' ', '-')})"
+    return f"[{heading}](#{heading.lower().replace(' ', '-').replace('.', '')})"
 
 
 def cli():
     main = build_command_tree()
     yield "# Command reference"
     yield "See [Scripting](scripting.md) for conventions. `meshnode help COMMAND` prints the same text."
+    yield "If something is wrong, run [doctor](#doctor) first."
     groups = commands_by_group().items()
     yield table(
         ["Group", "Commands"], [(title, ", ".join(link(spec.name) for spec in members)) for title, members in groups]
@@ -89,6 +102,8 @@ def python_api():
         groups[group_of(getattr(meshnode, name))].append(name)
     yield "# Python API reference"
     yield "Import these names from `meshnode`. See [Build an application](../building.md) for an introduction."
+    yield "Most applications need only the following. If something is wrong, call `Node.doctor` first."
+    yield table(["Task", "Methods"], [(task, ", ".join(map(link, names.split()))) for task, names in EVERYDAY.items()])
     yield table(["Group", "Names"], [(title, ", ".join(map(link, names))) for title, names in groups.items()])
     for title, names in groups.items():
         yield f"## {title}"

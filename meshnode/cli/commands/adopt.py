@@ -314,7 +314,7 @@ def _print(view: AdoptedView) -> None:
     if view.backup:
         print(f"Backup: {printable(view.backup)}")
     if view.signed:
-        print(f"Signed {pluralize(view.signed, 'event')} for existing rows.")
+        print(f"Signed {pluralize(view.signed, 'change')} for existing rows.")
     if view.creates:
         print(f"Other members may create tables named {' or '.join(map(cell, view.creates))} in the file.")
     if view.folders:
@@ -327,7 +327,7 @@ def _print(view: AdoptedView) -> None:
 def run_release(options: argparse.Namespace) -> None:
     """Stop syncing an adopted database, and restore its original schema. Its rows stay as they are.
 
-    The node remains a member. Later writes from peers to the released tables are held, and applied if the tables are
+    The node remains a member. Other devices' later changes to these tables are kept, and applied if the tables are
     adopted again.
     """
     path = None if options.database is None else Path(options.database).absolute()

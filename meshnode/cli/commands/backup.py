@@ -78,7 +78,7 @@ def _backup_passphrase(options: argparse.Namespace) -> str | None:
 
 
 def _describe(view: BackupView) -> str:
-    return f"{printable(view.name)!r} (site {view.short}, {pluralize(view.events, 'event')})"
+    return f"{printable(view.name)!r} ({view.short}, {pluralize(view.events, 'change')})"
 
 
 @contextmanager

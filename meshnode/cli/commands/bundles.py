@@ -22,7 +22,7 @@ from meshnode.util.private_files import create_private_file
 
 @argument("file", metavar="FILE", help="the bundle to write, or `-` for standard output")
 @one_of(
-    argument("--for", dest="peer", metavar="PEER", help="for one member: name, site id or short id"),
+    argument("--for", dest="peer", metavar="DEVICE", help="for one member: name or id"),
     flag("--all", "for all members: the events that any of them may lack (the default)"),
 )
 @OVERWRITE

@@ -21,9 +21,9 @@ from meshnode.model.formatting import pluralize, time_text
 @flag("--repair", "repair the damage, and fetch lost events from peers")
 @flag("--rejoin", "with --repair: read an invite from standard input to regain membership")
 def run_check(options: argparse.Namespace) -> int:
-    """Check rows, clocks and watermarks against the event log, verify signatures, and list any differences.
+    """Check rows, clocks and sync positions against the event log, verify signatures, and list any differences.
 
-    `--repair` corrects rows, clocks, watermarks and counters from the log, and restarts damaged streams. It rebuilds a
+    `--repair` corrects rows, clocks, positions and counters from the log, and restarts damaged streams. It rebuilds a
     corrupt or missing database as the same device, and keeps the damaged file. Lost events are requested from peers;
     rows that depend on them are listed until they arrive.
     """
@@ -62,7 +62,7 @@ def _print(report: CheckReport, *, repaired: bool) -> None:
     if report.mended:
         verdict = f"{report.mended} repaired, {verdict}"
     # These could not be checked, because their events are below a horizon or no longer in the log.
-    unchecked = f"; clocks, values and watermarks assumed correct: {report.given:,}" if report.given else ""
+    unchecked = f"; clocks, values and sync positions assumed correct: {report.given:,}" if report.given else ""
     events, rows = pluralize(report.events, "event"), pluralize(report.rows, "row")
     print(printable(f"{verdict}: {events}, {rows} of {pluralize(report.tables, 'table')}{unchecked}"))
     if report.mendable and repaired:  # `mendable`: some remaining difference is of a kind that --repair fixes

@@ -60,7 +60,7 @@ async def run_conflicts(options: argparse.Namespace) -> None:
 
     In a table with an origin key, such as those of `meshnode.memory`, each device has its own version of a row.
     Versions that differ are a conflict on every device until you prefer one there:
-    `conflicts resolve CONTENT_ID --prefer SITE`.
+    `conflicts resolve CONTENT_ID --prefer DEVICE`.
     """
     if not 0 <= options.limit <= CONFLICTS_PER_PAGE:
         raise UsageError(f"--limit takes a number from 0 to {CONFLICTS_PER_PAGE}")
@@ -99,7 +99,7 @@ def _show(options: argparse.Namespace) -> None:
 @argument("--table", metavar="NAME", default=argparse.SUPPRESS, help="with --every: only this table")
 @one_of(
     argument("--choose", metavar="NAME", help="a choice from `conflicts show`, or `current` to keep what is shown"),
-    argument("--prefer", metavar="SITE", help="the device whose value to keep: name, site id or short id"),
+    argument("--prefer", metavar="DEVICE", help="the device whose value to keep: name or id"),
     argument("--value", metavar="JSON", help="a value of your own, such as 12, null or '\"some text\"'"),
     required=True,
 )

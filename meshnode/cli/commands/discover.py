@@ -89,13 +89,13 @@ def _print(found: DiscoverView, unreachable: str) -> None:
     _section(
         "Members",
         [
-            {"site": each.short, "name": each.name, "seen at": _addresses(each.seen), "dialed": each.dial.why}
+            {"id": each.short, "name": each.name, "seen at": _addresses(each.seen), "dialed": each.dial.why}
             for each in found.members
         ],
     )
     _section(
         "Configured peer addresses",
-        [{"address": each.address, "site": each.short, "dialed": each.dial.why} for each in found.peers],
+        [{"address": each.address, "id": each.short, "dialed": each.dial.why} for each in found.peers],
     )
     _section("This device's own announcement", [_announcement_row(each) for each in found.own])
     _section("Non-members (never dialed)", [_announcement_row(each) for each in found.strangers])
@@ -119,7 +119,7 @@ def _empty_reason(found: DiscoverView) -> str:
 def _announcement_row(seen: AnnouncementView) -> dict[str, str]:
     return {
         "announced as": seen.instance,
-        "site": seen.short,
+        "id": seen.short,
         "mesh": seen.mesh_tag,
         "at": ", ".join(seen.addresses),
         "status": seen.standing,

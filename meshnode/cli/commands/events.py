@@ -19,15 +19,15 @@ from meshnode.model.formatting import pluralize, time_text
 from meshnode.model.tokens import is_internal, without_internal
 
 _EVENT_COLUMNS = (
-    *("position", "id", "site", "time", "logical", "table", "key", "op", "columns", "size", "verdict", "removed"),
+    *("position", "id", "device", "time", "logical", "table", "key", "op", "columns", "size", "verdict", "removed"),
     "fault",
 )
 _SHORT_ID = 16  # hex digits of an event id, as in notices
-_NOTICE_COLUMNS = ("id", "kind", "when", "site", "table", "count", "acknowledged", "sample")
+_NOTICE_COLUMNS = ("id", "kind", "when", "device", "table", "count", "acknowledged", "sample")
 
 
 @argument("--table", metavar="TABLE", help="only events of this table")
-@argument("--site", metavar="SITE", help="only events by this device: name, site id or short id")
+@argument("--site", metavar="DEVICE", help="only events by this device: name or id")
 @argument("--since", metavar="TIME", help=f"only events from this time: {TIME_FORMS}")
 @argument("--until", metavar="TIME", help="only events up to this time")
 @argument("--verdict", choices=VERDICTS, help="only events with this verdict")
@@ -89,7 +89,7 @@ def _event_row(event: EventView) -> dict[str, Any]:
     return {
         "position": event.position,
         "id": event.id[:_SHORT_ID],
-        "site": event.site[:8],
+        "device": event.site[:8],
         "time": time_text(event.hlc[0]),
         "logical": event.hlc[1],
         "table": event.table,
@@ -148,7 +148,7 @@ def _notice_row(notice: NoticeView) -> dict[str, Any]:
         "id": notice.id,
         "kind": notice.kind,
         "when": time_text(notice.last_ms),
-        "site": notice.site[:8],
+        "device": notice.site[:8],
         "table": notice.table,
         "count": notice.count,
         "acknowledged": "yes" if notice.acknowledged else "",

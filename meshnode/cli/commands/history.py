@@ -40,7 +40,7 @@ def run_history(options: argparse.Namespace) -> None:
     old and new values. The row may be deleted. The versions of a whole file are listed too.
 
     Times are in UTC, and can be passed to `rows --at` and `revert --to`. A `?` marks an old value that may be wrong
-    because earlier events are missing on this device.
+    because earlier changes are missing on this device.
     """
     if options.limit is not None and options.limit < 1:
         raise UsageError("--limit must be at least 1")
@@ -131,7 +131,7 @@ def _entry_lines(entry: HistoryEntry) -> Iterator[Row]:
     "fields", metavar="COLUMN=TEXT|COLUMN:=JSON", nargs="*", help="all key columns of one row (default: every row)"
 )
 @argument("--to", metavar="TIME", help=f"the time to go back to: {TIME_FORMS}")
-@argument("--by", metavar="SITE", help="undo only this device's changes: name, site id or short id")
+@argument("--by", metavar="DEVICE", help="undo only this device's changes: name or id")
 @argument("--file", metavar="FILE", help="revert only the tables of this adopted database")
 @flag("--dry-run", "show the changes without making them")
 @YES

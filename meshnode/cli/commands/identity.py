@@ -25,7 +25,7 @@ def run_identity(options: argparse.Namespace) -> None:
     and sending. Run `import FILE` in an empty home to continue there. Until then, `resume` cancels the move.
 
     If two copies ran as one device, or a database was copied or restored on its own, the node stops sending until you
-    choose. `resume` keeps this copy as the device and requests its missing events from every peer. `renew INVITE` makes
+    choose. `resume` keeps this copy as the device and requests its missing changes from each peer. `renew INVITE` makes
     this copy a new device in the same mesh, with a new key; it keeps its rows and sends its undelivered writes.
     """
 
@@ -73,7 +73,7 @@ async def _export(options: argparse.Namespace) -> None:
         moved = export_device(home, options.file, passphrase)
     warn_left_out(moved.left_out)
     text = (
-        f"Exported {printable(moved.name)!r} (site {moved.short}) to {moved.file}. This home no longer writes or "
+        f"Exported {printable(moved.name)!r} ({moved.short}) to {moved.file}. This home no longer writes or "
         "sends.\nOn the new device, run `meshnode identity import FILE`, then `meshnode up`. Until then, `meshnode "
         "identity resume` cancels the move."
     )
@@ -91,7 +91,7 @@ async def _import(options: argparse.Namespace) -> None:
         moved = import_device(home, options.file)
     warn_left_out(moved.left_out)
     text = (
-        f"Imported {printable(moved.name)!r} (site {moved.short}) into {moved.home}.\n{adopted_lines(moved.adopted)}"
+        f"Imported {printable(moved.name)!r} ({moved.short}) into {moved.home}.\n{adopted_lines(moved.adopted)}"
         f"Next: run `meshnode up`, then delete {moved.file}. Anyone who can open it can act as this device."
     )
     print_result(moved, options.output, text)
@@ -102,8 +102,8 @@ async def _resume(options: argparse.Namespace) -> None:
     """Keep this copy as the device, or cancel an export."""
     async with connect.open_for_writing(options, "identity resume", taking_back=True) as operations:
         identity = await operations.resume()
-    asked = f" Peers asked to resend its events: {identity.asked}." if identity.asked else ""
-    text = f"This copy continues as {printable(identity.name)!r} (site {identity.short}).{asked}"
+    asked = f" Peers asked to resend its changes: {identity.asked}." if identity.asked else ""
+    text = f"This copy continues as {printable(identity.name)!r} ({identity.short}).{asked}"
     print_result(identity, options.output, text)
 
 
@@ -121,7 +121,7 @@ def _renew(options: argparse.Namespace) -> None:
         connect.lock_stopped_home(options, "identity renew"),
         lambda home: renew(home, invite, name=options.name, timeout_s=options.timeout, tell=print_progress),
     )
-    text = f"This copy is now a new device: {printable(identity.name)!r}, site {identity.short}."
+    text = f"This copy is now a new device: {printable(identity.name)!r} ({identity.short})."
     if former := identity.former[:8]:
         text += (
             f"\nIts former identity, {former}, is still a member. If no other copy uses it, run "

@@ -167,7 +167,7 @@ async def _decide(operations: Operations, view: InviteView, who: CandidateView, 
 
 
 def _label(who: CandidateView) -> str:
-    return f"{printable(repr(who.name))} (site {who.short})"
+    return f"{printable(repr(who.name))} ({who.short})"
 
 
 def _print_invite(view: InviteView, options: argparse.Namespace) -> None:
@@ -232,7 +232,7 @@ async def _open(options: argparse.Namespace, ttl_ms: int) -> None:
 
 async def _print_instructions(operations: Operations, opened: NearbyView, minutes: float) -> None:
     status = await operations.status()
-    print(f"{printable(repr(status.name))} (site {status.short}) is open to one nearby device for {minutes:g} minutes.")
+    print(f"{printable(repr(status.name))} ({status.short}) is open to one nearby device for {minutes:g} minutes.")
     if opened.announced != "on":  # the state of mDNS discovery
         print(f"Other devices may not find it by name (discovery: {printable(opened.announced)}).")
     address = opened.addresses[0] if opened.addresses else ""

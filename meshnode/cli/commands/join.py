@@ -70,7 +70,7 @@ def run_join(options: argparse.Namespace) -> None:
     check_timeout(options)
     text, from_stdin = invite_text(options.invite)
     invite = parse_invite_untrusted(text)
-    question = f"Join mesh {mesh_tag(invite.mesh_id).hex()}, invited by site {short_text(invite.site)}?"
+    question = f"Join mesh {mesh_tag(invite.mesh_id).hex()}, invited by device {short_text(invite.site)}?"
     can_ask = sys.stdin.isatty() and not from_stdin
     if not (options.yes or (can_ask and ask(question))):
         raise UsageError("not joined: confirm at the prompt or pass --yes")
@@ -118,7 +118,7 @@ def _enable_iroh(home: Home, relays: list[str] | None) -> None:
 def run_pair(options: argparse.Namespace) -> None:
     """Join a mesh through a nearby device, without an invite. Run `meshnode nearby --open` on that device first.
 
-    Both devices show six digits. Confirm on both only if the digits match. DEVICE is a name, short id or site id from
+    Both devices show six digits. Confirm on both only if the digits match. DEVICE is a name or id from
     `meshnode nearby`, or the `host:port` that `meshnode nearby --open` prints. A device that already has rows needs
     --merge, as with `meshnode join`.
     """
@@ -168,8 +168,8 @@ def _merge_home(options: argparse.Namespace, command: str, start: Callable[..., 
 def _print_joined(joined: JoinView, output: str, *, running: bool = False) -> None:
     """Print the new membership and the next steps, which include starting the node unless it is `running`."""
     lines = [
-        f"This device ({printable(joined.name)!r}, site {joined.short}) is now a member of mesh {joined.mesh_tag}, "
-        f"admitted by {printable(joined.inviter_name)!r} (site {joined.inviter[:8]}).",
+        f"This device, {printable(joined.name)!r} ({joined.short}), is now a member of mesh {joined.mesh_tag}, "
+        f"admitted by {printable(joined.inviter_name)!r} ({joined.inviter[:8]}).",
         f"Its previous state is backed up in {printable(joined.backup)}." if joined.backup else "",
         "" if running else _START,
         _DATABASES,

@@ -61,7 +61,7 @@ async def _create_mesh(home: Home, name: str | None) -> MeshCreatedView:
 
 def _created_text(created: MeshCreatedView) -> str:
     return (
-        f"Created mesh {created.mesh_tag}; this device is {printable(created.name)!r}, site {created.short}, "
+        f"Created mesh {created.mesh_tag}; this device is {printable(created.name)!r} ({created.short}), "
         f"in {created.home}\n"
         f"Move {created.recovery_key} to a safe place off this device: it gives full control of the mesh."
     )

@@ -16,7 +16,7 @@ from meshnode.cli.prompts import LAST_AUTHORITY_WARNING, require_yes
 from meshnode.errors import MeshError
 from meshnode.runtime.site_lookup import find_member_view
 
-_SITE = argument("site", metavar="SITE", help="the device: name, site id or short id")
+_SITE = argument("site", metavar="DEVICE", help="the device: name or id")
 _ROLES = {"authority": "an authority", "member": "a member", "reader": "a reader"}
 
 
@@ -49,7 +49,7 @@ def print_acknowledgements(view: MemberView | RecordView) -> None:
 def _row(view: MemberView) -> dict[str, Any]:
     role = view.role if view.seniority is None else f"{view.role} {view.seniority}"  # only authorities have a seniority
     return {
-        "site": view.short,
+        "id": view.short,
         "name": view.name,
         "role": f"retired by {view.retired_by}" if view.retired else role,
         "by": f"{view.by}, {_minute(view.since_ms)[:10]}",
@@ -96,7 +96,7 @@ def run_role(options: argparse.Namespace) -> None:
     print_result(view, options.output, text)
 
 
-@argument("site", metavar="SITE", help="the device: name, site id, short id, or public key as 64 hex digits")
+@argument("site", metavar="DEVICE", help="the device: name, id, or public key as 64 hex digits")
 @argument("--name", default="", help="device name (default: unchanged)")
 @RECOVERY
 def run_vouch(options: argparse.Namespace) -> None:
@@ -153,7 +153,7 @@ def run_retire(options: argparse.Namespace) -> None:
     if view.lost:
         print(
             "No longer members, because only the retired device had admitted them: "
-            f"{printable(', '.join(view.lost))}. Run `meshnode vouch SITE` to readmit one."
+            f"{printable(', '.join(view.lost))}. Run `meshnode vouch DEVICE` to readmit one."
         )
 
 

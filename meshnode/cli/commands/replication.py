@@ -44,13 +44,13 @@ _STATE_COLUMNS = (
     "requests",
     "again",
 )
-_PEER = argument("--peer", metavar="SITE|NAME", help="show only this peer, given by name, site id or public key")
+_PEER = argument("--peer", metavar="DEVICE", help="show only this peer, given by name, id or public key")
 
 
 def run_peers(options: argparse.Namespace) -> None:
     """List the other members of the mesh, connected or not, with the same states as in `status`.
 
-    `behind` counts the events here that a member has not acknowledged. `ahead` counts what it has reported but this
+    `behind` counts the changes here that a member has not acknowledged. `ahead` counts what it has reported but this
     node has not received. For a disconnected member, `via` names the member that relayed its signed progress report.
 
     `transport` is `lan` for the QUIC endpoint, `hyperswarm` for a Hyperswarm tunnel, and `direct` or `relayed` for
@@ -169,7 +169,7 @@ def _state_details(state: SyncStateView) -> list[str]:
 
 @_PEER
 def run_frontier(options: argparse.Namespace) -> None:
-    """Show the causal frontier: the number of batches that this node knows of from each site.
+    """Show the causal frontier: the number of batches that this node knows of from each device.
 
     The frontier only records ordering. Membership determines trust, and event clocks determine cell values.
     """
@@ -211,13 +211,13 @@ def _labels_text(sample: Sample) -> str:
     return " ".join(f"{name}={value}" for name, value in sample.labels.items())
 
 
-@argument("peer", nargs="?", metavar="PEER", help="site id or name (default: every member)")
+@argument("peer", nargs="?", metavar="DEVICE", help="name or id (default: every member)")
 @ONLY_TABLE
 def run_request_sync(options: argparse.Namespace) -> None:
-    """Request missing events from one or all members, and start a sync cycle now.
+    """Request missing changes from one or all members, and start a sync cycle now.
 
-    The request survives restarts, and offline peers answer when they connect. Peers send only the events needed for
-    each row's current state; use `rehydrate` for a table's full history.
+    The request survives restarts, and offline peers answer when they connect. Peers send only the changes needed
+    for each row's current state; use `rehydrate` for a table's full history.
     """
     receipt = connect.write(options, "request-sync", lambda node: node.request_sync(options.peer, table=options.table))
     if options.output == "json":

@@ -16,7 +16,7 @@ from meshnode.cli.output import print_one, print_progress, print_warnings
 
 @argument("table", metavar="TABLE", nargs="?", type=table_name, help="the table (default: all tables)")
 def run_compact(options: argparse.Namespace) -> None:
-    """Drop superseded events from one table or all, and shrink the database file. No row changes.
+    """Drop superseded changes from one table or all, and shrink the database file. No row changes.
 
     The history of rows is lost. If a device's writes are later reverted (`retire --at`), the values they replaced
     return only if another member has kept them.
@@ -28,7 +28,7 @@ def _print_report(report: RetentionReport, output: str | None) -> None:
     """Print the report, and its warnings on standard error."""
     fields = asdict(report)
     if output not in ("json", "jsonl"):
-        # The warnings are printed below, and already name the members that are `lacking` evicted events.
+        # The warnings are printed below, and already name the members that are `lacking` evicted changes.
         del fields["warnings"], fields["lacking"]
     print_one(fields, output)
     print_warnings(report.warnings)
@@ -36,16 +36,16 @@ def _print_report(report: RetentionReport, output: str | None) -> None:
 
 @TABLE
 @argument("--before", required=True, metavar="TIME", help=f"the cutoff: {TIME_FORMS}")
-@flag("--all", "also drop each row's winning events", dest="everything")
+@flag("--all", "also drop each row's winning changes", dest="everything")
 def run_evict(options: argparse.Namespace) -> None:
     """Drop a table's history before a given time. No row changes.
 
-    Older events that arrive later count as applied but have no effect. Each row's winning events are kept, so that new
-    devices still receive the current rows. Use `rehydrate` to undo an eviction. A restored or rebuilt device that has
-    not caught up only drops overwritten events, and warns.
+    Older changes that arrive later count as applied but have no effect. Each row's winning changes are kept, so that
+    new devices still receive the current rows. Use `rehydrate` to undo an eviction. A restored or rebuilt device that
+    has not caught up only drops overwritten changes, and warns.
 
-    --all drops the winning events too. The values then exist only in the table, and a row that is temporarily withheld
-    by a constraint returns without them. A warning names the members that have not confirmed the dropped events: run
+    --all drops the winning changes too. The values then exist only in the table, and a row that a constraint keeps out
+    for a while returns without them. A warning names the members that have not confirmed the dropped changes: run
     `wait --all` first.
     """
     before_ms = parse_time(options.before)
@@ -57,17 +57,17 @@ def run_evict(options: argparse.Namespace) -> None:
 
 @TABLE
 def run_rehydrate(options: argparse.Namespace) -> None:
-    """Undo `evict` and request the table's history from peers. The events arrive as peers respond."""
+    """Undo `evict` and request the table's history from peers. The changes arrive as peers respond."""
     print_one(connect.write(options, "rehydrate", lambda node: node.rehydrate(options.table)), options.output)
 
 
 @TABLE
 @KEY
-@flag("--undo", "accept the row's events again")
+@flag("--undo", "accept the row's changes again")
 async def run_forget(options: argparse.Namespace) -> None:
-    """Erase a row from this device's database files and discard later events for it.
+    """Erase a row from this device's database files and discard later changes for it.
 
-    Other devices keep the row. --undo accepts its events again and requests them from peers. Backups, copies made by
+    Other devices keep the row. --undo accepts its changes again and requests them from peers. Backups, copies made by
     applications and free disk space are not erased.
 
     In a table with an origin key, leave out `meshnode_origin` to forget the versions of all origins.

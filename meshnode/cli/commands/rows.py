@@ -32,7 +32,7 @@ from meshnode.model.formatting import clock_text
 from meshnode.model.tokens import is_internal
 
 _SHORT = 8  # digits of a site id in a table (profile §3)
-_EXPLAIN_COLUMNS = ("column", "state", "value", "site", "device", "time")
+_EXPLAIN_COLUMNS = ("column", "state", "value", "id", "device", "time")
 
 
 def _timeout(action: str) -> Arguments:
@@ -73,7 +73,7 @@ async def run_rm(options: argparse.Namespace) -> None:
 @flag(
     "--explain",
     "show whether each column was written, cleared or never set, and by which device; also works for "
-    "deleted and withheld rows",
+    "deleted rows and those that break a constraint",
 )
 async def run_get(options: argparse.Namespace) -> None:
     """Show one row, or explain where its values came from."""
@@ -120,7 +120,7 @@ def _explained_column(column: CellView, names: dict[str, str]) -> dict[str, Any]
 
 
 def _author(clock: ClockView, names: dict[str, str]) -> dict[str, str]:
-    return {"site": clock.site[:_SHORT], "device": names.get(clock.site, ""), "time": clock_text(clock.hlc)}
+    return {"id": clock.site[:_SHORT], "device": names.get(clock.site, ""), "time": clock_text(clock.hlc)}
 
 
 @TABLE

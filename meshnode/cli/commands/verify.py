@@ -21,7 +21,7 @@ _TABLES = ("table", "events", "rows", "differs")
 _ROWS = ("kind", "table", "key", "what")
 
 
-@argument("peer", metavar="PEER", help="site id or name of a connected member")
+@argument("peer", metavar="DEVICE", help="name or id of a connected member")
 @ONLY_TABLE
 @flag("--repair", "exchange missing events, then compare again")
 def run_verify(options: argparse.Namespace) -> int:

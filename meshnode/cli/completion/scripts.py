@@ -22,9 +22,7 @@ _BY_METAVAR = {
     "FILE": FILES,
     "DIR": FOLDERS,
     "TABLE": "tables",
-    "SITE": "members",
-    "PEER": "members",
-    "SITE|NAME": "members",
+    "DEVICE": "members",
 }
 _BY_COMMAND = {  # for ambiguous metavars
     ("conflicts", "--table"): "tables",
@@ -38,6 +36,7 @@ _BY_COMMAND = {  # for ambiguous metavars
     ("conflicts resolve", "--table"): "tables",
     ("conflicts resolve", "ID"): "conflicts",
     ("conflicts acknowledge", "ID"): "conflicts",
+    ("pair", "DEVICE"): ANYTHING,  # not a member yet
     ("notices", "ID"): "notices",
 }
 _ABOUT = 60  # maximum length of a candidate's description

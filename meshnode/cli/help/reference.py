@@ -14,7 +14,7 @@ EXITS: Final[Mapping[str, Mapping[int, str]]] = {
         4: "(service status) the service is not installed",
         130: "interrupted",
     },
-    "check": {0: "rows, clocks and watermarks match the log", 1: "differences were found"},
+    "check": {0: "rows, clocks and sync positions match the log", 1: "differences were found"},
     "conform": {0: "all vectors passed", 1: "a vector failed, or a file is not recognized"},
     "config check": {0: "the file is valid", 1: "the file is invalid"},
     "doctor": {0: "all checks passed", 1: "a check failed", 3: "warnings only; the node can run"},

@@ -209,7 +209,7 @@ def _check_no_cascade(context: Context, tx: Tx, data: bytes) -> None:
         more = f" and {len(ended) - MAX_NAMED} others" if len(ended) > MAX_NAMED else ""
         raise MembershipError(
             f"retiring this device would also remove {who}{more} and revert their writes on every device, because "
-            "only this device vouched for them, after the cutoff. To keep one, run `meshnode vouch SITE` on another "
+            "only this device vouched for them, after the cutoff. To keep one, run `meshnode vouch DEVICE` on another "
             "authority or with --recovery FILE; pass --and-whom-it-let-in to remove them too",
             cascades=True,
         )

@@ -148,11 +148,11 @@ def _own_membership(own: MemberView | None) -> Iterator[FindingView]:
 
 def _authorities(members: Sequence[MemberView]) -> Iterator[FindingView]:
     if members and not any(member.seniority is not None for member in members):
-        todo = "appoint an authority with `meshnode role SITE authority --recovery FILE`"
+        todo = "appoint an authority with `meshnode role DEVICE authority --recovery FILE`"
         yield warned("membership", "no device can add or retire devices", todo)
     only = only_authority(members)
     if only is not None and only.own:
-        todo = "run `meshnode role SITE authority` to appoint a second authority in case this device is lost"
+        todo = "run `meshnode role DEVICE authority` to appoint a second authority in case this device is lost"
         yield warned("membership", f"{only.name} is the only device that can add or retire devices", todo)
 
 

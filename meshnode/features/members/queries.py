@@ -85,12 +85,12 @@ def membership_warnings(home: Home, membership: Membership, own: bytes) -> list[
     active = authorities(membership)
     if not active:
         warnings.append(
-            "no device can add or retire devices: appoint one with `meshnode role SITE authority --recovery FILE`"
+            "no device can add or retire devices: appoint one with `meshnode role DEVICE authority --recovery FILE`"
         )
     elif [each.site for each in active] == [own]:
         warnings.append(
             f"{site_label(membership, active[0].site)} is the only device that can add or retire devices: run "
-            "`meshnode role SITE authority` to appoint another"
+            "`meshnode role DEVICE authority` to appoint another"
         )
     return warnings
 

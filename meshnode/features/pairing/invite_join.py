@@ -110,7 +110,7 @@ async def pair(
     """
     require_enabled(config)
     search, last_error = InviterSearch(invite, key, config), ""
-    who = f"this device is {name!r}, site {short_text(key.site)}"
+    who = f"this device is {name!r} ({short_text(key.site)})"
     has_waited = False
 
     def announce_waiting() -> None:

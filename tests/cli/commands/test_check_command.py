@@ -49,7 +49,7 @@ async def test_check_asks_a_running_node_and_prints_no_control_characters(tmp_pa
     node = MemoryNode()
     async with ControlServer(node, home):
         good = await meshnode("check", home=home.path)
-        given = "clocks, values and watermarks assumed correct: 2"
+        given = "clocks, values and sync positions assumed correct: 2"
         assert (good.code, good.out) == (0, f"clean: 0 events, 0 rows of 0 tables; {given}\n")
         node.complete = False
         bad = await meshnode("check", home=home.path)

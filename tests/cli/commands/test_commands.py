@@ -86,7 +86,7 @@ async def test_identity_commands(home: Home, node: MemoryNode) -> None:
     said = await meshnode("identity", "resume", home=home.path)
     assert (said.code, said.out) == (
         0,
-        f"This copy continues as 'bench' (site {SITE[:8]}). Peers asked to resend its events: 2.\n",
+        f"This copy continues as 'bench' ({SITE[:8]}). Peers asked to resend its changes: 2.\n",
     )
     as_json = await meshnode("identity", "resume", "--output", "json", home=home.path)
     assert (as_json.json["publishing"], as_json.json["asked"]) == (True, 2)
@@ -212,7 +212,7 @@ async def test_members(home: Home, node: MemoryNode) -> None:
     assert shown.code == 0
     assert "\x1b" not in shown.out
     lines = [line.split() for line in shown.out.splitlines()]
-    assert lines[0] == ["site", "name", "role", "by", "last", "seen", "address", "version"]
+    assert lines[0] == ["id", "name", "role", "by", "last", "seen", "address", "version"]
     assert lines[1][:4] == [SITE[:8], "bench", "authority", "1"]
     assert "2027-01-15 08:00Z" in shown.out
     as_json = await meshnode("members", "--output", "json", home=home.path)

@@ -41,7 +41,7 @@ def shown(home: Path, *arguments: str) -> list[dict[str, Any]]:
 
 def test_a_line_per_event_and_filters(home: Path) -> None:
     table = done(home, "events").out.splitlines()
-    assert table[0].split()[:4] == ["position", "id", "site", "time"]
+    assert table[0].split()[:4] == ["position", "id", "device", "time"]
     assert len(table) == 4
     every = shown(home)
     assert [(each["position"], each["table"], each["op"], each["columns"]) for each in every] == [

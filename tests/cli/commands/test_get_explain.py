@@ -136,7 +136,7 @@ async def test_table_has_the_short_site_id(home: Path) -> None:
     assert lines[0] == ["key", '{"id":"again"}']
     assert lines[1:3] == [["exists", "true"], ["withheld", "false"]]
     assert [line[:2] for line in lines[3:5]] == [["existence", short], ["tombstone", short]]
-    assert lines[6] == ["column", "state", "value", "site", "device", "time"]
+    assert lines[6] == ["column", "state", "value", "id", "device", "time"]
     assert lines[7][4] == (await meshnode("status", "--output", "json", home=home)).json["name"]
     assert re.match(r"\d{4}-\d\d-\d\dT", lines[7][5])
     assert [line[:4] for line in lines[7:]] == [

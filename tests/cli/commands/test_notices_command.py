@@ -94,7 +94,7 @@ def test_notices_command(tmp_path: Path) -> None:
     home = tmp_path / "n"
     number = asyncio.run(_one(home))
     lines = done(home, "notices", "--kind", "skew").out.splitlines()
-    assert lines[0].split() == ["id", "kind", "when", "site", "table", "count", "acknowledged", "sample"]
+    assert lines[0].split() == ["id", "kind", "when", "device", "table", "count", "acknowledged", "sample"]
     assert lines[1].split()[:2] == [str(number), "skew"]
     (shown,) = done(home, "notices", "--kind", "skew", "--output", "json").json
     assert (shown["id"], shown["count"], shown["acknowledged"]) == (number, 1, False)

@@ -14,7 +14,7 @@ from meshnode.api.views.pairing import CandidateView, InvitedView, OpenInviteVie
 from meshnode.home.directory import Home
 
 LAP = CandidateView(site="cd" * 16, short="cd" * 4, name="lap\x1b[0m")
-SHOWN = "'lap\\x1b[0m' (site cdcdcdcd)"
+SHOWN = "'lap\\x1b[0m' (cdcdcdcd)"
 ASKS = InvitedView(state="asks", who=LAP)
 
 
@@ -117,19 +117,19 @@ async def test_invalid_arguments_are_refused(home: Home, node: MemoryNode) -> No
 async def test_host_shows_the_pairing_code(home: Home, node: MemoryNode) -> None:
     joined = await meshnode("nearby", "--open", home=home.path, stdin=b"y\n")
     assert joined.code == 0, joined.err
-    assert "'lap' (site abababab) wants to join. Does it show the same digits, 012 345? [y/N]" in joined.err
+    assert "'lap' (abababab) wants to join. Does it show the same digits, 012 345? [y/N]" in joined.err
     lines = joined.out.splitlines()
-    assert lines[0].endswith("(site 83561adb) is open to one nearby device for 2 minutes.")
+    assert lines[0].endswith("(83561adb) is open to one nearby device for 2 minutes.")
     assert lines[1] == "Other devices may not find it by name (discovery: off)."
     assert lines[2] == "On that device: `meshnode pair 83561adb`, or `meshnode pair 192.0.2.1:4748`"
-    assert lines[3] == "'lap' (site abababab) joined."
+    assert lines[3] == "'lap' (abababab) joined."
     assert node.near.state == "closed"  # regardless of the outcome
 
 
 @pytest.mark.parametrize("word", [b"n\n", b""])
 async def test_declined_or_unanswered_prompt_admits_no_device(home: Home, node: MemoryNode, word: bytes) -> None:
     refused = await meshnode("nearby", "--open", home=home.path, stdin=word)
-    complains(refused, 1, "'lap' (site abababab): no device joined: declined here")
+    complains(refused, 1, "'lap' (abababab): no device joined: declined here")
 
 
 async def test_nearby_open_needs_a_node(home: Home) -> None:

@@ -32,7 +32,7 @@ def test_commands_include_a_non_default_home():
     [
         ("see `meshnode conflicts`.", 'see the <a href="/conflicts">Conflicts</a> page.'),
         ("add one with `meshnode invite`", 'add one on the <a href="/members">Devices</a> page'),
-        ("Run `meshnode role SITE authority`", 'Use the <a href="/members">Devices</a> page'),
+        ("Run `meshnode role DEVICE authority`", 'Use the <a href="/members">Devices</a> page'),
         ("run `meshnode doctor` on lap", "use the Doctor page on lap"),
         (
             "run `meshnode config set enabled true`",
@@ -50,7 +50,7 @@ def test_a_page_replaces_a_command(text, html):
 
 
 @pytest.mark.parametrize(
-    "text", ["`meshnode role SITE authority --recovery FILE`", "run `meshnode adopt` again with `--no-version-check`"]
+    "text", ["`meshnode role DEVICE authority --recovery FILE`", "run `meshnode adopt` again with `--no-version-check`"]
 )
 def test_a_command_stays_if_no_page_can_replace_it(text):
     assert "<code>meshnode " in format_message(text)

@@ -56,7 +56,7 @@ def test_non_authority_is_directed_to_the_authorities(own: dict[str, object], wh
     desk, *others = Crowd([peer(number) for number in range(5)]).members_now
     desk = msgspec.structs.replace(desk, seniority=None, **own)
     assert roster.cannot_manage_reason([desk, *others]).startswith(why)
-    assert "`meshnode role SITE authority --recovery FILE`" in roster.cannot_manage_reason([desk, *others])
+    assert "`meshnode role DEVICE authority --recovery FILE`" in roster.cannot_manage_reason([desk, *others])
     able = [msgspec.structs.replace(each, seniority=at) for at, each in enumerate(others, 1)]
     assert roster.cannot_manage_reason([desk, *able]).endswith("Manage devices on lap, nas, phone and 2 more.")
 

@@ -83,7 +83,7 @@ async def test_matching_codes_pair_the_devices(tmp_path: Path, lan: Lan) -> None
         here, there = question(opening), question(pairing)
         assert len(digits(here)) == 6
         assert digits(here) == digits(there)
-        assert here.startswith("'Lap' (site ")
+        assert here.startswith("'Lap' (")
         assert there.splitlines()[-1].startswith("Does 'Desk' show the same digits")
         assert pairing.stdin is not None
         pairing.stdin.write("y\n")
@@ -93,7 +93,7 @@ async def test_matching_codes_pair_the_devices(tmp_path: Path, lan: Lan) -> None
         assert out.endswith("joined.\n")
         joined, _ = pairing.communicate(timeout=PATIENCE_S)
         assert pairing.returncode == 0
-        assert f"admitted by 'Desk' (site {status.short})" in joined
+        assert f"admitted by 'Desk' ({status.short})" in joined
         assert [peer.name for peer in await node.client.peers()] == ["Lap"]
         assert (await node.client.nearby()).state == "joined"
 

@@ -76,7 +76,7 @@ async def test_a_waiting_inviter_reports_who_joined(desk: Process, tmp_path: Pat
     lap = joined.json
     assert lap["inviter"] == (await desk.client.status()).site
     ended = await asking.end()
-    assert (ended.code, ended.out) == (0, f"'lap' (site {lap['short']}) joined.\n")
+    assert (ended.code, ended.out) == (0, f"'lap' ({lap['short']}) joined.\n")
     status = await meshnode("status", home=desk.home)
     assert "notice" not in status.out.replace(str(desk.home), "")
     assert f"lap ({lap['short']}) joined with an invite" in (await meshnode("notices", home=desk.home)).out
@@ -91,9 +91,9 @@ async def test_approval_admits_the_joiner(desk: Process, tmp_path: Path) -> None
     joined = await lap
     assert joined.code == 0, joined.err
     (peer,) = await desk.client.peers()
-    assert f"'lap' (site {peer.short}) has the invite and wants to join. Approve?" in question
-    assert ended.out == f"'lap' (site {peer.short}) joined.\n"
-    assert joined.out.splitlines()[0].startswith(f"This device ('lap', site {peer.short}) is now a member of mesh ")
+    assert f"'lap' ({peer.short}) has the invite and wants to join. Approve?" in question
+    assert ended.out == f"'lap' ({peer.short}) joined.\n"
+    assert joined.out.splitlines()[0].startswith(f"This device, 'lap' ({peer.short}), is now a member of mesh ")
 
 
 async def test_denial_refuses_the_joiner(desk: Process, tmp_path: Path) -> None:
@@ -128,7 +128,7 @@ async def test_a_withdrawn_invite_refuses_new_and_pending_joiners(desk: Process,
     assert (await desk.client.invited(view.id, timeout_s=PATIENCE_S)).state == "asks"
     said = await meshnode("invite", "withdraw", view.id, home=desk.home)
     assert said.code == 0, said.err
-    assert "'lap' (site " in said.out
+    assert "'lap' (" in said.out
     assert (await lap).code == 1
     assert (await desk.client.status()).asking == await desk.client.invites() == await desk.client.peers() == []
 
@@ -283,7 +283,7 @@ async def test_join_shows_the_inviter_and_waits_for_confirmation(tmp_path: Path,
             assert process.stderr is not None
             async with asyncio.timeout(PATIENCE_S):
                 asked = (await process.stderr.readuntil(b"[y/N] ")).decode()
-                assert asked == f"Join mesh {status.mesh_tag}, invited by site {status.short}? [y/N] "
+                assert asked == f"Join mesh {status.mesh_tag}, invited by device {status.short}? [y/N] "
                 os.write(ours, f"{word}\n".encode())
                 out, err = await process.communicate()
         finally:
@@ -312,8 +312,7 @@ async def test_approval_may_outlast_the_search_timeout(tmp_path: Path, monkeypat
             await desk.decide(name, approve=True)
             joined = await lap
             assert told == [
-                f"waiting for the other device, which may require approval: "
-                f"this device is {name!r}, site {joined.short}"
+                f"waiting for the other device, which may require approval: this device is {name!r} ({joined.short})"
             ]
 
 

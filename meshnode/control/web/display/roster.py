@@ -80,7 +80,7 @@ def cannot_manage_reason(members: Sequence[MemberView]) -> str:
         why = f"This device is a {own.role}. Only authorities can add or retire devices and set roles."
     authorities = [shown(each.name or each.short, 40) for each in members if each.seniority is not None]
     if not authorities:
-        return f"{why} The mesh has no authority; appoint one with `meshnode role SITE authority --recovery FILE`."
+        return f"{why} The mesh has no authority; appoint one with `meshnode role DEVICE authority --recovery FILE`."
     return f"{why} Manage devices on {first_names(authorities, NAMED)}."
 
 
