@@ -43,7 +43,7 @@ class Write:
     file: Snapshot  # in which the user saw that
     synced: int  # every device had received the writes with lower numbers
     rejected: bool = False  # a user chose the other side of its conflict, although the file may still have shown it
-    may_only_hide: bool = False  # a command took the row out of the file, perhaps for a constraint
+    may_only_hide: bool = False  # a command took a row or reference out of the file, perhaps for a constraint
     put_back: bool = False  # an old copy of a file had it, after it was replaced
     at_risk: bool = False  # a device was lost that may have had the only copy, or the only record of its replacement
 
@@ -166,6 +166,8 @@ class History:
             is_implied = kind is Kind.EDIT and not was and cell.value is None
             old_value = seen.get(cell.column, Missing.ROW)
             self._record_cell(device, cell, Kind.IMPLIED if is_implied else kind, old_value, old_file)
+            if kind is Kind.IMPLIED and was and cell.value is None and self._schema.sets_null(table, cell.column):
+                self.writes[-1].may_only_hide = True  # the reference returns if its parent does
 
     def _record_cell(self, device: str, cell: Cell, kind: Kind, seen: Any, file: Snapshot) -> None:
         # The node reads only the result of several quick writes, so one that sets a cell back may be no write at all.
