@@ -51,6 +51,7 @@ from meshnode.store.tables import (
     withholding,
 )
 from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.table_writer import MergedRow, TableWriter
 from meshnode.store.tables.token_keys import complete_key
 from meshnode.wire.frame_decoder import decode_events_untrusted
@@ -118,13 +119,20 @@ def _record_due_notice(context: Context, why: str) -> None:
 def unforget(context: Context, schema: str, name: str, key: Mapping[str, KeyValue]) -> int:
     """Accept the row's events again and request the discarded ones. Return the number of peers asked."""
     with context.transaction() as tx:
-        entry, destination = require_table(context, tx, schema, name)
+        entry, destination = _table(context, tx, schema, name)
         keys = _keys_to_unforget(tx, destination, key)
         if not sum(held.unforget(tx, destination.no, each) for each in keys):
             raise NotFoundError(f"row {str(dict(key))[:100]} of table {entry.text!r} is not forgotten here")
         # Only while this flag is set are the table's events checked against the forgotten keys.
         entry.forgotten = held.any_forgotten(tx, destination.no)
         return request_table_history(context, tx, entry)
+
+
+def _table(context: Context, tx: Tx, schema: str, name: str) -> tuple[TableEntry, ReplicatedTable]:
+    """Return a table that is registered, or that was once and still has its rows, as a released file's tables do."""
+    entry = context.tables.named(tx, schema, name)
+    opened = None if entry.no is None or entry.registered else open_replicated_table(tx, entry)
+    return (entry, opened) if isinstance(opened, ReplicatedTable) else require_table(context, tx, schema, name)
 
 
 def _keys_to_unforget(tx: Tx, destination: ReplicatedTable, key: Mapping[str, KeyValue]) -> list[bytes]:
@@ -142,7 +150,7 @@ def _keys_to_unforget(tx: Tx, destination: ReplicatedTable, key: Mapping[str, Ke
 
 def _forget(context: Context, tx: Tx, schema: str, name: str, key: Mapping[str, KeyValue]) -> int:
     """Forget one row, or every device's version of it if the key omits the origin. Return the events removed."""
-    entry, destination = require_table(context, tx, schema, name)
+    entry, destination = _table(context, tx, schema, name)
     if not _means_every_origin(destination, key):
         return _forget_row(context, tx, entry, destination, complete_key(tx, destination, key))
     held.forget(tx, destination.no, cbor.encode(dict(key)))  # also covers origins that write it later

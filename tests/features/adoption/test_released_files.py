@@ -3,8 +3,6 @@
 import pytest
 from support.working_copies import agreed, contested, listed, migrate, sync, with_profile
 
-from meshnode.engine.schema import registry
-from meshnode.engine.schema.registry import TableSpec
 from meshnode.features.retention.erasure import forget
 
 pytestmark = pytest.mark.slow
@@ -105,7 +103,6 @@ def test_another_file_at_the_path_is_not_compared_with_the_kept_base(tmp_path):
 def test_forgetting_a_row_erases_the_kept_base(tmp_path):
     a, _ = tasks(tmp_path, "TEXT")
     a.release()
-    a.transact(lambda context, tx: registry.register(context, tx, TableSpec("main", "task")))
     assert a.bench.sql("SELECT count(*) FROM meshnode_base") == [(4,)]
     forget(a.bench.engine.context, "main", "task", {"id": "1"})
     assert a.bench.sql("SELECT count(*) FROM meshnode_base") == [(0,)]
