@@ -574,10 +574,10 @@ class _RowSigner:
             return {}
         if unsigned.action is Action.INSERT and (name := reference.columns[0]) in self._table.key_names:
             self._comparison.record(name, stored.values[name], stored.newest([reference.cell]))  # no event can say this
-        if unsigned.action is not Action.UPDATE:
+        if unsigned.action is Action.FOUND:
             return {}
         captured = [name for name in reference.columns if name in unsigned.written or name in unsigned.unproven]
-        edited = self._comparison.unseen(name for name in captured if name in stored.values)
+        edited = self._comparison.unseen(name for name in captured if name in stored.state.columns)
         for name in edited:
             self._comparison.record(name, stored.values[name])
         return {name: stored.values[name] for name in edited}
