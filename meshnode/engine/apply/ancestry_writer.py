@@ -265,8 +265,10 @@ class AncestryWriter:
         self, row: _Row, change: LocalChange, view: View, written: Mapping[str, object]
     ) -> dict[str | None, Claim]:
         """Return what a change includes in each column that it writes, and in those whose conflicts it ends."""
-        heads = self._heads(row, written, view.stale, whole=change.columns is None)
-        replaced: list[str | None] = [None, *heads.columns, *written] if change.columns is None else [*written]
+        is_delete = change.columns is None
+        heads = self._heads(row, written, view.stale, whole=is_delete)
+        # A delete names the stale columns too, since an upsert that follows it includes whatever it does.
+        replaced = [None, *dict.fromkeys([*heads.columns, *written, *view.stale])] if is_delete else [*written]
         seen = self._seen_in_conflicts(row, heads, view, replaced)
         for column in replaced:
             seen.setdefault(column, []).extend(_seen_writes(heads, column, view))
@@ -274,11 +276,11 @@ class AncestryWriter:
             is_unknown = column not in row.table.columns and view.sees_conflicts
             if is_unknown or row.table.merge_rules.get(column or "") is MergeRule.LATEST:
                 seen[column] += heads.heads(column)
-        if change.columns is None and (evicted := [each for each in heads.writes if not each.is_logged]):
+        if is_delete and (evicted := [each for each in heads.writes if not each.is_logged]):
             # The row's state does not tell which evicted writes set only the key, or only a parent cell.
             seen.setdefault(KEY_ONLY, _seen_writes(heads, KEY_ONLY, view)).extend(evicted)
         claims = {column: self._claim(row, heads, column, writes) for column, writes in seen.items()}
-        if change.columns is None and KEY_ONLY not in view.stale:
+        if is_delete and KEY_ONLY not in view.stale:
             _include_key_writes(claims)
         for name, sides in self._inferred_sides(row, view):
             claim = claims.get(name) or self._claim(row, heads, name, [])

@@ -60,3 +60,20 @@ def test_a_base_from_before_clocks_shows_the_writes_with_its_values(pair, column
     b.receive(a)
     b.do("UPDATE t SET x = 'ours'")
     assert contested(pair) == conflicts
+
+
+def test_an_edit_that_restores_a_row_is_listed_with_it(tmp_path):
+    a, b = pair = with_profile(tmp_path, SCHEMA, None, "INSERT INTO t VALUES ('k', 'first', NULL)")
+    a.do("DELETE FROM t"), a.settle(), b.receive(a)
+    b.do("UPDATE t SET y = 'typed'")
+    (conflict,) = listed(pair)
+    assert {"x": "first", "y": "typed"} in (conflict.ours.value, conflict.theirs.value)
+
+
+def test_inserts_of_one_key_conflict_if_an_equal_reference_means_two_rows(tmp_path):
+    schema = "CREATE TABLE p (id INTEGER PRIMARY KEY, name); CREATE TABLE t (id TEXT PRIMARY KEY, p REFERENCES p)"
+    a, b = pair = with_profile(tmp_path, schema, None, "")
+    insert = "INSERT INTO p VALUES (2, '{}'); INSERT INTO t VALUES ('k', 2)"
+    a.do(insert.format("a")), a.settle(), b.receive(a)
+    b.do(insert.format("b"))
+    assert "p" in [each.column for each in listed(pair)]
