@@ -13,6 +13,7 @@ from meshnode import Node
 from meshnode.errors import UsageError
 from meshnode.features.adoption.sync.authoring import signing
 from meshnode.features.adoption.sync.showing import batches, visibility
+from meshnode.store.log import event_log
 
 pytestmark = pytest.mark.slow
 
@@ -234,6 +235,18 @@ def test_write_that_the_move_missed_follows_the_row(three, when, deletes):
         c.do("UPDATE run SET name = 'c' WHERE id = 2; UPDATE line SET text = 'c' WHERE run = 2")
     c.settle(), b.do("DELETE FROM window"), sync(a, b)
     assert runs(three) == ["first", "a", *([] if deletes else ["c"])]
+
+
+def test_missed_write_follows_the_row_after_compaction(three):
+    a, b, c = three
+    a.do(start("a")), b.do(start("b")), sync(b, c), sync(a, b)
+    c.do("UPDATE run SET name = 'c' WHERE id = 2"), c.settle()
+    c.receive(a), c.receive(b)
+    # Of the move's two deletes, compaction keeps only the last.
+    first_delete = next(event for _, event in b.own_log() if event.columns is None)
+    positions = [at for (at,) in c.bench.sql("SELECT position FROM meshnode_log")]
+    c.transact(lambda _, tx: event_log.remove(tx, [x for x in positions if event_log.read_row(tx, x) == first_delete]))
+    assert agreed(three, "SELECT name FROM run ORDER BY id") == [("first",), ("a",), ("c",)]
 
 
 @pytest.mark.parametrize("sql", ["UPDATE run SET remark = 'c'", "DELETE FROM run"])

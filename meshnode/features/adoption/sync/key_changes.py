@@ -7,7 +7,7 @@ insert. That changes nothing in any store, and a node that does not know the con
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum, auto
 from typing import Any
 
@@ -31,6 +31,7 @@ from meshnode.store.tables import row_states
 from meshnode.store.tables.adopted_files import Queue
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.queries import key_of
+from meshnode.store.tables.token_keys import born_ms
 
 
 class Fate(Enum):
@@ -151,10 +152,12 @@ def load_renumbered(workspace: Workspace, table: BoundTable, stored: StoreRow | 
 
 def _new_key(workspace: Workspace, table: BoundTable, key: bytes, tombstone: Rank) -> bytes | Fate:
     """Return the new key if a tombstone ends the sequence delete, write, delete. Otherwise return the row's fate."""
-    before = _two_before(workspace, tombstone)
-    if before and all((each.schema, each.table) == (table.schema, table.name) for each in before):
-        write, delete = before
-        if write.columns is not None and delete.columns is None and cbor.encode(delete.key) == key:
+    before = _events_before(workspace, tombstone, 2)
+    found = _events_before(workspace, tombstone, 1) if before is None else before  # compaction takes the first delete
+    if found and all((each.schema, each.table) == (table.schema, table.name) for each in found):
+        write, *first = found
+        is_marked = any(each.columns is None and cbor.encode(each.key) == key for each in first)
+        if write.columns is not None and (is_marked or _has_same_birth(table, write.key, key_of(key))):
             new_key = cbor.encode(write.key)
             return Fate.DELETED if new_key == key else new_key
     # A missing mark proves a plain delete only if its author writes marks, and the events are still in the log.
@@ -164,12 +167,18 @@ def _new_key(workspace: Workspace, table: BoundTable, key: bytes, tombstone: Ran
     return Fate.DELETED if before is not None and marks_changes else Fate.UNKNOWN
 
 
-def _two_before(workspace: Workspace, rank: Rank) -> list[Event] | None:
-    """Return the two events before one in its changeset, latest first; [] if it has fewer, None if one is gone."""
+def _has_same_birth(table: BoundTable, one: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
+    """Return whether two keys have the token of one insert. Equal rows that predate adoption may share a token."""
+    token = table.token if table.has_own_token else None
+    return token is not None and one[token] == other[token] and born_ms(one[token]) > 0
+
+
+def _events_before(workspace: Workspace, rank: Rank, count: int) -> list[Event] | None:
+    """Return the events just before one in its changeset, latest first; [] if it has fewer, None if one is gone."""
     site, hlc = rank[SITE_OF_RANK], hlc_of_rank(rank)
     own = mark_of(site, hlc)  # the event's changeset and its place in that, or None
-    if own is None or own.place < 2:
+    if own is None or own.place < count:
         return []
-    events = event_log.latest_below(workspace.tx, workspace.context.sites.number(workspace.tx, site), hlc, 2)
+    events = event_log.latest_below(workspace.tx, workspace.context.sites.number(workspace.tx, site), hlc, count)
     places = [mark and (mark.changeset, mark.place) for mark in (mark_of(site, each.hlc) for each in events)]
-    return events if places == [(own.changeset, own.place - 1), (own.changeset, own.place - 2)] else None
+    return events if places == [(own.changeset, own.place - 1 - step) for step in range(count)] else None
