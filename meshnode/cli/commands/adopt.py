@@ -184,7 +184,7 @@ def _preview_asking(options: argparse.Namespace, references: dict[str, str]) -> 
         local = (f"table {quoted(name)} stays on this device: {why}" for name, why in preview.local.items())
         for each in (*local, *preview.warnings, "rules that exist only in the application's code are not kept"):
             print(f"- {printable(each)}", file=sys.stderr)
-        options.whole = choose("How should it sync? Choose the same on every device.", _MODES) == "whole"
+        options.whole = choose("How should it sync? If another device syncs it, choose the same.", _MODES) == "whole"
     return _preview_asking(options, references) if options.whole else preview
 
 
