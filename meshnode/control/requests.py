@@ -76,16 +76,6 @@ STATUSES: Final[Mapping[type[MeshError], int]] = {
 """The HTTP status of each error class. Subclasses inherit it unless they are listed."""
 
 
-REQUEST_ERRORS: Final[Mapping[int, type[MeshError]]] = {
-    401: UsageError,  # no token, or a wrong one
-    408: UsageError,  # the request took too long to arrive
-    413: UsageError,  # it is too large
-    415: UsageError,  # its Content-Type is not JSON
-    503: BusyError,  # too many concurrent requests
-}
-"""The errors that can occur before a request reaches its operation."""
-
-
 class Arguments(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The base of all request structs."""
 

@@ -18,10 +18,10 @@ from meshnode import errors
 from meshnode.api.json_values import BYTES_NAME, INTEGER_HIGH, INTEGER_LOW
 from meshnode.api.views.metrics import CONTENT_TYPE
 from meshnode.control.app import DOCUMENT, DOCUMENT_PATH
-from meshnode.control.requests import BODY_BYTES, REQUEST_ERRORS, Arguments, Failure, http_status
+from meshnode.control.requests import BODY_BYTES, Arguments, Failure, http_status
 from meshnode.control.responses import JSON_TYPE, LINES_TYPE
 from meshnode.control.routes import METRICS, ROUTES, Route
-from meshnode.errors import CorruptStateError, MeshError, StoreError, TransportError, UsageError
+from meshnode.errors import BusyError, CorruptStateError, MeshError, StoreError, TransportError, UsageError
 
 PLACE: Final = Path(__file__).parents[2] / "meshnode" / "control" / DOCUMENT
 FAULTS: Final = (MeshError, StoreError, CorruptStateError)  # internal faults, possible in any operation
@@ -82,6 +82,15 @@ VALUES: Final[dict[str, Any]] = {
     },
 }
 """The schemas that `meshnode.api.views.common.Value` refers to."""
+
+REQUEST_ERRORS = {
+    401: UsageError,  # no token, or a wrong one
+    408: UsageError,  # the request took too long to arrive
+    413: UsageError,  # it is too large
+    415: UsageError,  # its Content-Type is not JSON
+    503: BusyError,  # too many concurrent requests
+}
+"""The errors that can occur before a request reaches its operation."""
 
 
 def document() -> dict[str, Any]:
