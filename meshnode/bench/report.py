@@ -7,17 +7,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from meshnode.bench.results import (
-    Apply,
-    AttachmentTransfer,
-    Author,
-    CatchUpResult,
-    Ceilings,
-    Figures,
-    Idle,
-    LiveResult,
-    ratios,
-)
+from meshnode.bench import results
 from meshnode.limits import CHANGES_KEPT
 
 
@@ -54,14 +44,14 @@ _READS: Final = {
 }
 
 
-def as_object(figures: Figures) -> dict[str, Any]:
+def as_object(figures: results.Figures) -> dict[str, Any]:
     """Return the results with the ratios first, omitting scenarios that did not run."""
     found = {name: value for name, value in msgspec.to_builtins(figures).items() if value not in (None, (), [])}
-    shown = {"ratios": ratios(figures), **found}
+    shown = {"ratios": results.ratios(figures), **found}
     return {name: _rounded(value) for name, value in shown.items()}
 
 
-def head(figures: Figures) -> str:
+def head(figures: results.Figures) -> str:
     machine = figures.machine
     rounds = f", medians of {figures.rounds} rounds" if figures.rounds > 1 else ""
     return (
@@ -78,7 +68,7 @@ def number(value: float) -> str:
     return f"{value:.3f}"
 
 
-def lines(figures: Figures) -> Iterator[Line]:
+def lines(figures: results.Figures) -> Iterator[Line]:
     """Yield the table's lines, with the ratios last. A scenario that was skipped gets none."""
     yield from _of_ceilings(figures.ceilings) if figures.ceilings else ()
     if (stream := figures.goodput) is not None:
@@ -110,12 +100,12 @@ def lines(figures: Figures) -> Iterator[Line]:
     if (rates := figures.iroh) is not None:
         yield Line("iroh", "catch-up over the QUIC endpoint", number(rates.quic_per_s), "events/s")
         yield Line("iroh", "catch-up over a direct iroh path", number(rates.iroh_per_s), "events/s")
-    for name, value in ratios(figures).items():
+    for name, value in results.ratios(figures).items():
         what, target = _RATIOS[name]
         yield Line("ratio", what, number(value), "", target and f"aim: {target}")
 
 
-def _of_ceilings(found: Ceilings) -> Iterator[Line]:
+def _of_ceilings(found: results.Ceilings) -> Iterator[Line]:
     note = f"events of {found.event_bytes:.0f} bytes"
     yield Line("ceiling", "Ed25519 verify, one core", number(found.verify_per_s), "/s", note)
     yield Line("ceiling", "Ed25519 verify, all cores", number(found.verify_all_cores_per_s), "/s", note)
@@ -127,20 +117,20 @@ def _of_ceilings(found: Ceilings) -> Iterator[Line]:
     yield Line("ceiling", "fsync of a page", number(found.fsync_ms), "ms")
 
 
-def _of_author(found: Author) -> Iterator[Line]:
+def _of_author(found: results.Author) -> Iterator[Line]:
     note = f"{found.event_bytes:.0f} bytes each; {number(found.fsyncs_per_1000)} fsyncs per 1,000"
     yield Line("author", "in transactions of 500", number(found.per_s), "events/s", note)
     yield Line("author", "raw sign of the same, in turn", number(found.sign_per_s), "/s", "one core")
     yield Line("author", "one by one", number(found.single_per_s), "events/s")
 
 
-def _of_apply(found: Apply) -> Iterator[Line]:
+def _of_apply(found: results.Apply) -> Iterator[Line]:
     note = f"{number(found.fsyncs_per_1000)} fsyncs per 1,000; {found.cpu_us_per_event:.0f} µs of CPU each"
     yield Line("apply", "verified and durable", number(found.per_s), "events/s", note)
     yield Line("apply", "raw verify of the same, in turn", number(found.verify_per_s), "/s", "one core")
 
 
-def _of_catch_up(found: CatchUpResult, group: str) -> Iterator[Line]:
+def _of_catch_up(found: results.CatchUpResult, group: str) -> Iterator[Line]:
     note = f"{found.events:,} events of {found.event_bytes:.0f} bytes in {number(found.seconds)} s"
     yield Line(group, "between two processes", number(found.per_s), "events/s", note)
     synced = f"{number(found.receiver_fsyncs_per_1000)} fsyncs per 1,000 at the receiver"
@@ -154,14 +144,14 @@ def _of_catch_up(found: CatchUpResult, group: str) -> Iterator[Line]:
     yield Line(group, "database, per event", number(found.database_bytes_per_event), "bytes", feed)
 
 
-def _of_live(found: LiveResult, how: str) -> Iterator[Line]:
+def _of_live(found: results.LiveResult, how: str) -> Iterator[Line]:
     """Yield the latency lines. `how` labels the way that writes reached the node."""
     note = f"{found.writes} writes, from the call to a subscriber on the other node"
     yield Line("live", f"{how}, median", number(found.median_ms), "ms", note)
     yield Line("live", f"{how}, 99 of 100", number(found.p99_ms), "ms", f"at most {number(found.max_ms)} ms")
 
 
-def _of_attachment(found: AttachmentTransfer) -> Iterator[Line]:
+def _of_attachment(found: results.AttachmentTransfer) -> Iterator[Line]:
     note = f"{number(found.mb)} MB; the endpoint alone moved {number(found.bulk_mb_per_s)} MB/s"
     yield Line("attachment", "transfer", number(found.mb_per_s), "MB/s", note)
     yield Line("attachment", "added memory, sender", number(found.sender_added_mb), "MB", "aim: under 64")
@@ -171,7 +161,7 @@ def _of_attachment(found: AttachmentTransfer) -> Iterator[Line]:
     yield Line("attachment", "sent again after a kill", number(found.resent_mb), "MB", "aim: at most 8")
 
 
-def _of_idle(found: Idle) -> Iterator[Line]:
+def _of_idle(found: results.Idle) -> Iterator[Line]:
     yield Line("idle", "CPU with 1 peer", number(found.one_cpu_percent), "% of a core")
     yield Line("idle", f"CPU with {found.peers} peers", number(found.all_cpu_percent), "% of a core")
     yield Line("idle", "memory with 1 peer", number(found.one_memory_mb), "MB")

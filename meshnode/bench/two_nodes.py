@@ -11,29 +11,10 @@ from pathlib import Path
 from typing import Final, cast
 
 from meshnode.api.views.common import ChangeView
+from meshnode.bench import homes, results
 from meshnode.bench.ceilings import Baseline, Signatures
-from meshnode.bench.homes import (
-    create_founder_home,
-    create_member_homes,
-    database_bytes,
-    event_bytes,
-    iroh_address,
-    log_end,
-    open_read_only,
-)
 from meshnode.bench.nodes import LOOPBACK, TIMEOUT_S, NodeProcess, fail_on_timeout, free_port, run_module
 from meshnode.bench.plan import BenchPlan
-from meshnode.bench.results import (
-    CatchUpResult,
-    LiveResult,
-    Start,
-    TransportRates,
-    Window,
-    fsyncs,
-    latency_summary,
-    safe_ratio,
-    wal_sequence,
-)
 from meshnode.bench.workload import TABLE, TRANSACTION_ROWS, values, write_rows
 from meshnode.errors import StoreError
 from meshnode.home.config_file import change_settings
@@ -63,11 +44,11 @@ class NodePair:
 async def pair(folder: Path, transport: str = TRANSPORT_QUIC) -> AsyncIterator[NodePair]:
     """Create the homes and processes for one round. iroh runs without relays or discovery."""
     ports = free_port(), free_port()
-    home = await create_founder_home(folder / "a")
+    home = await homes.create_founder_home(folder / "a")
     address = f"{LOOPBACK}:{ports[0]}"
     if transport == TRANSPORT_IROH:
-        address = await iroh_address(home, address)
-    (other,) = await create_member_homes(home, [folder / "b"], address)
+        address = await homes.iroh_address(home, address)
+    (other,) = await homes.create_member_homes(home, [folder / "b"], address)
     for each in (home, other):
         change_settings(each.config_path, {"transports": [transport], "iroh_relays": []})
     async with NodeProcess(home, ports[0]) as a:
@@ -78,7 +59,7 @@ async def pair(folder: Path, transport: str = TRANSPORT_QUIC) -> AsyncIterator[N
             await b.stop()
 
 
-async def start(both: NodePair) -> Start:
+async def start(both: NodePair) -> results.Start:
     """Open `b` as an embedded node, then start it after a row was written at `a`."""
     await both.b.stop()
     open_s, open_cpu_s, import_cpu_s = await _open_embedded(both.b)
@@ -87,7 +68,7 @@ async def start(both: NodePair) -> Start:
     await both.b.start()
     up = time.perf_counter()
     seen = await both.b.wait_for_row(f"SELECT 1 FROM {TABLE} WHERE id = ?", key)  # noqa: S608  # our own name
-    return Start(
+    return results.Start(
         to_up_s=up - both.b.started,
         to_first_row_s=seen - both.b.started,
         open_s=open_s,
@@ -111,7 +92,7 @@ async def _open_embedded(stopped: NodeProcess) -> list[float]:
 
 async def catch_up(
     both: NodePair, events: int, load_s: float, ceiling_s: float
-) -> tuple[CatchUpResult, tuple[Window, ...]]:
+) -> tuple[results.CatchUpResult, tuple[results.Window, ...]]:
     """Take the running node `b` offline, write a backlog on `a`, and measure how fast `b` catches up.
 
     Return the result and the rate by log size. Writing stops after `load_s` seconds. Raw verification is sampled for
@@ -121,32 +102,32 @@ async def catch_up(
     await b.linked(1)
     await a.client.wait(timeout_s=TIMEOUT_S)
     await b.client.set_online(False)
-    with open_read_only(a.home.database_path) as source, open_read_only(b.home.database_path) as target:
-        before, have = log_end(source), log_end(target)
+    with homes.open_read_only(a.home.database_path) as source, homes.open_read_only(b.home.database_path) as target:
+        before, have = homes.log_end(source), homes.log_end(target)
         await _write_backlog(both, events, load_s)
-        wanted, size = log_end(source) - before, event_bytes(source)
+        wanted, size = homes.log_end(source) - before, homes.event_bytes(source)
         baseline = Baseline(Signatures(wall_ms()).verify)
         baseline.sample(ceiling_s)
         used, commits = (a.cpu_s(), b.cpu_s()), await b.commits()
         # The WAL's sequence number counts checkpoints, which cost fsyncs besides those of the commits.
-        sequence = wal_sequence(b.home.database_path)
-        bytes_before = database_bytes(target)
+        sequence = results.wal_sequence(b.home.database_path)
+        bytes_before = homes.database_bytes(target)
         await b.client.set_online(True)
         await b.linked(1)
-        samples = await _sampled(lambda: log_end(target) - have, wanted)
+        samples = await _sampled(lambda: homes.log_end(target) - have, wanted)
         used = a.cpu_s() - used[0], b.cpu_s() - used[1]
         peaks = a.peak_mb(), b.peak_mb()
         await a.client.wait(timeout_s=TIMEOUT_S)
-        synced = fsyncs(await b.commits() - commits, sequence, wal_sequence(b.home.database_path))
-        grown = database_bytes(target) - bytes_before
+        synced = results.fsyncs(await b.commits() - commits, sequence, results.wal_sequence(b.home.database_path))
+        grown = homes.database_bytes(target) - bytes_before
     baseline.sample(ceiling_s)
     seconds, done = samples[-1]
-    found = CatchUpResult(
+    found = results.CatchUpResult(
         events=done,
         seconds=seconds,
-        per_s=safe_ratio(done, seconds),
+        per_s=results.safe_ratio(done, seconds),
         verify_per_s=baseline.per_s,
-        mb_per_s=safe_ratio(done * size / 1e6, seconds),
+        mb_per_s=results.safe_ratio(done * size / 1e6, seconds),
         sender_cpu_s=used[0],
         receiver_cpu_s=used[1],
         sender_peak_mb=peaks[0],
@@ -160,7 +141,7 @@ async def catch_up(
 
 async def live(
     both: NodePair, writes: int, *, until: asyncio.Future[float] | None = None, pause_s: float = 0.0
-) -> LiveResult:
+) -> results.LiveResult:
     """Measure write latency. Each write reaches a subscriber on `b` before the next one starts.
 
     With `until`, writing continues until that other work is done.
@@ -189,10 +170,10 @@ async def live(
         next_change.cancel()
         await asyncio.wait({next_change})
         await changes.aclose()
-    return latency_summary(latencies_ms)
+    return results.latency_summary(latencies_ms)
 
 
-def windows(samples: Sequence[Sample]) -> tuple[Window, ...]:
+def windows(samples: Sequence[Sample]) -> tuple[results.Window, ...]:
     """Return the catch-up rate just before each log size, ending with the total. A sample is (seconds, events)."""
     total = samples[-1][1]
     sizes = [FIRST_SIZE * factor * 10**power for power in range(4) for factor in SIZES]
@@ -202,7 +183,7 @@ def windows(samples: Sequence[Sample]) -> tuple[Window, ...]:
         start_s, start_count = _first_sample_with(samples, size - window_events)
         end_s, end_count = _first_sample_with(samples, size)
         if end_s > start_s:  # both ends of the window may fall on one sample
-            rates.append(Window(events=size, per_s=(end_count - start_count) / (end_s - start_s)))
+            rates.append(results.Window(events=size, per_s=(end_count - start_count) / (end_s - start_s)))
     return tuple(rates)
 
 
@@ -237,7 +218,7 @@ async def _sampled(count: Callable[[], int], wanted: int) -> list[Sample]:
     return samples
 
 
-async def compare_transports(folder: Path, plan: BenchPlan) -> TransportRates:
+async def compare_transports(folder: Path, plan: BenchPlan) -> results.TransportRates:
     """Measure each transport twice in mirrored order, which cancels a steady change in load."""
     events, seconds = dict.fromkeys(BINDING_TRANSPORTS, 0), dict.fromkeys(BINDING_TRANSPORTS, 0.0)
     async with pair(folder / "quic", TRANSPORT_QUIC) as quic, pair(folder / "iroh", TRANSPORT_IROH) as iroh:
@@ -248,7 +229,7 @@ async def compare_transports(folder: Path, plan: BenchPlan) -> TransportRates:
             result, _ = await catch_up(pairs[transport], plan.catch_up_events // 2, plan.load_s / 2, plan.ceiling_s)
             events[transport] += result.events
             seconds[transport] += result.seconds
-    return TransportRates(
+    return results.TransportRates(
         quic_per_s=events[TRANSPORT_QUIC] / seconds[TRANSPORT_QUIC],
         iroh_per_s=events[TRANSPORT_IROH] / seconds[TRANSPORT_IROH],
     )

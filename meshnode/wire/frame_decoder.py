@@ -11,27 +11,12 @@ from typing import Any, Final, cast
 
 from msgspec import structs
 
+from meshnode import limits
 from meshnode.codec import cbor
 from meshnode.codec.digest import DIGEST_BYTES
 from meshnode.codec.ed25519 import PUBLIC_KEY_BYTES, SIGNATURE_BYTES
 from meshnode.codec.framing import FrameReader
 from meshnode.errors import CloseCode, CodecError, ProtocolError
-from meshnode.limits import (
-    BATCH_EVENTS,
-    CONTROL_FRAME_ITEMS,
-    COUNTER_MAX,
-    EVENT_FRAME_ITEMS,
-    FRAME_NUMBER_MAX,
-    FRONTIER_SITES,
-    HELLO_BYTES,
-    INTRODUCE_BYTES,
-    IROH_RECORDS,
-    LABEL_BYTES,
-    LINKED_SITES,
-    NAME_BYTES,
-    OFFER_EVENTS,
-    REPORT_SITES,
-)
 from meshnode.model.hlc import U64_MAX
 from meshnode.model.progress_report import ID_BYTES, ReportVersion
 from meshnode.model.site import SITE_BYTES
@@ -59,12 +44,12 @@ NO_FEATURES: Final[frozenset[str]] = frozenset()
 
 def _events(value: Any) -> list[bytes]:
     events = byte_strings(value)
-    if len(events) > BATCH_EVENTS:
-        raise ProtocolError(f"a batch of {len(events)} events is larger than {BATCH_EVENTS}", CloseCode.LIMIT)
+    if len(events) > limits.BATCH_EVENTS:
+        raise ProtocolError(f"a batch of {len(events)} events is larger than {limits.BATCH_EVENTS}", CloseCode.LIMIT)
     return events
 
 
-_NUMBER: Final = unsigned(1, FRAME_NUMBER_MAX)
+_NUMBER: Final = unsigned(1, limits.FRAME_NUMBER_MAX)
 _SITE: Final = byte_string(SITE_BYTES)
 _EPOCH: Final = byte_string(frames.EPOCH_BYTES)
 _DIGEST: Final = byte_string(DIGEST_BYTES)
@@ -72,8 +57,8 @@ _REQUEST_ID: Final = byte_string(frames.REQUEST_ID_BYTES)
 _NONCE: Final = byte_string(frames.NONCE_BYTES)
 _MAC: Final = byte_string(frames.MAC_BYTES)
 _PUBLIC_KEY: Final = byte_string(PUBLIC_KEY_BYTES)
-_LABEL: Final = text(LABEL_BYTES)
-_NAME: Final = text(NAME_BYTES, 1)
+_LABEL: Final = text(limits.LABEL_BYTES)
+_NAME: Final = text(limits.NAME_BYTES, 1)
 
 
 def _watermark(value: Any) -> frames.WatermarkEntry:
@@ -100,8 +85,8 @@ _HELLO: Final = struct(
         "boot": byte_string(frames.BOOT_BYTES),
         "wall": u64,
         "hlc": hlc,
-        "scope": array(text(HELLO_BYTES)),  # parsed by parse_scope_untrusted
-        "features": array(text(HELLO_BYTES)),
+        "scope": array(text(limits.HELLO_BYTES)),  # parsed by parse_scope_untrusted
+        "features": array(text(limits.HELLO_BYTES)),
         "inbound": optional(_INBOUND),
         "max_hlc": mapping(_SITE, hlc),
     },
@@ -109,7 +94,7 @@ _HELLO: Final = struct(
 )
 _TABLE_REQUEST: Final = struct(frames.Request, {"id": _REQUEST_ID, "what": _NAME, "schema": _NAME, "table": _NAME})
 _SITE_REQUEST: Final = struct(frames.Request, {"id": _REQUEST_ID, "what": _NAME, "site": _SITE})
-_CLOCK: Final = mapping(_SITE, lambda value: min(u64(value), COUNTER_MAX), FRONTIER_SITES)
+_CLOCK: Final = mapping(_SITE, lambda value: min(u64(value), limits.COUNTER_MAX), limits.FRONTIER_SITES)
 
 
 def _hello(value: dict[str, Any]) -> frames.Hello:
@@ -169,7 +154,7 @@ _ACK_FIELDS: Final[Mapping[str, FieldReader]] = {
     "dropped": u64,
 }
 _ACK: Final = struct(frames.Ack, _ACK_FIELDS)
-_OFFER_ACK: Final = struct(frames.Ack, {**_ACK_FIELDS, "wanted": _ascending(u64, OFFER_EVENTS)})
+_OFFER_ACK: Final = struct(frames.Ack, {**_ACK_FIELDS, "wanted": _ascending(u64, limits.OFFER_EVENTS)})
 
 
 def _stage(value: Any) -> frames.Stage:
@@ -184,7 +169,7 @@ _PHASE: Final = struct(
         "stage": _stage,
         "omits": boolean,
         "until": hlc,
-        **dict.fromkeys(("done", "total"), unsigned(0, COUNTER_MAX)),
+        **dict.fromkeys(("done", "total"), unsigned(0, limits.COUNTER_MAX)),
     },
 )
 _PHASED_BATCH: Final = struct(frames.BatchFrame, {**_BATCH, "phase": _PHASE})
@@ -209,7 +194,7 @@ def _byte_strings(most: int = U64_MAX) -> FieldReader:
 _RECORDS: Final = _byte_strings()
 _PROGRESS: Final = struct(
     frames.Progress,
-    {"have": mapping(_SITE, _report_version, REPORT_SITES), "reports": _byte_strings(REPORT_SITES)},
+    {"have": mapping(_SITE, _report_version, limits.REPORT_SITES), "reports": _byte_strings(limits.REPORT_SITES)},
 )
 _CONTROL: Final[Mapping[str, FieldReader]] = {
     "introduce": struct(frames.Introduce, {"records": _RECORDS}),
@@ -224,14 +209,14 @@ _CONTROL_BY_FEATURE: Final[Mapping[str, Mapping[str, FieldReader]]] = {
     frames.FEATURE_COVERING: {"request": _covering_request},
     frames.FEATURE_OFFER: {
         "ack": _if_key("wanted", _OFFER_ACK, _ACK),
-        "links": struct(frames.Links, {"sites": _ascending(_SITE, LINKED_SITES)}),
+        "links": struct(frames.Links, {"sites": _ascending(_SITE, limits.LINKED_SITES)}),
     },
     frames.FEATURE_VERIFY: COMPARE_FRAMES,
     frames.FEATURE_CHECKSUMS: CHECKSUM_FRAMES,
     frames.FEATURE_DELETED: DELETED_FRAMES,
     frames.FEATURE_PROGRESS: {"progress": _PROGRESS},
-    frames.FEATURE_BACKLOG: {"backlog": struct(frames.Pending, {"events": unsigned(0, COUNTER_MAX)})},
-    frames.FEATURE_IROH: {"iroh": struct(frames.IrohRecords, {"records": _byte_strings(IROH_RECORDS)})},
+    frames.FEATURE_BACKLOG: {"backlog": struct(frames.Pending, {"events": unsigned(0, limits.COUNTER_MAX)})},
+    frames.FEATURE_IROH: {"iroh": struct(frames.IrohRecords, {"records": _byte_strings(limits.IROH_RECORDS)})},
 }
 _EVENTS: Final[Mapping[str, FieldReader]] = {
     "open": struct(frames.Open, {"epoch": _EPOCH, "next": _NUMBER}),
@@ -270,7 +255,7 @@ _NEARBY: Final[Mapping[str, FieldReader]] = {
         },
     ),
 }
-_SIZE_LIMITS: Final[Mapping[str, int]] = {"hello": HELLO_BYTES, "introduce": INTRODUCE_BYTES}
+_SIZE_LIMITS: Final[Mapping[str, int]] = {"hello": limits.HELLO_BYTES, "introduce": limits.INTRODUCE_BYTES}
 
 
 def _readers_for(
@@ -310,7 +295,7 @@ def _inflate_events(value: dict[str, Any]) -> None:
         raise ProtocolError("deflated must be a byte string and cannot be combined with events")
     unpacked = inflate_untrusted(packed)
     try:
-        cbor.check_items_untrusted(unpacked, EVENT_FRAME_ITEMS)
+        cbor.check_items_untrusted(unpacked, limits.EVENT_FRAME_ITEMS)
         value["events"] = cbor.decode_untrusted(unpacked)
     except CodecError as error:
         raise ProtocolError(f"deflated does not contain deterministic CBOR: {error}") from None
@@ -318,14 +303,14 @@ def _inflate_events(value: dict[str, Any]) -> None:
 
 def decode_control_untrusted(data: bytes, features: frozenset[str] = NO_FEATURES) -> frames.ControlFrame:
     reads = _readers_for(_CONTROL, _CONTROL_BY_FEATURE, features)
-    return cast("frames.ControlFrame", _decode(data, reads, CONTROL_FRAME_ITEMS))
+    return cast("frames.ControlFrame", _decode(data, reads, limits.CONTROL_FRAME_ITEMS))
 
 
 def boot_in_untrusted(control: bytes) -> bytes | None:
     """Return the boot id from the hello at the start of a control stream, or None if there is no valid hello."""
     try:
         # An `introduce` frame may precede the hello.
-        for data in FrameReader(INTRODUCE_BYTES).feed(control):
+        for data in FrameReader(limits.INTRODUCE_BYTES).feed(control):
             frame = decode_control_untrusted(data)
             if isinstance(frame, frames.Hello):
                 return frame.boot
@@ -337,12 +322,12 @@ def boot_in_untrusted(control: bytes) -> bytes | None:
 def decode_events_untrusted(data: bytes, features: frozenset[str] = NO_FEATURES) -> frames.EventFrame:
     reads = _readers_for(_EVENTS, _EVENTS_BY_FEATURE, features)
     inflate = frames.FEATURE_DEFLATE in features
-    return cast("frames.EventFrame", _decode(data, reads, EVENT_FRAME_ITEMS, inflate=inflate))
+    return cast("frames.EventFrame", _decode(data, reads, limits.EVENT_FRAME_ITEMS, inflate=inflate))
 
 
 def decode_pairing_untrusted(data: bytes) -> frames.PairingFrame:
-    return cast("frames.PairingFrame", _decode(data, _PAIRING, EVENT_FRAME_ITEMS))
+    return cast("frames.PairingFrame", _decode(data, _PAIRING, limits.EVENT_FRAME_ITEMS))
 
 
 def decode_nearby_untrusted(data: bytes) -> frames.NearbyFrame:
-    return cast("frames.NearbyFrame", _decode(data, _NEARBY, EVENT_FRAME_ITEMS))
+    return cast("frames.NearbyFrame", _decode(data, _NEARBY, limits.EVENT_FRAME_ITEMS))

@@ -43,20 +43,7 @@ from meshnode.store.delivery.outbound_stream import Items, Outbound, StagedRow, 
 from meshnode.store.delivery.schema_filter import SchemaFilter, resend_if_changed
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
-from meshnode.wire.frames import (
-    FEATURE_DEFLATE,
-    FEATURE_SCHEMA,
-    FEATURE_VOID,
-    Answered,
-    BatchFrame,
-    DeflatedBatch,
-    Frame,
-    Live,
-    Offer,
-    Records,
-    digest,
-    encode_frame,
-)
+from meshnode.wire import frames
 from meshnode.wire.offer_encoding import pack
 from meshnode.wire.stream_state import StagedFrame
 
@@ -88,7 +75,7 @@ def _pending_live_positions(context: Context, tx: Tx, after: int) -> list[int]:
 def _schema_filter(context: Context, tx: Tx, offered: PeerFilter) -> SchemaFilter:
     """Return the filter for the schema records, such as table definitions, that this peer may receive."""
     # Without the feature, no schema record is sent.
-    signers = context.membership.by_site if FEATURE_SCHEMA in offered.features else ()
+    signers = context.membership.by_site if frames.FEATURE_SCHEMA in offered.features else ()
     return SchemaFilter(tx, context.policy, offered.scope.contains, signers)
 
 
@@ -140,7 +127,9 @@ class FrameStager:
         self._features = offered.features
         self._allowed = TableFilter.now(context, tx, offered)
         self._schema = _schema_filter(context, tx, offered)
-        unsendable = context.membership.unsendable(context.env.wall_ms(), knows_voids=FEATURE_VOID in offered.features)
+        unsendable = context.membership.unsendable(
+            context.env.wall_ms(), knows_voids=frames.FEATURE_VOID in offered.features
+        )
         self._records = offers.RecordFilter(unsendable, self._schema)
         self._linked = linked  # the sites that the peer is connected to; None if unknown
         self._offer_to = offer_to  # delayed offers are due up to this log position
@@ -357,7 +346,7 @@ class FrameStager:
         positions, offered_events = planner.take(self._catch_up.skip())
         self.offer_cursor = planner.cursor
         if positions:
-            frame = Offer(epoch=self._epoch, no=self._no + 1, events=pack(offered_events))
+            frame = frames.Offer(epoch=self._epoch, no=self._no + 1, events=pack(offered_events))
             self._store_frame(Items(outbound_stream.OFFERED, tuple(positions)), frame)
             self._offer_in_flight = True
         # `take` reads a bounded part of the log. If that had nothing to offer, continue in the next transaction.
@@ -388,14 +377,14 @@ class FrameStager:
         if not waiting or self._backfill_pending:
             return False
         resend_queue.remove_answer(self._tx, self._stream, waiting[0])
-        frame = Answered(epoch=self._epoch, no=self._no + 1, id=waiting[0])
+        frame = frames.Answered(epoch=self._epoch, no=self._no + 1, id=waiting[0])
         self._store_frame(Items(outbound_stream.ANSWERED, (), waiting[0]), frame)
         return True
 
     # --- Frames.
 
     def _stage_records(self, kind: int, batch: offers.FrameContent) -> None:
-        frame = Records(epoch=self._epoch, no=self._no + 1, records=batch.data)
+        frame = frames.Records(epoch=self._epoch, no=self._no + 1, records=batch.data)
         self._store_frame(Items(kind, tuple(batch.positions)), frame)
 
     def _stage_events(self, kind: int, content: BatchContent) -> None:
@@ -411,16 +400,16 @@ class FrameStager:
                 clock, self._context.site, connected
             )
         no, events = self._no + 1, content.events.data
-        frame: Frame
+        frame: frames.Frame
         if kind == outbound_stream.LIVE:
-            frame = Live(epoch=self._epoch, no=no, clock=clock, events=events)
+            frame = frames.Live(epoch=self._epoch, no=no, clock=clock, events=events)
         else:
             phase = self._catch_up.phase(items, self._read_to)
-            deflated = content.deflated() if FEATURE_DEFLATE in self._features else None
+            deflated = content.deflated() if frames.FEATURE_DEFLATE in self._features else None
             if deflated is not None:
-                frame = DeflatedBatch(epoch=self._epoch, no=no, clock=clock, deflated=deflated, phase=phase)
+                frame = frames.DeflatedBatch(epoch=self._epoch, no=no, clock=clock, deflated=deflated, phase=phase)
             else:
-                frame = BatchFrame(epoch=self._epoch, no=no, clock=clock, events=events, phase=phase)
+                frame = frames.BatchFrame(epoch=self._epoch, no=no, clock=clock, events=events, phase=phase)
         self._store_frame(items, frame)
         self._catch_up.note_staged(items)
 
@@ -430,15 +419,15 @@ class FrameStager:
         planner = self._planner
         return min(self.cursor, planner.cursor) if planner is not None and planner.has_due_events else self.cursor
 
-    def _store_frame(self, items: Items, frame: Frame) -> None:
+    def _store_frame(self, items: Items, frame: frames.Frame) -> None:
         """Store a frame under the next number, with the cursors that apply once it is acknowledged."""
-        cbor = encode_frame(frame)
+        cbor = frames.encode_frame(frame)
         self._no += 1
         if items.kind != outbound_stream.LIVE:
             self._ordered_frames += 1
         row = StagedRow(
             self._no,
-            digest(cbor),
+            frames.digest(cbor),
             self.cursor,
             self.record_cursor,
             items,

@@ -32,34 +32,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final, TypeAlias
 
+from meshnode import limits
 from meshnode.codec import cbor, cose
 from meshnode.codec.digest import DIGEST_BYTES
 from meshnode.codec.ed25519 import PUBLIC_KEY_BYTES
 from meshnode.codec.framing import frame
 from meshnode.errors import CloseCode, CodecError, EnvelopeError, ProtocolError
-from meshnode.limits import (
-    BUNDLE_CURSORS,
-    CONTROL_FRAME_ITEMS,
-    FRAME_NUMBER_MAX,
-    FRONTIER_SITES,
-    HELLO_BYTES,
-    LABEL_BYTES,
-    REQUESTS_PER_PEER,
-)
 from meshnode.model.site import MESH_TAG_BYTES, SITE_BYTES, SiteKey, site_id_of
-from meshnode.wire import field_decoder
+from meshnode.wire import field_decoder, frames
 from meshnode.wire.field_decoder import FieldReader
 from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted
-from meshnode.wire.frames import (
-    EPOCH_BYTES,
-    FEATURE_DEFLATE,
-    EventFrame,
-    Frame,
-    Inbound,
-    Introduce,
-    Watermarks,
-    encode_frame,
-)
 
 MAGIC: Final = b"meshnode bundle\n"
 BUNDLE_VERSION: Final = 1
@@ -68,7 +50,7 @@ SCHEMA_SITE: Final = bytes(16)  # `asks` frames for this site carry schema recor
 PROBE_SITE: Final = bytes(15) + b"\1"  # likewise for the rollback probes of `peer_cursors`
 
 
-class Bundle(Frame, frozen=True, tag="bundle"):
+class Bundle(frames.Frame, frozen=True, tag="bundle"):
     tag: bytes
     site: bytes
     public_key: bytes
@@ -77,21 +59,21 @@ class Bundle(Frame, frozen=True, tag="bundle"):
     software: str
     scope: tuple[str, ...]
     after: tuple[tuple[bytes, int], ...] | None
-    holds: dict[bytes, Inbound]
+    holds: dict[bytes, frames.Inbound]
     v: int = BUNDLE_VERSION
 
 
-class BundleRequests(Frame, frozen=True, tag="asks"):
+class BundleRequests(frames.Frame, frozen=True, tag="asks"):
     site: bytes
     requests: tuple[bytes, ...]
 
 
-class Seal(Frame, frozen=True, tag="seal"):
+class Seal(frames.Frame, frozen=True, tag="seal"):
     record: bytes
 
 
-def encode_bundle_frame(part: Frame) -> bytes:
-    return frame(encode_frame(part))
+def encode_bundle_frame(part: frames.Frame) -> bytes:
+    return frame(frames.encode_frame(part))
 
 
 def seal(key: SiteKey, mesh_id: bytes, digest: bytes) -> bytes:
@@ -99,14 +81,14 @@ def seal(key: SiteKey, mesh_id: bytes, digest: bytes) -> bytes:
     return encode_bundle_frame(Seal(cose.seal(SEAL_TYPE, key.site, payload, external_aad=mesh_id, sign=key.sign)))
 
 
-FEATURES: Final = frozenset({FEATURE_DEFLATE})
+FEATURES: Final = frozenset({frames.FEATURE_DEFLATE})
 """The protocol features that a bundle may use."""
 
-Part: TypeAlias = Introduce | BundleRequests | EventFrame | Watermarks
+Part: TypeAlias = frames.Introduce | BundleRequests | frames.EventFrame | frames.Watermarks
 
 _SITE: Final = field_decoder.byte_string(SITE_BYTES)
-_EPOCH: Final = field_decoder.byte_string(EPOCH_BYTES)
-_LABEL: Final = field_decoder.text(LABEL_BYTES)
+_EPOCH: Final = field_decoder.byte_string(frames.EPOCH_BYTES)
+_LABEL: Final = field_decoder.text(limits.LABEL_BYTES)
 
 
 def _bounded(read_array: FieldReader, most: int) -> FieldReader:
@@ -121,14 +103,14 @@ def _bounded(read_array: FieldReader, most: int) -> FieldReader:
 def _stream_position(value: Any) -> tuple[bytes, int]:
     if type(value) is not list or len(value) != 2:
         raise ProtocolError("expected an epoch and a frame number")
-    return _EPOCH(value[0]), field_decoder.unsigned(0, FRAME_NUMBER_MAX)(value[1])
+    return _EPOCH(value[0]), field_decoder.unsigned(0, limits.FRAME_NUMBER_MAX)(value[1])
 
 
 _INBOUND: Final = field_decoder.struct(
-    Inbound,
+    frames.Inbound,
     {
         "epoch": _EPOCH,
-        "next": field_decoder.unsigned(1, FRAME_NUMBER_MAX),
+        "next": field_decoder.unsigned(1, limits.FRAME_NUMBER_MAX),
         "digest": field_decoder.byte_string(0, DIGEST_BYTES),
     },
 )
@@ -142,16 +124,16 @@ _READS: Final[Mapping[str, FieldReader]] = {
             "to": field_decoder.optional(_SITE),
             "name": _LABEL,
             "software": _LABEL,
-            "scope": field_decoder.array(field_decoder.text(HELLO_BYTES)),
-            "after": field_decoder.optional(_bounded(field_decoder.array(_stream_position), BUNDLE_CURSORS)),
-            "holds": field_decoder.mapping(_SITE, _INBOUND, FRONTIER_SITES),
+            "scope": field_decoder.array(field_decoder.text(limits.HELLO_BYTES)),
+            "after": field_decoder.optional(_bounded(field_decoder.array(_stream_position), limits.BUNDLE_CURSORS)),
+            "holds": field_decoder.mapping(_SITE, _INBOUND, limits.FRONTIER_SITES),
         },
     ),
     "asks": field_decoder.struct(
         BundleRequests,
         {
             "site": _SITE,
-            "requests": _bounded(lambda value: tuple(field_decoder.byte_strings(value)), REQUESTS_PER_PEER),
+            "requests": _bounded(lambda value: tuple(field_decoder.byte_strings(value)), limits.REQUESTS_PER_PEER),
         },
     ),
     "seal": field_decoder.struct(Seal, {"record": lambda value: field_decoder.byte_strings([value])[0]}),
@@ -161,7 +143,7 @@ _READS: Final[Mapping[str, FieldReader]] = {
 def _decode_map(data: bytes, expected: str) -> dict[str, Any]:
     """Return a frame's fields without its type tag `t`, which must equal `expected`."""
     try:
-        cbor.check_items_untrusted(data, CONTROL_FRAME_ITEMS)
+        cbor.check_items_untrusted(data, limits.CONTROL_FRAME_ITEMS)
         value = cbor.decode_untrusted(data)
     except CodecError as error:
         raise ProtocolError(f"a frame is not deterministic CBOR: {error}") from None
@@ -173,8 +155,8 @@ def _decode_map(data: bytes, expected: str) -> dict[str, Any]:
 
 def decode_head_untrusted(data: bytes) -> Bundle:
     """Decode the header. It is not authenticated until the seal is verified."""
-    if len(data) > HELLO_BYTES:
-        raise ProtocolError(f"the header has {len(data)} bytes; the limit is {HELLO_BYTES}", CloseCode.LIMIT)
+    if len(data) > limits.HELLO_BYTES:
+        raise ProtocolError(f"the header has {len(data)} bytes; the limit is {limits.HELLO_BYTES}", CloseCode.LIMIT)
     value = _decode_map(data, "bundle")
     version = field_decoder.u64(value.pop("v", None))  # checked first: later versions may have other keys
     if version != BUNDLE_VERSION:

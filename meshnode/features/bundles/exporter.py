@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
+from meshnode import limits
 from meshnode.codec.framing import frame
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.outbox import claimable, stream_of
@@ -26,15 +27,6 @@ from meshnode.features.bundles.bundle_format import (
     seal,
 )
 from meshnode.features.bundles.peer_cursors import BundleStart, received_positions, start_for, start_for_all
-from meshnode.limits import (
-    BATCH_EVENTS,
-    BUNDLE_SCHEMA_BYTES,
-    BUNDLE_WATERMARKS,
-    FRONTIER_SITES,
-    INTRODUCE_BYTES,
-    LABEL_BYTES,
-    REQUESTS_PER_PEER,
-)
 from meshnode.model.authorization import RETIRED_HERE
 from meshnode.model.blobs import Blob
 from meshnode.model.site import mesh_tag
@@ -119,7 +111,7 @@ def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Ex
         vector_clock = frontier.read(tx)
         clock = frontier.tick(vector_clock, own_site)
         frontier.write_local(tx, vector_clock, own_site)
-        received = {each: received_positions(context, tx, each) for each in recipients[:FRONTIER_SITES]}
+        received = {each: received_positions(context, tx, each) for each in recipients[: limits.FRONTIER_SITES]}
         to_no = ANY if to is None else context.sites.number(tx, to)
         answers = _answered_request_ids(context, tx, recipients)
         asks = _open_requests(context, tx, recipients) + _probes(context, tx, recipients)
@@ -129,7 +121,7 @@ def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Ex
                 site=own_site,
                 public_key=public_key,
                 to=to,
-                name=name.encode()[:LABEL_BYTES].decode(errors="ignore"),
+                name=name.encode()[: limits.LABEL_BYTES].decode(errors="ignore"),
                 software=software,
                 scope=context.policy.scope.patterns,
                 after=start.checkpoints if start.cursor else None,  # a complete bundle builds on nothing
@@ -157,7 +149,7 @@ def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Ex
 def _introduction(context: Context, tx: Tx) -> tuple[bytes, ...]:
     """Return the records that prove this site's membership, or none if they exceed the frame limit."""
     proof = tuple(load_introduction(context, tx, context.site))
-    return proof if sum(len(each) + _ITEM_HEAD for each in proof) < INTRODUCE_BYTES else ()
+    return proof if sum(len(each) + _ITEM_HEAD for each in proof) < limits.INTRODUCE_BYTES else ()
 
 
 def _open_requests(context: Context, tx: Tx, recipients: Sequence[bytes]) -> tuple[BundleRequests, ...]:
@@ -185,11 +177,11 @@ def _with_schema_records(
     allowed = SchemaFilter(tx, context.policy, offered.scope.contains, context.membership.by_site)
     positions, frames, size = allowed.positions(), list(asks), 0
     while positions:
-        offer, done = offers.records_at(tx, positions[:REQUESTS_PER_PEER], offers.RecordFilter(schema=allowed))
+        offer, done = offers.records_at(tx, positions[: limits.REQUESTS_PER_PEER], offers.RecordFilter(schema=allowed))
         frames.append(BundleRequests(SCHEMA_SITE, tuple(offer.data)))
         positions = positions[len(done) :]
         size += len(encode_frame(frames[-1]))
-        if len(frames) > FRONTIER_SITES or size > BUNDLE_SCHEMA_BYTES:
+        if len(frames) > limits.FRONTIER_SITES or size > limits.BUNDLE_SCHEMA_BYTES:
             context.record_notice(tx, "schema-limit", None, "a bundle has no room for all table definitions")
             return tuple(frames[:-1])
     return tuple(frames)
@@ -206,7 +198,7 @@ class BundleFrames:
 
     plan: ExportPlan
     wall_ms: Callable[[], int]
-    batch: int = BATCH_EVENTS  # events in one frame
+    batch: int = limits.BATCH_EVENTS  # events in one frame
     events: int = 0
     records: int = 0
     no: int = 0  # the number of the last frame
@@ -268,8 +260,8 @@ class BundleFrames:
     def _watermarks(self) -> list[Frame]:
         """Split the watermarks into frames. `After` makes them count only once the last numbered frame is imported."""
         entries, after = self.plan.watermarks, After(self.plan.epoch, self.no)
-        starts = range(0, len(entries), BUNDLE_WATERMARKS)
-        return [Watermarks(after, entries[at : at + BUNDLE_WATERMARKS]) for at in starts]
+        starts = range(0, len(entries), limits.BUNDLE_WATERMARKS)
+        return [Watermarks(after, entries[at : at + limits.BUNDLE_WATERMARKS]) for at in starts]
 
 
 def finish(context: Context, frames: BundleFrames, file_digest: bytes) -> bytes:

@@ -8,17 +8,9 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final, Literal, Protocol
 
 from meshnode.errors import CloseCode, MeshError, PairingError, ProtocolError, UnansweredError
+from meshnode.features.pairing import invite_protocol
 from meshnode.features.pairing.frame_stream import FrameStream, LinkClosedError
 from meshnode.features.pairing.invite_format import Invite
-from meshnode.features.pairing.invite_protocol import (
-    DECLINED_MESSAGE,
-    REFUSED,
-    InviteIdentified,
-    Inviter,
-    Joined,
-    Joiner,
-    ProofReceived,
-)
 from meshnode.features.pairing.invite_validation import InviterReply, PendingApproval
 from meshnode.features.pairing.proofs import NONCE_BYTES, PairingParties, Proof
 from meshnode.limits import (
@@ -92,7 +84,9 @@ def run_inviter(
         code, reason = CloseCode.NOT_AUTHENTICATED, _REFUSAL
         try:
             async with asyncio.timeout(HANDSHAKE_S) as deadline:
-                outcome = await _admit(frames, Inviter(parties, nonce), store, parties, name, unknown, deadline)
+                outcome = await _admit(
+                    frames, invite_protocol.Inviter(parties, nonce), store, parties, name, unknown, deadline
+                )
                 if isinstance(outcome, PendingApproval):
                     reason = WAITING
                 elif isinstance(outcome, str):  # the user declined
@@ -119,7 +113,7 @@ def run_inviter(
 
 async def _admit(
     frames: FrameStream,
-    inviter: Inviter,
+    inviter: invite_protocol.Inviter,
     store: InviteStore,
     parties: PairingParties,
     name: str,
@@ -131,7 +125,7 @@ async def _admit(
     `name` is the inviter's device name. `deadline` is extended while the user is asked for approval.
     """
     hello = inviter.receive_untrusted(await frames.next())
-    assert isinstance(hello, InviteIdentified)
+    assert isinstance(hello, invite_protocol.InviteIdentified)
     refused = await store.refusal(hello.invite_id, parties.joiner_public_key)
     if refused is not None:
         if refused is CloseCode.NOT_AUTHENTICATED and not unknown.may_answer():
@@ -139,7 +133,7 @@ async def _admit(
         return refused
     frames.send(inviter.opened())
     proof_message = inviter.receive_untrusted(await frames.next())
-    assert isinstance(proof_message, ProofReceived)
+    assert isinstance(proof_message, invite_protocol.ProofReceived)
     answer = await store.settle(proof_message.invite_id, proof_message.proof, proof_message.name)
     if isinstance(answer, PendingApproval):
         # Wait a little for the user's approval. If it takes longer, the joiner connects again.
@@ -184,7 +178,7 @@ async def run_joiner(
     random_bytes: Callable[[int], bytes],
     now_ms: Callable[[], int],
     on_asked: Callable[[], None] = lambda: None,
-) -> Joined:
+) -> invite_protocol.Joined:
     """Run the joiner's side and close the connection. Raises PairingError.
 
     Raises UnansweredError if the attempt can be retried: the connection was lost, or approval is pending. `on_asked` is
@@ -197,11 +191,11 @@ async def run_joiner(
         async with asyncio.timeout(PAIRING_S):
             if link.site != invite.site:
                 raise PairingError("a device other than the inviter answered; the invite was not sent to it")
-            joiner = Joiner(invite, parties, key, name, random_bytes(NONCE_BYTES))
+            joiner = invite_protocol.Joiner(invite, parties, key, name, random_bytes(NONCE_BYTES))
             frames.send(joiner.hello())
             while True:
                 step = joiner.receive_untrusted(await frames.next(), now_ms())
-                if isinstance(step, Joined):
+                if isinstance(step, invite_protocol.Joined):
                     code, reason = CloseCode.DONE, ""
                     return step
                 frames.send(step)
@@ -228,8 +222,8 @@ def _error_for_close(error: LinkClosedError, on_asked: Callable[[], None]) -> Pa
             "the inviter has not approved this device yet: try again with the same invite", asked=True
         )
     if error.code is CloseCode.NOT_AUTHENTICATED and str(error) == DECLINED:
-        return PairingError(DECLINED_MESSAGE)
-    if error.code is not None and error.code in REFUSED:
-        return PairingError(REFUSED[error.code], error.code)
+        return PairingError(invite_protocol.DECLINED_MESSAGE)
+    if error.code is not None and error.code in invite_protocol.REFUSED:
+        return PairingError(invite_protocol.REFUSED[error.code], error.code)
     lost = f"the connection to the inviter was lost ({error}): try again with the same invite"
     return UnansweredError(lost, asked=False) if error.code in _LOST else PairingError(lost)

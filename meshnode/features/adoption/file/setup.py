@@ -22,17 +22,7 @@ from itertools import dropwhile
 from typing import Any, Final
 
 from meshnode.errors import BusyError, StoreError
-from meshnode.features.adoption.file import roots, schema, sql_text
-from meshnode.features.adoption.file.app_file import (
-    DELETED,
-    INSERTED,
-    NOTES,
-    POSITION,
-    WRITTEN,
-    has_table,
-    read_catalog,
-    schema_version,
-)
+from meshnode.features.adoption.file import app_file, roots, schema, sql_text
 from meshnode.features.adoption.file.tables import AppTable, table_number
 from meshnode.model.collations import fold_case
 from meshnode.store.sqlite.connection import allow_schema_edits
@@ -42,8 +32,8 @@ from meshnode.store.tables.definition import Column, quote
 
 AUTOINCREMENT: Final = " AUTOINCREMENT/*meshnode*/"  # the comment lets `release` find it, in a copy of the file too
 _OWN_TABLES: Final = {
-    NOTES: "(seq INTEGER PRIMARY KEY, tbl INTEGER, kind INTEGER, at REAL, k0)",
-    POSITION: "(mesh_id BLOB, file_id BLOB, count INTEGER, random BLOB, at_ms INTEGER)",
+    app_file.NOTES: "(seq INTEGER PRIMARY KEY, tbl INTEGER, kind INTEGER, at REAL, k0)",
+    app_file.POSITION: "(mesh_id BLOB, file_id BLOB, count INTEGER, random BLOB, at_ms INTEGER)",
 }
 _TRACE: Final = "meshnode_capture_0"  # named like a capture trigger, so that earlier releases remove it too
 _KEY_INDEX: Final = re.compile("meshnode_key_[0-9]+")
@@ -172,7 +162,7 @@ def remove_autoincrement(db: sqlite3.Connection, table: AppTable) -> None:
 def create_own_tables(db: sqlite3.Connection, key_columns: int) -> None:
     """Create the node's tables if they are missing, with room for keys of this length."""
     for name in _OWN_TABLES:
-        if not has_table(db, name):
+        if not app_file.has_table(db, name):
             db.execute(_create(name))
     existing = {row[1] for row in db.execute("PRAGMA main.table_info(meshnode_notes)")}
     for column in (f"k{at}" for at in range(key_columns)):
@@ -190,7 +180,7 @@ def uninstall(db: sqlite3.Connection) -> None:
     """Undo `install`. Needs the write lock."""
     drop_triggers(db)
     roots.record(db, {})  # drops the view that records the root folders of the file's paths
-    _set_key_indexes(db, read_catalog(db), ())
+    _set_key_indexes(db, app_file.read_catalog(db), ())
     for name in _OWN_TABLES:
         db.execute(f"DROP TABLE IF EXISTS main.{name}")
     _remove_all_autoincrement(db)
@@ -233,7 +223,7 @@ def has_mark(db: sqlite3.Connection, mark: int, *, is_migrated: bool) -> bool:
 
     Each schema change adds one, so a slightly higher number counts if the schema `is_migrated`. A mark of 0 means none.
     """
-    return mark > 0 and 0 <= schema_version(db) - mark <= (_MARK_CHANGES if is_migrated else 0)
+    return mark > 0 and 0 <= app_file.schema_version(db) - mark <= (_MARK_CHANGES if is_migrated else 0)
 
 
 def has_any_mark(cookie: int) -> bool:
@@ -275,7 +265,7 @@ def restore_journal_mode(db: sqlite3.Connection, mode: str) -> None:
 @contextmanager
 def _editing_schema(db: sqlite3.Connection) -> Iterator[None]:
     """Allow edits that leave the stored rows valid (https://www.sqlite.org/lang_altertable.html §7)."""
-    version = schema_version(db)
+    version = app_file.schema_version(db)
     db.execute("PRAGMA writable_schema = ON")
     try:
         yield
@@ -350,10 +340,10 @@ def _triggers(table: AppTable) -> dict[str, str]:
     keys = [*map(quote, table.key_names), *(("rowid", "oid", "_rowid_") if table.rowid_key else ())]
     moved = " OR ".join(map(_differs, table.key))
     parts = {
-        "insert": ("INSERT", "", _note(table, "NEW", INSERTED)),
-        "update": ("UPDATE", "", _note(table, "NEW", WRITTEN)),
-        "move": (f"UPDATE OF {', '.join(keys)}", f"WHEN ({moved}) ", _note(table, "OLD", DELETED)),
-        "delete": ("DELETE", "", _note(table, "OLD", DELETED)),
+        "insert": ("INSERT", "", _note(table, "NEW", app_file.INSERTED)),
+        "update": ("UPDATE", "", _note(table, "NEW", app_file.WRITTEN)),
+        "move": (f"UPDATE OF {', '.join(keys)}", f"WHEN ({moved}) ", _note(table, "OLD", app_file.DELETED)),
+        "delete": ("DELETE", "", _note(table, "OLD", app_file.DELETED)),
     }
     prefix = f"meshnode_capture_{table.number}_"
     return {
@@ -365,7 +355,9 @@ def _triggers(table: AppTable) -> dict[str, str]:
 def _note(table: AppTable, row: str, kind: int) -> str:
     places = ", ".join(f"k{at}" for at in range(len(table.key)))
     values = ", ".join(f"{row}.{quote(name)}" for name in table.key_names)
-    return f"INSERT INTO {NOTES} (tbl, kind, at, {places}) VALUES ({table.number}, {kind}, julianday(), {values})"  # noqa: S608
+    return (
+        f"INSERT INTO {app_file.NOTES} (tbl, kind, at, {places}) VALUES ({table.number}, {kind}, julianday(), {values})"  # noqa: S608
+    )
 
 
 def _differs(column: Column) -> str:
