@@ -7,7 +7,7 @@ insert. That changes nothing in any store, and a node that does not know the con
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from enum import Enum, auto
 from typing import Any
 
@@ -157,7 +157,7 @@ def _new_key(workspace: Workspace, table: BoundTable, key: bytes, tombstone: Ran
     if found and all((each.schema, each.table) == (table.schema, table.name) for each in found):
         write, *first = found
         is_marked = any(each.columns is None and cbor.encode(each.key) == key for each in first)
-        if write.columns is not None and (is_marked or _has_same_birth(table, write.key, key_of(key))):
+        if write.columns is not None and (is_marked or _has_same_birth(table, write.key_bytes, key)):
             new_key = cbor.encode(write.key)
             return Fate.DELETED if new_key == key else new_key
     # A missing mark proves a plain delete only if its author writes marks, and the events are still in the log.
@@ -167,10 +167,12 @@ def _new_key(workspace: Workspace, table: BoundTable, key: bytes, tombstone: Ran
     return Fate.DELETED if before is not None and marks_changes else Fate.UNKNOWN
 
 
-def _has_same_birth(table: BoundTable, one: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
+def _has_same_birth(table: BoundTable, one: bytes, other: bytes) -> bool:
     """Return whether two keys have the token of one insert. Equal rows that predate adoption may share a token."""
-    token = table.token if table.has_own_token else None
-    return token is not None and one[token] == other[token] and born_ms(one[token]) > 0
+    if table.token is None or not table.has_own_token:
+        return False
+    token = key_of(one)[table.token]
+    return token == key_of(other)[table.token] and born_ms(int(token)) > 0
 
 
 def _events_before(workspace: Workspace, rank: Rank, count: int) -> list[Event] | None:
