@@ -187,7 +187,7 @@ def _forget_row(
     was_visible = remove_row(context, tx, entry, destination, key_bytes, key)
     search_index.erase_deleted(tx, destination)
     adopted_files.request_erasure(tx, destination.no)  # an adopted file must be vacuumed too
-    if destination.no not in context.adopted:  # a released file may have left its base
+    if destination.no not in context.adopted and meta.read(tx, file_rows.KEPT_BINDING.format(destination.no)):
         file_rows.clear_base(tx, destination.no)
     remove_changes(tx, destination.no, key_bytes)
     conflict_store.remove_row(tx, destination.no, key_bytes)
