@@ -254,13 +254,14 @@ class Repairs:
         cells = valid_cells(table, base, stored.values)
         if stored.newest(cells)[SITE_OF_RANK] == workspace.context.site and self._can_repair(row):
             changes = [table.change(base.values, part) for part in limits.payloads(cells, len(row[1]))]
-            view = FileView(workspace, row, stored, changes, base)
             # Each replaced value becomes a conflict. Cells that a delete has cleared need none here if every device
             # will derive a conflict with that delete by itself (`is_shared`).
             delete = stored.state.tombstone
             is_shared = delete is not None and derives_conflict_with(workspace.context, workspace.tx, delete)
-            cleared = stored.state.cleared(cells) if is_shared else []
-            for name in differing(cells, stored.values, [n for n in without_internal(cells) if n not in cleared]):
+            cleared = dict.fromkeys(stored.state.cleared(without_internal(cells)), delete) if delete else {}
+            view = FileView(workspace, row, stored, changes, base, cleared)
+            to_list = (name for name in without_internal(cells) if not (is_shared and name in cleared))
+            for name in differing(cells, stored.values, [*to_list]):
                 ours = Version.local(workspace.context.site, workspace.now_ms, cells[name])
                 view.add_conflict(name, ours, Version(stored.newest([name]), stored.values.get(name)))
             self._changes[row] = view.changes()
