@@ -99,7 +99,7 @@ def _show(options: argparse.Namespace) -> None:
 @argument("--table", metavar="NAME", default=argparse.SUPPRESS, help="with --every: only this table")
 @one_of(
     argument("--choose", metavar="NAME", help="a choice from `conflicts show`, or `current` to keep what is shown"),
-    argument("--prefer", metavar="DEVICE", help="the device whose value to keep: name or id"),
+    argument("--prefer", metavar="NAME", help="the device whose value to keep: name or id"),
     argument("--value", metavar="JSON", help="a value of your own, such as 12, null or '\"some text\"'"),
     required=True,
 )
