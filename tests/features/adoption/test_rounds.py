@@ -107,12 +107,12 @@ INSERT INTO person VALUES ('p', 1, NULL, NULL), ('q', 2, 'p', 1.0), ('r', NULL, 
     ids=["adopted", "inserted", "edited"],
 )
 def test_own_rows_skip_a_checkout_that_would_change_nothing(rows, writes, events, tmp_path, monkeypatch):
-    planned, plan = [], checkout.plan
-    monkeypatch.setattr(checkout, "plan", lambda *args: planned.append(plan(*args)) or planned[-1])
+    planned, take = [], checkout.next_batch
+    monkeypatch.setattr(checkout, "next_batch", lambda *args: planned.append(take(*args)) or planned[-1])
     (a,) = adopted(tmp_path, FAMILY, rows, count=1)
     a.do(writes)
     a.settle()
-    assert (len(a.signed()), sum(each.rows for each in planned)) == (events, 0)
+    assert (len(a.signed()), sum(len(each.rows) for each in planned)) == (events, 0)
 
     def bases():
         found = (
@@ -123,7 +123,7 @@ def test_own_rows_skip_a_checkout_that_would_change_nothing(rows, writes, events
     before = bases()
     a.transact(lambda _, tx: [pending_rows.add_table(tx, no) for no in tx.adopted])
     a.settle()
-    assert (sum(each.rows for each in planned), bases()) == (5, before)
+    assert (sum(len(each.rows) for each in planned), bases()) == (5, before)
 
 
 def test_an_edit_does_not_skip_the_checkout_of_a_peers_edit_to_its_row(tmp_path):
