@@ -272,10 +272,12 @@ class Mesh:
         """Record that the conflicts which a write in the block ends were decided. That is the API's rule."""
         listed = await self.conflicts(device)
         yield
-        still_open = {each.id for each in await self.conflicts(device)}
+        still_open = {each.id: each for each in await self.conflicts(device)}
         for each in listed:
-            if each.id not in still_open:
-                self.history.reject(each, each.ours, each.theirs)
+            # A conflict with a delete has several cells, and stays open until the last one is decided.
+            rest = self.history.in_conflicts([still_open[each.id]]) if each.id in still_open else set()
+            if each.id not in still_open or (each.kind, each.column) == ("write", None):
+                self.history.reject(each, each.ours, each.theirs, sparing=rest)
 
 
 def describe(conflict: ConflictView) -> str:
