@@ -201,7 +201,7 @@ async def test_a_merged_row_is_decided_before_its_author_has_synced(tmp_path, ow
 async def test_a_row_missing_from_a_released_file_is_not_called_edited(tmp_path):
     async with kitchen(tmp_path) as k:
         await k.lap.release_file(k.paths[1])
-        drop_base = "DELETE FROM meshnode_meta WHERE name GLOB 'kept_binding_*'"  # 0.2.0 kept none
+        drop_base = "DELETE FROM meshnode_meta WHERE name GLOB 'kept_binding_*'"  # as 0.2.0, which kept none
         await k.lap._runtime.storage.transact(lambda _context, tx: tx.execute(drop_base))
         execute(k.paths[1], "DELETE FROM ingredients WHERE name = 'yeast'")
         await k.lap.adopt_file(k.paths[1])

@@ -31,16 +31,21 @@ def choose(members, device, value):
 
 
 @pytest.mark.parametrize("value", [None, "first"])
-def test_a_value_that_is_cleared_or_set_back_in_a_released_file(tmp_path, value):
+def test_a_value_that_is_cleared_or_set_back_in_a_file_without_a_base(tmp_path, value):
     a, b = members = with_profile(tmp_path, SCHEMA, None, "INSERT INTO t VALUES ('k', NULL)")
     for each in ("first", "second"):
         a.query("UPDATE t SET v = ?", each)
         sync(a, b)
-    b.release()
+    b.release_as_0_2_0()
     b.query("UPDATE t SET v = ?", value)
     b.adopt()
     assert agreed(members, VALUES) == [("second",)]
-    choose_after_accident(members, a, value)
+    if value is None:
+        choose_after_accident(members, a, value)
+    else:  # a value that the log has may only be outdated, so its own device alone lists it
+        (conflict,) = b.conflicts()
+        b.resolve(conflict, first=conflict.detail.first.value == value)
+        assert agreed(members, VALUES) == [(value,)]
 
 
 def test_a_value_that_was_replaced_while_its_file_was_released_is_not_signed(tmp_path):
@@ -122,7 +127,7 @@ def test_a_null_or_an_earlier_value_against_a_later_edit_during_a_release(tmp_pa
 
 
 def test_a_released_files_null_is_kept_if_the_log_lacks_the_value_that_it_cleared(tmp_path):
-    _, b = write_during_release(tmp_path, None, "edited", other_is_later=True)
+    _, b = members = write_during_release(tmp_path, None, "edited", other_is_later=True)
 
     def drop_history(_, tx):
         event_log.remove(tx, [1, 2])
@@ -130,4 +135,4 @@ def test_a_released_files_null_is_kept_if_the_log_lacks_the_value_that_it_cleare
 
     b.transact(drop_history)
     b.adopt()
-    assert (None, "edited") in [(each.detail.first.value, each.detail.second.value) for each in b.conflicts()]
+    assert {None, "edited"} in [{each.ours.value, each.theirs.value} for each in listed(members)]
