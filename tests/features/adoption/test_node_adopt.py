@@ -350,7 +350,7 @@ STOPS = {
         "sync.bindings.bind",
         "file.setup.install",
         "sync.bindings.finish_scans",
-        "sync.signing.sign",
+        "sync.authoring.signing.sign",
     ),
     "release": ("sync.bindings.unbind", "file.setup.uninstall", "file.setup.restore_journal_mode"),
 }
