@@ -4,7 +4,7 @@ from itertools import product
 
 import pytest
 from msgspec.structs import replace
-from support.working_copies import agreed, contested, listed, sync, with_profile
+from support.working_copies import agreed, contested, listed, migrate, sync, with_profile
 
 from meshnode.features.adoption.sync import base_rows
 from meshnode.features.adoption.sync.authoring.cells import Source, decide
@@ -45,21 +45,32 @@ def test_writes_in_turn_raise_no_conflict(pair):
     assert (agreed(pair, ROWS), listed(pair)) == ([("k", 4, "first")], [])
 
 
+def remove_clocks(workspace):
+    for table_no in workspace.tables:
+        for key, base in base_rows.page(workspace.tx, table_no, b"", 10):
+            base_rows.replace(workspace.tx, (table_no, key), base, replace(base, usual_clock=b"", other_clocks={}))
+
+
 @pytest.mark.parametrize(("column", "conflicts"), [("y", set()), ("x", {"theirs", "ours"})])
 def test_a_base_from_before_clocks_shows_the_writes_with_its_values(pair, column, conflicts):
     a, b = pair
-
-    def remove_clocks(workspace):
-        for table_no in workspace.tables:
-            for key, base in base_rows.page(workspace.tx, table_no, b"", 10):
-                base_rows.replace(workspace.tx, (table_no, key), base, replace(base, usual_clock=b"", other_clocks={}))
-
     b.copy.session.run(remove_clocks)
     a.do(f"UPDATE t SET {column} = 'theirs'")
     a.settle()
     b.receive(a)
     b.do("UPDATE t SET x = 'ours'")
     assert contested(pair) == conflicts
+
+
+def test_a_cell_without_a_clock_does_not_show_a_value_that_waits_for_a_migration(pair):
+    a, b = pair
+    b.copy.session.run(remove_clocks)
+    migrate(a, "ALTER TABLE t ADD extra")
+    a.do("UPDATE t SET x = 'newer'")
+    sync(a, b)
+    b.do("DELETE FROM t")
+    (conflict,) = listed(pair)
+    assert {"x": "newer"} in (conflict.ours.value, conflict.theirs.value)
 
 
 def test_an_edit_that_restores_a_row_is_listed_with_it(tmp_path):

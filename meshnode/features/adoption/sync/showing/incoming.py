@@ -53,7 +53,6 @@ class Incoming:
                     if too_new is None or base.hidden in UNFIT or not stored.whole:  # no part of it can be updated
                         changes[table_no, key] = Change(base, base)  # but its rivals or parents may have changed
                         continue
-                    stored = stored.with_earlier(too_new, base.values)
                 if base is not None and base.unsigned is not None:  # signing it queues the row again
                     # A reader's change may need no event now, because a writer has run the same migration.
                     workspace.retry_deferred((table_no, key))
@@ -75,7 +74,8 @@ class Incoming:
             remains = {**old.values, **stored.values}
             return BaseRow(remains, hidden=Hidden.INCOMPLETE, kept=_still_kept(old, remains))
         is_shown = base is not None and not base.hidden
-        new = self._adapt_to_file(table, old, stored, is_shown=is_shown)
+        showable = stored.with_earlier(too_new, old.values) if too_new else stored
+        new = self._adapt_to_file(table, old, showable, is_shown=is_shown)
         # A cell that does not get the store's value goes on showing the write that it did.
         clocks = {name: rank[:CLOCK_BYTES] for name, rank in stored.state.columns.items()}
         if behind := {*too_new, *new.outdated, *clocks.keys() - table.cells}:
