@@ -69,7 +69,10 @@ async def revert(mesh: Mesh, device: Device, **selection: Any) -> bool:
             report = await device.node.revert(**selection)
             for each in (each for each in report.rows if each.action != "skip"):
                 mesh.note(f"{each.action} {each.table}{each.key}: {[(c.column, c.old, c.new) for c in each.changes]}")
-                _record_changes(mesh, device, row_of(each.table, each.key), each.changes, each.action)
+                # A link row's key has its references, which go with the row.
+                key = each.key.items() if each.action == "delete" else ()
+                changes = [*each.changes, *(CellChange(column=name, old=value, new=None) for name, value in key)]
+                _record_changes(mesh, device, row_of(each.table, each.key), changes, each.action)
             return bool(report.changed)
     return False
 
