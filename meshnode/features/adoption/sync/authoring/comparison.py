@@ -158,9 +158,10 @@ class Comparison:
         if self._repeats_migration(name, value):
             return Source.GENERATED
         if former := self._copied_from(unsigned, name, value):
-            # If the write that it copies has been replaced, the author of that replacement will copy its own.
+            # If the write that it copies has been replaced, that author will copy its own, unless it has migrated.
             rank = self._stored.state.columns.get(former)
-            return Source.EDITED if rank and self._is_shown(former, rank) else Source.GENERATED
+            is_needed = rank and (self._is_shown(former, rank) or self._provenance.order(rank) is not Order.OLDER)
+            return Source.EDITED if is_needed else Source.GENERATED
         is_unset = value is None and name not in self._table.checks.defaults and name not in self._binding.renamed
         is_filler = name not in self._base.values and (is_unset or self._provenance.fills(name, value))
         return Source.GENERATED if is_filler else Source.MIGRATED
