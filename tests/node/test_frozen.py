@@ -81,7 +81,7 @@ def test_the_hooks_include_every_command_page_and_file() -> None:
         told = runpy.run_path(str(hook))
         found["hiddenimports"] |= set(told.get("hiddenimports", []))
         found["datas"] |= {source for source, _ in told.get("datas", [])}
-    verbs = {spec.import_path for spec in COMMANDS}
+    verbs = {f"meshnode.cli.commands.{spec.module}" for spec in COMMANDS}
     pages = {f"meshnode.control.web.{page.stem}" for page in (PACKAGE / "control/web").glob("[a-z]*.py")}
     assert verbs | pages | {"meshnode.node.node", "meshnode.node.blocking"} <= found["hiddenimports"]
     files = {path for path in (PACKAGE / "control").rglob("*.*") if path.suffix not in (".py", ".pyc")}
