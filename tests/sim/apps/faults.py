@@ -172,7 +172,11 @@ def resolving_writes_nothing() -> Patch:
 
 def conflicts_only_at_the_loser() -> Patch:
     """The author of a cell's winning value does not record its conflict."""
-    return _around(conflict_store, "put", lambda put, tx, each: each.ours.rank < each.theirs.rank and put(tx, each))
+
+    def put_unless_won(put, tx, conflict):
+        return (conflict.column is None or conflict.ours.rank < conflict.theirs.rank) and put(tx, conflict)
+
+    return _around(conflict_store, "put", put_unless_won)
 
 
 def conflicts_listed_twice() -> Patch:
