@@ -188,7 +188,7 @@ def _forget_row(
     search_index.erase_deleted(tx, destination)
     adopted_files.request_erasure(tx, destination.no)  # an adopted file must be vacuumed too
     if destination.no not in context.adopted and meta.read(tx, file_rows.KEPT_BINDING.format(destination.no)):
-        file_rows.clear_base(tx, destination.no)
+        file_rows.clear_base(tx, destination.no)  # the base that a released file left has the row's values too
     remove_changes(tx, destination.no, key_bytes)
     conflict_store.remove_row(tx, destination.no, key_bytes)
     merge_queue.remove(tx, destination.no, key_bytes)
