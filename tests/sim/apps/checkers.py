@@ -285,10 +285,23 @@ async def listed_once(state: State) -> Findings:
         for one, other in combinations(listed, 2):
             if not ({one.kind, other.kind} <= {"write", "value", "incomplete"} and _subject(one) == _subject(other)):
                 continue
+            if _parents_meant(state, one) and _parents_meant(state, one).isdisjoint(_parents_meant(state, other)):
+                continue  # the references are equal, but lead to two rows that had one id
             if any((each.kind, each.table, each.key) == ("id", one.table, one.key) for each in listed):
                 state.excuse("two rows with one id have the same conflict, on one card")
             else:
                 yield Finding(f"{device.name} lists both the {describe(one)} and the {describe(other)}")
+
+
+def _parents_meant(state: State, conflict: ConflictView) -> set[frozenset[Row]]:
+    """Return the rows that the two authors of a conflict may have referred to, for each pair of their writes."""
+    history = state.mesh.history
+    values = (
+        {each.cell.value for each in history.on_side(conflict, side) if each.device == side.name}
+        for side in (conflict.ours, conflict.theirs)
+    )
+    pairs = (frozenset(each for each in pair if isinstance(each, Row)) for pair in product(*values))
+    return {pair for pair in pairs if pair} if conflict.column else set()
 
 
 def _subject(conflict: ConflictView) -> tuple[object, ...]:
