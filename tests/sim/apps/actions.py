@@ -147,11 +147,11 @@ async def sync(mesh: Mesh, device: Device, _chance: Chance) -> None:
         await mesh.wait(GLANCE_S)
 
 
-async def end_turn(mesh: Mesh) -> None:
+async def end_turn(mesh: Mesh, action: str) -> None:
     """Let every change reach every file. That usually needs no `wait`, which would take most of a run's time."""
     await mesh.connect(mesh.members)
     await asyncio.sleep(0.5)
-    if mesh.difference():
+    if action == "put" or mesh.difference():  # a `put` of the value that a cell has leaves the files equal
         await check(mesh, QUICK)
 
 

@@ -55,7 +55,7 @@ async def random_steps(mesh: Mesh) -> None:
         await asyncio.sleep(0.002 + chance.spread(chance.pick((0.005, 0.1))))
         await getattr(actions, action)(mesh, chance.pick(mesh.members), chance)
         if mesh.has("turns"):
-            await actions.end_turn(mesh)
+            await actions.end_turn(mesh, action)
         if mesh.findings:
             raise Failed
 
