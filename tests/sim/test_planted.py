@@ -12,7 +12,7 @@ from sim.faults import FAULTS, FURTHER
 from sim.run import run_seed
 from sim.test_sim import FIXED
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.full
 
 SEEDS: Final = range(1, 201)
 

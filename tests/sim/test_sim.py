@@ -36,6 +36,12 @@ EXCUSED = {
 
 
 @pytest.mark.slow
+def test_the_first_seeds_pass() -> None:
+    failures = [each for each in run_seeds(FIXED[:30]) if each.failure]
+    assert not failures, told(failures)
+
+
+@pytest.mark.full
 def test_the_fixed_seeds_pass() -> None:
     outcomes = list(run_seeds(FIXED))
     assert sorted(each.seed for each in outcomes) == sorted(FIXED)
@@ -58,7 +64,7 @@ def told(failures: list[Outcome]) -> str:
     return "\n".join(each.text for each in sorted(failures, key=lambda each: each.seed)[:SHOWN])
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("seed", [3, 6])
 def test_a_seed_replays_exactly(seed: int) -> None:
     """Traces are identical across processes with different hash seeds."""

@@ -32,7 +32,7 @@ from meshnode.store.delivery import outbound_stream
 from meshnode.store.log import changes, removed_ranges
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import adopted_files
+from meshnode.store.tables import adopted_files, file_rows
 from meshnode.store.tables.value_lookup import load_side
 
 # The tables and meta keys that describe the old mesh or its log, apart from the streams.
@@ -48,7 +48,7 @@ _MESH_KEYS: Final = (
     "cut_summed_to_*",
     "deletes_complete_to_*",
     "erased_writes_*",
-    "kept_binding_*",
+    file_rows.KEPT_BINDING.format("*"),
     "former_horizon_*",
     "iroh_record_*",
     "blob_peer_*",

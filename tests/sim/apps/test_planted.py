@@ -100,6 +100,7 @@ def test_one_checker_alone_catches_its_fault(checker):
     assert failed == {checker} | ({"nothing_lost"} if checker == "references_hold" else set())
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("fault", "checker"),
     [

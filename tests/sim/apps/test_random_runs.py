@@ -51,7 +51,7 @@ def test_an_everyday_run_passes(plan):
     assert excuses.total() <= (outcome.happened["conflicts between values"] + outcome.happened["hidden rows"]) / 5
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("plan", ACCIDENT_PLANS, ids=lambda plan: plan.seed)
 def test_a_run_with_accidents_passes(plan):
     outcome = run(plan)
@@ -59,7 +59,7 @@ def test_a_run_with_accidents_passes(plan):
     assert outcome.happened["writes"] > 30
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_the_command_in_a_report_replays_its_run_exactly():
     plan, trace = plan_of(3, ("crashes", "blobs", "backups"), range(30), ACCIDENTS), []
     run(plan, tell=trace.append)
