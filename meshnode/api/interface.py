@@ -641,7 +641,7 @@ class Operations:
 
     # --- Replication
 
-    @operation("replication", reads=True)
+    @operation("status", reads=True)
     async def peers(self) -> list[PeerView]:
         """Return the connection and sync status of every other member."""
 
@@ -657,7 +657,7 @@ class Operations:
     async def request_sync(self, peer: str | None = None, *, table: str | None = None) -> SyncRequest:
         """Request one table, or all, from `peer` or from every active member, and start a sync cycle now."""
 
-    @operation("replication", waits=True)
+    @operation("waiting", waits=True)
     async def wait(self, *, timeout_s: float, live_only: bool = False) -> WaitResult:
         """Wait up to `timeout_s` seconds until this node and every active member have all of each other's events.
 

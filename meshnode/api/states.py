@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from meshnode.api.views.common import AdoptedFileView, LaggingView, PeerView
+from meshnode.api.views.common import AdoptedFileView, LaggingView, PeerView, WaitResult
 from meshnode.model.formatting import pluralize
 
 UP_TO_DATE: Final = "up to date"
@@ -32,10 +32,11 @@ CONFLICT: Final = "conflict"  # only of a whole file
 # Of the node
 NEEDS_ATTENTION: Final = "needs attention"
 
+_UNFINISHED: Final = "has not confirmed that it sent everything"
+
 
 def is_delivered(peer: PeerView) -> bool:
     """Return whether this node and a peer have everything that they are known to owe each other."""
-    # `ahead`: it has reported newer events. `awaits_backlog`: it has not said yet that it has sent everything.
     return not (peer.behind or peer.ahead or peer.blobs_behind or peer.awaits_backlog or peer.stuck)
 
 
@@ -47,10 +48,10 @@ def peer_state(peer: PeerView, table_problem: str, *, has_connection: bool) -> t
     """
     if peer.retired:
         return RETIRED, ""
-    if peer.stuck:  # its delivery state is unreadable until it is repaired
+    if peer.stuck:
         return STALLED, peer.note
     if not peer.linked:
-        syncs_through_relay = bool(peer.via) and has_connection  # `via` is the member that relayed its progress report
+        syncs_through_relay = bool(peer.via) and has_connection
         return UP_TO_DATE if syncs_through_relay and is_delivered(peer) else OFFLINE, _remaining_work(peer)
     if table_problem:
         return TABLES_DIFFER, table_problem
@@ -60,15 +61,30 @@ def peer_state(peer: PeerView, table_problem: str, *, has_connection: bool) -> t
 def _remaining_work(peer: PeerView) -> str:
     """Describe what has yet to be sent to a peer or received from it."""
     parts, outgoing = [], LEFT_IN_FOLDER if peer.in_folder else "to send"
-    if peer.behind:  # events that the peer has not acknowledged
+    if peer.behind:
         parts.append(f"{pluralize(peer.behind, 'change')} {outgoing}")
     if peer.blobs_behind:
         blobs = "large value or attachment" if peer.blobs_behind == 1 else "large values or attachments"
         parts.append(f"{peer.blobs_behind:,} {blobs} {outgoing}")
-    # `ahead` says that the peer has newer events. Their number, `incoming`, is known only in a large transfer.
-    if peer.incoming or peer.ahead:
+    if peer.incoming or peer.ahead:  # their number is known only in a large transfer
         parts.append(f"{pluralize(peer.incoming, 'change') if peer.incoming else 'changes'} to receive")
-    return ", ".join(parts) or ("has not confirmed that it sent everything" if peer.awaits_backlog else "")
+    return ", ".join(parts) or (_UNFINISHED if peer.awaits_backlog else "")
+
+
+def wait_reason(peer: PeerView) -> str:
+    """Say why `wait` still waits for a peer. Unlike its state, this includes the changes that it gets from others."""
+    relayed = f"{pluralize(peer.unconfirmed, 'change')} from other devices not confirmed" if peer.unconfirmed else ""
+    route = f"last reported through {peer.via}" if peer.via else ""
+    reasons = [*filter(None, ["" if peer.linked else "not connected", route, _remaining_work(peer), relayed])]
+    if reasons in ([], [_UNFINISHED]) and not peer.stuck:  # no lag is known; a stall is in `note`
+        reasons = [f"{_UNFINISHED}; run `meshnode status` on that device"]
+    return ", ".join(filter(None, [*reasons, peer.note]))
+
+
+def wait_text(result: WaitResult) -> str:
+    """Say why a wait is incomplete: this device's own reason, then that of each peer."""
+    peers = (f"{each.name or each.short}: {each.reason}" for each in result.behind)
+    return "; ".join(filter(None, [result.reason, *peers]))
 
 
 def lag_reason(lag: LaggingView) -> str:
@@ -90,7 +106,6 @@ def file_state(file: AdoptedFileView) -> str:
         return INCOMPLETE
     if file.problem:  # a wait for data from other devices ends by itself
         return SYNCING if file.waits_for in ("peer", "changeset", "content") else PAUSED
-    if file.versions:  # changes wait because devices run different versions of the application
+    if file.versions:
         return VERSIONS_DIFFER
-    # `unsigned` rows have yet to become events, and `pending` rows have yet to be written to the file.
     return SYNCING if file.unsigned or file.pending else UP_TO_DATE

@@ -13,6 +13,7 @@ _FIRST_MS: Final = -62_135_596_800_000  # start of the year 1
 _LAST_MS: Final = 253_402_300_799_999  # end of the year 9999
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
 KEY_CHARACTERS: Final = 100  # keys and names are untrusted, so messages truncate them
+TIME_UNITS: Final = (("day", 86_400_000), ("h", 3_600_000), ("min", 60_000), ("s", 1_000), ("ms", 1))
 
 
 def value_text(value: Any) -> str:
@@ -80,6 +81,14 @@ def date_text(ms: int, now_ms: int) -> str:
     year, month, day = date.split("-")
     shown_year = "" if time_text(now_ms).startswith(f"{year}-") else f" {year}"
     return f"{int(day)} {_MONTHS[int(month) - 1]}{shown_year} {time[:5]} UTC"
+
+
+def span(ms: float) -> str:
+    """Format a duration in the largest unit that fits: `5 min`."""
+    for unit, length in TIME_UNITS:
+        if (count := int(ms // length)) > 0:
+            return pluralize(count, unit) if unit == "day" else f"{count} {unit}"
+    return "0 s"
 
 
 def pluralize(number: int, noun: str) -> str:

@@ -66,7 +66,7 @@ class LocalNode(Operations, TableAccess):
         its signed progress report. After `timeout_s` seconds, raises a BehindError that says who is behind and why.
         Raises NotFoundError if no member has the name or site ID `peer`.
         """
-        return await self._services.replication.wait_synced(peer, timeout_s=timeout_s)
+        return await self._services.waiting.wait_synced(peer, timeout_s)
 
     async def add_attachment(
         self,

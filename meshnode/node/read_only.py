@@ -31,9 +31,10 @@ class ReadOnlyNode(Operations):
         """Return why each adopted file differs from the stored rows, by path."""
         if not await self._storage.read(lambda tx: bool(adopted_files.read_all(tx) or whole_files.read_all(tx))):
             return {}
-        from meshnode.features.status.overview import unfinished_files  # slow to load
+        from meshnode.features.status.files import unfinished_work  # slow to load
 
-        return await self._storage.read(lambda tx: unfinished_files(tx, self._runtime))
+        home = self._runtime.home.path
+        return await self._storage.read(lambda tx: unfinished_work(tx, home, self._runtime.membership(tx)))
 
     @property
     def needs_migration(self) -> bool:

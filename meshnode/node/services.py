@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from meshnode.features.status.discovery_report import DiscoveryService
     from meshnode.features.status.log_queries import LogService
     from meshnode.features.status.service import StatusService
+    from meshnode.features.status.wait import WaitService
     from meshnode.features.table_files.export_service import ExportService
     from meshnode.features.table_files.import_service import ImportService
     from meshnode.features.tables.queries import TableQueries
@@ -213,18 +214,14 @@ class Services:
     @cached_property
     def replication(self) -> ReplicationService:
         from meshnode.features.replication.service import ReplicationService
-        from meshnode.features.status.overview import read_peers, unfinished_files, with_causes, with_schema_report
 
-        runtime = self._runtime
-        return ReplicationService(
-            runtime,
-            self.mesh,
-            lambda: runtime.storage.read(lambda tx: unfinished_files(tx, runtime)),
-            lambda: self.definitions.update(),
-            lambda mesh, result: with_schema_report(mesh, runtime.home, result),
-            read_peers,
-            lambda reasons: runtime.storage.read(lambda tx: with_causes(tx, runtime, reasons)),
-        )
+        return ReplicationService(self._runtime, self.mesh)
+
+    @cached_property
+    def waiting(self) -> WaitService:
+        from meshnode.features.status.wait import WaitService
+
+        return WaitService(self._runtime, self.mesh, lambda: self.definitions.update())
 
     @cached_property
     def reconcile(self) -> ReconcileService:
@@ -298,7 +295,7 @@ class Services:
     def members(self) -> MemberService:
         from meshnode.features.members.service import MemberService
 
-        return MemberService(self._runtime, self.mesh, self.member_queries, self.replication)
+        return MemberService(self._runtime, self.mesh, self.member_queries, self._node)
 
     @cached_property
     def pairing(self) -> PairingService:

@@ -11,10 +11,12 @@ from support.command import meshnode
 from support.memory_node import PEER, MemoryNode
 
 from meshnode.api.views.common import GroupView, LaggingView, PeerView, Status
-from meshnode.cli import status_report
+from meshnode.cli.commands.status import peer_lines
 from meshnode.control.server import ControlServer
+from meshnode.features.status.summary import progress_lines
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
+from meshnode.model.formatting import span
 
 SITE = "83561adb398fd87f8e7ed8331bff2fcb"
 
@@ -24,7 +26,7 @@ def group(side: str, gap_ms: int | None, table: str = "notes", name: str = "desk
 
 
 def lines(**changes: object) -> list[str]:
-    return list(status_report.peer_lines([replace(PEER, linked=True, **changes)]))
+    return list(peer_lines([replace(PEER, linked=True, **changes)]))
 
 
 def test_a_peer_that_has_everything_needs_no_line() -> None:
@@ -55,24 +57,22 @@ def test_peer_with_all_events_but_no_confirmation_is_not_called_behind() -> None
 def test_disconnected_peer_shows_the_age_of_its_report() -> None:
     told_ms = time.time_ns() // 1_000_000 - 3 * 3_600_000 - 60_000
     peer = replace(PEER, groups_behind=1, groups=[group("behind", 0)], told_ms=told_ms)
-    assert list(status_report.peer_lines([peer])) == [
-        "nas: behind, 1 gap, largest: notes from desk, less than 1 ms (as of 3 h ago)"
-    ]
+    assert list(peer_lines([peer])) == ["nas: behind, 1 gap, largest: notes from desk, 0 s (as of 3 h ago)"]
 
 
 @pytest.mark.parametrize(
     ("ms", "text"),
     [
-        (0, "less than 1 ms"),
+        (0, "0 s"),
         (999, "999 ms"),
         (1_000, "1 s"),
         (119_999, "1 min"),
         (7_200_000, "2 h"),
-        (86_400_000 * 400, "400 d"),
+        (86_400_000 * 400, "400 days"),
     ],
 )
 def test_a_span_has_one_unit(ms: int, text: str) -> None:
-    assert status_report.span(ms) == text
+    assert span(ms) == text
 
 
 def status(*views: LaggingView, more: int = 0) -> Status:
@@ -99,19 +99,19 @@ def test_local_lag_includes_the_reason() -> None:
         lagging("held", None, events=4),
         lagging("rejected", 60_000, table="*.*"),
         lagging("hole", 1_000),
-        lagging("missing", 5, told_by="nas\x1b[31m"),
+        lagging("missing", 5, told_by="nas"),
     ]
-    assert list(status_report.own_lines(status(*views))) == [
-        "this device: t from lap: nothing applied, 4 changes waiting for the table",
-        "this device: *.* from lap: 1 min behind, some changes were rejected and will be resent",
-        "this device: t from lap: 1 s behind, later changes arrived but earlier ones may be missing",
-        "this device: t from lap: 5 ms behind, nas\\x1b[31m reported later changes",
+    assert list(progress_lines(status(*views), 5)) == [
+        "Table t is behind lap: 4 changes waiting for the table.",
+        "Table *.* is behind lap by 1 min: some changes were rejected and will be resent.",
+        "Table t is behind lap by 1 s: later changes arrived but earlier ones may be missing.",
+        "Table t is behind lap by 5 ms: nas reported later changes.",
     ]
 
 
 def test_a_few_groups_have_a_line_and_the_others_are_counted() -> None:
-    shown = list(status_report.own_lines(status(*[lagging("hole", 1)] * 7, more=10)))
-    assert (len(shown), shown[-1]) == (6, "this device: 12 more gaps, `--output json` lists them")
+    shown = list(progress_lines(status(*[lagging("hole", 1)] * 7, more=10), 5))
+    assert (len(shown), shown[-1]) == (6, "And 12 more gaps: see `meshnode status --output json`.")
 
 
 class LateNode(MemoryNode):
@@ -119,6 +119,9 @@ class LateNode(MemoryNode):
 
     async def peers(self) -> list[PeerView]:
         return [replace(PEER, linked=True, groups_behind=1, groups=[group("behind", 4_000, name="a\x1b[0m")])]
+
+    async def status(self) -> Status:
+        return replace(await super().status(), lagging=[lagging("missing", 5, told_by="nas\x1b[31m")])
 
 
 async def test_status_shows_lag_as_text_and_json(tmp_path: Path) -> None:
@@ -128,7 +131,8 @@ async def test_status_shows_lag_as_text_and_json(tmp_path: Path) -> None:
     async with ControlServer(LateNode(), home):
         shown = await meshnode("status", home=home.path)
         assert "nas: behind, 1 gap, largest: notes from a\\x1b[0m, 4 s" in shown.out.splitlines()
+        assert "nas\\x1b[31m reported later changes" in shown.out
         as_json = (await meshnode("status", "--output", "json", home=home.path)).json
     [listed] = as_json["peers"][0]["groups"]
     assert (listed["side"], listed["gap_ms"], listed["told"]) == ("behind", 4_000, None)
-    assert as_json["lagging"] == []
+    assert [each["gap_ms"] for each in as_json["lagging"]] == [5]

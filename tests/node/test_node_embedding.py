@@ -149,7 +149,7 @@ async def test_an_offline_node_accepts_writes_and_catches_up_later(tmp_path: Pat
             waited = await b.wait(timeout_s=0)
             assert (waited.complete, waited.behind[0].linked, waited.behind[0].behind >= 1) == (False, False, True)
             live = await b.wait(timeout_s=0, live_only=True)
-            assert (live.complete, live.reason) == (False, "no member is connected")
+            assert (live.complete, live.reason) == (False, "no device is connected")
             await b.set_online(True)
             await b.set_online(True)
             for node in (a, b):

@@ -435,7 +435,7 @@ class MemoryNode:
 
     def _known(self, peer: str | None) -> None:
         if peer not in (None, PEER.name, PEER.site):
-            raise NotFoundError(f"no other member is called {peer!r}")
+            raise NotFoundError(f"no other device is called {peer!r}")
 
     async def verify(
         self,

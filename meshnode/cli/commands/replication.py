@@ -9,11 +9,13 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
+from meshnode.api.states import wait_text
 from meshnode.api.views.common import WaitResult
 from meshnode.api.views.metrics import MetricView, Sample, exposition
 from meshnode.api.views.replication import SyncStateView
-from meshnode.cli import connect, status_report
+from meshnode.cli import connect
 from meshnode.cli.arguments import ONLY_TABLE, argument, flag, one_of
+from meshnode.cli.commands.status import mismatch_lines
 from meshnode.cli.output import (
     cell,
     print_confirmation,
@@ -82,14 +84,14 @@ def run_wait(options: argparse.Namespace) -> int:
     if options.as_json:
         print_one(result, options.output)
     else:
-        for line in status_report.mismatch_lines(result.mismatches, result.mismatches_more):
+        for line in mismatch_lines(result.mismatches, result.mismatches_more):
             print_note(line)
         print_warnings([*result.versions, *result.warnings])
         if result.complete:
             print_confirmation(f"Up to date with all {'connected ' if options.live else ''}devices.")
     if result.complete:
         return 0
-    print_note(f"meshnode: {_behind_text(result)}")
+    print_note(f"meshnode: not up to date: {printable(wait_text(result))}")
     return BEHIND
 
 
@@ -110,15 +112,6 @@ async def _wait(options: argparse.Namespace) -> WaitResult:
             print_note("meshnode: waiting for a node to start; run `meshnode up` if needed")
             announced = True
         await asyncio.sleep(min(_POLL_S, max(0.0, end - clock())))
-
-
-def _behind_text(result: WaitResult) -> str:
-    """Explain why the wait is incomplete: this node's own reason, then each member that is behind."""
-    parts = [result.reason] if result.reason else []
-    for each in result.behind:
-        who = f"{printable(each.name)!r} ({each.short}, {'connected' if each.linked else 'not connected'})"
-        parts.append(f"{who} is behind" + (f": {each.reason}" if each.reason else ""))
-    return printable("; ".join(parts) or "not complete")
 
 
 @_PEER

@@ -5,10 +5,12 @@ from __future__ import annotations
 import argparse
 import os
 import shlex
+import time
+from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
-from meshnode.api.states import file_state
+from meshnode.api.states import UP_TO_DATE, file_state, is_delivered
 from meshnode.api.views.common import (
     IDENTITY_CHOICE_HINT,
     AdoptedFileView,
@@ -17,25 +19,27 @@ from meshnode.api.views.common import (
     PeerView,
     Status,
 )
-from meshnode.cli import connect, status_report
+from meshnode.api.views.schema import MismatchView
+from meshnode.cli import connect
 from meshnode.cli.output import cell, print_one, print_table, printable
+from meshnode.features.status.summary import progress_lines, with_states
 from meshnode.home.config import DISABLED, ENABLE_HINT
-from meshnode.model.formatting import pluralize, transport_text
+from meshnode.model.formatting import pluralize, span, transport_text
+
+_GAPS_SHOWN = 5
 
 
 def run_status(options: argparse.Namespace) -> None:
     """Show whether this device is up to date, is syncing or needs you, and then the details.
 
     If the node is not running, or runs in an application without a control socket, the status comes from the database
-    and shows each peer's last reported progress.
+    and shows each device's last reported progress.
     """
     status = connect.read(options, lambda node: node.status())
     if options.as_json:
         print_one(status, options.output)
         return
     if not status.state:  # a node of an earlier release is still running
-        from meshnode.features.status.summary import with_states
-
         status = with_states(replace(status, files=[replace(file, state=file_state(file)) for file in status.files]))
     _print(status)
 
@@ -57,7 +61,7 @@ def _print_table_problems(status: Status) -> None:
         added = f"is added with `meshnode table add {cell(table)} …` or `meshnode adopt FILE`"
         until = "is fixed" if table in status.unusable else added
         print(f"changes waiting until table {cell(table)} {until}: {held_count}")
-    for line in status_report.mismatch_lines(status.mismatches, status.mismatches_more):
+    for line in mismatch_lines(status.mismatches, status.mismatches_more):
         print(line)
 
 
@@ -70,7 +74,7 @@ def _print_file(file: AdoptedFileView, *, is_running: bool) -> None:
     print(printable(f"adopted {file.database}: {', '.join(filter(None, facts))}"))
     for table, why in file.local.items():
         print(f"  table {cell(table)} stays local: {printable(why)}")
-    for line in file.versions:  # changes that wait because devices run different versions of the application
+    for line in file.versions:
         print(f"  {printable(line)}")
     if file.problem:
         print(f"  not current: {printable(file.problem)}")
@@ -113,7 +117,7 @@ def _state(status: Status) -> str:
 def _print_peers(status: Status) -> None:
     rows = [
         {
-            "peer": peer.short,
+            "id": peer.short,
             "name": peer.name,
             "state": peer.state,
             "connection": transport_text(peer.transport),
@@ -125,12 +129,52 @@ def _print_peers(status: Status) -> None:
     if rows:
         print()
         # Without the node's control socket its connections are unknown, so leave out the state column.
-        print_table(rows, () if status.reachable else ("peer", "name", "detail"))
+        print_table(rows, () if status.reachable else ("id", "name", "detail"))
 
 
 def _detail(peer: PeerView) -> str:
     """Join a peer's remaining work and the reason for a stall, leaving out an empty or repeated one."""
     return "; ".join(filter(None, dict.fromkeys((peer.detail, peer.note))))
+
+
+def peer_lines(peers: Iterable[PeerView]) -> Iterator[str]:
+    """Yield the source of each relayed report, and the largest gaps of the peers that are not up to date."""
+    for peer in peers:
+        name = peer.name or peer.short
+        age = "" if peer.linked or peer.told_ms is None else f" (as of {_ago(peer.told_ms)})"
+        if peer.via and peer.reported_ms is not None:
+            reported = UP_TO_DATE if is_delivered(peer) else "not in sync"
+            yield f"{name}: {reported}, reported through {peer.via} {_ago(peer.reported_ms)}"
+        # Watermarks trail acknowledgements even in a healthy mesh, so a gap alone is not reported.
+        if peer.groups_behind and peer.behind:
+            largest = _largest_gap(peer, "behind", "no progress reported")
+            yield f"{name}: behind, {pluralize(peer.groups_behind, 'gap')}{largest}{age}"
+        if peer.groups_ahead and peer.state != UP_TO_DATE:
+            largest = _largest_gap(peer, "ahead", "nothing applied here")
+            yield f"{name}: ahead of this device, {pluralize(peer.groups_ahead, 'gap')}{largest}{age}"
+
+
+def _largest_gap(peer: PeerView, side: str, nothing: str) -> str:
+    """Describe the largest gap in which the peer is `behind` or `ahead`. `nothing` is shown if its size is unknown."""
+    group = next((each for each in peer.groups if each.side == side), None)
+    if group is None:
+        return ""
+    size = nothing if group.gap_ms is None else span(group.gap_ms)
+    return f", largest: {group.table} from {group.name or group.site[:8]}, {size}"
+
+
+def _ago(at_ms: int) -> str:
+    return f"{span(time.time() * 1000 - at_ms)} ago"
+
+
+def mismatch_lines(mismatches: Iterable[MismatchView], omitted: int = 0) -> Iterator[str]:
+    """Yield each mismatch and, if this device can follow it, its advice."""
+    for mismatch in mismatches:
+        yield printable(f"mismatch in {mismatch.message}")
+        if not mismatch.fix_elsewhere:
+            yield printable(f"  to fix: {mismatch.advice}")
+    if omitted:
+        yield f"and {omitted} more: `meshnode table show TABLE` lists the mismatches of one table"
 
 
 def _print_notices(status: Status) -> None:
@@ -139,7 +183,7 @@ def _print_notices(status: Status) -> None:
     for notice in notices:
         label = " ".join(("notice", notice.kind, *filter(None, (notice.site[:8], notice.table))))
         times = f" ×{notice.count}" if notice.count > 1 else ""
-        print(f"{cell(label)}{times}, {status_report.ago(notice.last_ms)}: {cell(notice.sample)}")
+        print(f"{cell(label)}{times}, {_ago(notice.last_ms)}: {cell(notice.sample)}")
     if notices:
         print("`meshnode notices acknowledge --all` hides them until they recur.")
 
@@ -185,6 +229,6 @@ def _print(status: Status) -> None:
             f"run `meshnode invite approve {who.short}` or `deny`"
         )
     _print_peers(status)
-    for line in (*status_report.peer_lines(status.peers), *status_report.own_lines(status)):
-        print(line)
+    for line in (*peer_lines(status.peers), *progress_lines(status, _GAPS_SHOWN)):
+        print(printable(line))
     _print_notices(status)

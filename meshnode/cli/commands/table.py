@@ -5,8 +5,9 @@ from __future__ import annotations
 import argparse
 
 from meshnode.api.views.common import TableDetails, TableView
-from meshnode.cli import connect, status_report
+from meshnode.cli import connect
 from meshnode.cli.arguments import argument, class_name, flag, has_subcommands, repeatable, subcommand, table_name
+from meshnode.cli.commands.status import mismatch_lines
 from meshnode.cli.output import print_many, print_one, print_result, print_table, print_warnings, printable
 from meshnode.errors import UsageError
 from meshnode.model.formatting import pluralize
@@ -80,7 +81,7 @@ def _show_table(options: argparse.Namespace) -> None:
         print_one(details, options.output)
         return
     _print_definition(details)
-    for line in status_report.mismatch_lines(details.mismatches):
+    for line in mismatch_lines(details.mismatches):
         print(line)
     print_warnings(details.definition.warnings if details.definition else ())
 

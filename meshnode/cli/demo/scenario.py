@@ -9,6 +9,7 @@ from importlib import resources
 from pathlib import Path
 
 from meshnode.api.interface import ROWS_PER_IMPORT
+from meshnode.api.states import wait_text
 from meshnode.api.views.common import RowChange
 from meshnode.cli.demo.devices import DemoDevice
 from meshnode.cli.demo.screen import NodeResult, Result, Screen
@@ -117,8 +118,7 @@ class Scenario:
         for device in self.devices:
             result = await device.node.wait(timeout_s=WAIT_S)
             if not result.complete:
-                behind = ", ".join(f"{peer.name} ({peer.reason})" for peer in result.behind) or result.reason
-                self.screen.log_step(f"[red]{device.name} is still waiting for {behind}[/red]")
+                self.screen.log_step(f"[red]{device.name} is not up to date: {wait_text(result)}[/red]")
         self.screen.log_step(what)
 
     async def _result(self) -> Result:

@@ -11,7 +11,7 @@ from meshnode.api.views.common import LaggingView, NoticeView
 from meshnode.api.views.doctor import FindingView
 from meshnode.api.views.replication import SyncStateView
 from meshnode.engine.members.membership import load_membership
-from meshnode.features.adoption import status
+from meshnode.features.adoption.status import schema_gaps
 from meshnode.features.doctor.context import (
     CheckSkippedError,
     DiagnosticContext,
@@ -22,13 +22,12 @@ from meshnode.features.doctor.context import (
     warned,
 )
 from meshnode.features.mismatches.comparison import UPGRADE
-from meshnode.features.whole_files import status as whole_status
+from meshnode.features.status import files
 from meshnode.limits import SKEW_MS
 from meshnode.model.formatting import date_text, pluralize
 from meshnode.model.verdict import UNRESOLVED_KEY, key_mismatch_message
 from meshnode.store.log.watermarks import HELD, REJECTED
 from meshnode.store.sqlite import meta, migrations
-from meshnode.store.tables import whole_files
 
 DRIFT = "schema-drift"  # notice kind: peers write columns that are missing locally
 
@@ -170,16 +169,14 @@ def check_adopted(context: DiagnosticContext) -> list[FindingView]:
     with closing(context.database().reader()) as reader, reader.snapshot() as tx:
         if migrations.format_of(tx) != migrations.FORMAT:
             raise CheckSkippedError("the database has a different format version (see the `database` check)")
-        files = status.file_views(tx, context.home.path)
+        home, membership = context.home.path, load_membership(tx, meta.read_bytes(tx, meta.FOUNDER))
+        views = files.file_views(tx, home, membership)
         # A running node catches up by itself, so pending work is a problem only while it is stopped.
-        problems = (status.lasting_problems if context.running else status.unfinished_work)(tx, context.home.path)
-        gaps = status.schema_gaps(tx, context.home.path)
-        if whole := whole_files.read_all(tx):
-            find = whole_status.lasting_problems if context.running else whole_status.unfinished_work
-            problems |= find(tx, context.home.path, load_membership(tx, meta.read_bytes(tx, meta.FOUNDER)))
+        problems = (files.lasting_problems if context.running else files.unfinished_work)(tx, home, membership)
+        gaps = schema_gaps(tx, home)
     todo = "see `meshnode status` if it persists" if context.running else "run `meshnode up`"
     findings = [warned("adopted", f"{path} is not current: {why}", todo) for path, why in problems.items()]
     findings += [warned("adopted", *gap) for gap in gaps]
-    counts = ((sum(len(file.tables) for file in files), "table"), (len(whole), "whole file"))
+    counts = ((sum(len(file.tables) for file in views), "table"), (sum(file.whole for file in views), "whole file"))
     watched = " and ".join(pluralize(count, noun) for count, noun in counts if count)
     return or_passed("adopted", findings, f"{watched} watched" if watched else "no table is adopted")

@@ -17,7 +17,7 @@ from meshnode.api.views.members import MemberView, RecordView
 from meshnode.engine.members.membership import stored_records
 from meshnode.features.members.record_acks import is_acknowledged
 from meshnode.features.replication.mesh import Mesh
-from meshnode.features.replication.peer_status import MeshSnapshot, PeerState
+from meshnode.features.replication.peer_status import MeshSnapshot
 from meshnode.home.directory import Home
 from meshnode.model.authorization import NO_MEMBER_HERE, RETIRED_HERE, authorities, site_label
 from meshnode.model.membership import Member, Membership
@@ -98,7 +98,7 @@ def membership_warnings(home: Home, membership: Membership, own: bytes) -> list[
 def _view(
     mesh: MeshSnapshot, member: Member, seniority: int | None, retirement: Record | None, stored_addresses: list[str]
 ) -> MemberView:
-    stored_peer, live = mesh.rows.get(member.site), mesh.peer_states.get(member.site, PeerState())
+    stored_peer, live = mesh.rows.get(member.site), mesh.state_of(member.site)
     acknowledged, unacknowledged = ((), ()) if retirement is None else acknowledgements(mesh, retirement)
     return MemberView(
         site=site_text(member.site),

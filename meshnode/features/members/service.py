@@ -6,7 +6,7 @@ import asyncio
 
 import msgspec
 
-from meshnode.api.interface import LEAVE_S
+from meshnode.api.interface import LEAVE_S, Operations
 from meshnode.api.views.members import LeaveView, RecordView
 from meshnode.engine.conflicts import revoked_shares
 from meshnode.engine.members.authority import check_can_leave
@@ -14,19 +14,20 @@ from meshnode.errors import MembershipError
 from meshnode.features.members import administration
 from meshnode.features.members.queries import MemberQueries, await_acknowledgements
 from meshnode.features.replication.mesh import Mesh
-from meshnode.features.replication.service import WAIT_POLL_S, ReplicationService
 from meshnode.model.site import site_text
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.log import notices
 from meshnode.util.tasks import ChangeNotifier
 
+_POLL_S = 1.0
+
 
 class MemberService:
-    def __init__(self, runtime: Runtime, mesh: Mesh, queries: MemberQueries, replication: ReplicationService) -> None:
+    def __init__(self, runtime: Runtime, mesh: Mesh, queries: MemberQueries, node: Operations) -> None:
         self._runtime = runtime
         self._mesh = mesh
         self._queries = queries
-        self._replication = replication
+        self._node = node
 
     async def vouch(
         self, subject: str, *, name: str = "", recovery: str | None = None, passphrase: str | None = None
@@ -69,7 +70,7 @@ class MemberService:
         await self._runtime.storage.write(lambda engine: check_can_leave(engine.context))
         # A retired device can send nothing, so its last changes must be delivered first.
         if self._runtime.peers.linked:
-            await self._replication.wait(timeout_s=timeout_s, live_only=True)
+            await self._node.wait(timeout_s=timeout_s, live_only=True)
         elif self._mesh.config.sync_folder:
             await self._require_received()
         view = await self._runtime.write_membership(administration.leave)
@@ -79,13 +80,13 @@ class MemberService:
             notified = self._mesh.network.turned_away_by if self._mesh.network is not None else frozenset()
             remaining = deadline - loop.time()
             if self._runtime.peers.linked <= notified or remaining <= 0 or self._runtime.closed:
-                return administration.with_told(view, await self._replication.peers(), set(map(site_text, notified)))
-            await ChangeNotifier.wait(changed, min(remaining, WAIT_POLL_S))
+                return administration.with_told(view, await self._node.peers(), set(map(site_text, notified)))
+            await ChangeNotifier.wait(changed, min(remaining, _POLL_S))
 
     async def _require_received(self) -> None:
         """Require that some member has this device's changes, which it cannot send once it is retired."""
         await self._runtime.files.flush()  # sign recent SQL writes to adopted files, so that they count too
-        others = [peer for peer in await self._replication.peers() if not peer.retired]
+        others = [peer for peer in await self._node.peers() if not peer.retired]
         if others and all(peer.behind or peer.blobs_behind for peer in others):
             raise MembershipError(
                 "this device has not left, because no member has confirmed its last changes: sync until `meshnode "

@@ -19,7 +19,7 @@ from meshnode.features.adoption.migrations.mesh_schema import MeshSchema, is_beh
 from meshnode.features.definitions.follow import definition_of
 from meshnode.features.mismatches.comparison import HERE, UPGRADE, MismatchBuilder, compare, describe, name_of
 from meshnode.features.replication.mesh import Mesh
-from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, offered_to
+from meshnode.features.replication.peer_status import MeshSnapshot
 from meshnode.model.formatting import pluralize, quoted
 from meshnode.model.policy import DAY_MS, TableClass
 from meshnode.model.schema_records import TableDefinition
@@ -74,7 +74,7 @@ def _published(mesh: MeshSnapshot) -> dict[bytes, dict[str, TableDefinition]]:
 
 def _supports_definitions(mesh: MeshSnapshot, site: bytes) -> bool:
     """Return whether the member would publish its tables if it had any."""
-    offered = mesh.peer_states.get(site, PeerState()).offered
+    offered = mesh.state_of(site).offered
     return offered is not None and FEATURE_SCHEMA in offered.features
 
 
@@ -96,7 +96,7 @@ def _own_tables(mesh: MeshSnapshot, published: Tables) -> tuple[Tables, set[str]
 def _mismatches_with(
     mesh: MeshSnapshot, site: bytes, all_ours: Tables, all_theirs: Tables, schemas: Callable[[], MeshSchema]
 ) -> Iterator[MismatchView]:
-    in_scope = offered_to(mesh.tx, site, mesh.peer_states.get(site, PeerState())).scope.contains
+    in_scope = mesh.offered_to(site).scope.contains
 
     def is_exchanged(each: TableDefinition) -> bool:
         table = each.schema, each.table
@@ -110,7 +110,7 @@ def _mismatches_with(
         ours, theirs = all_ours.get(name), all_theirs.get(respelled.get(name, name))
         sides = [each for each in (ours, theirs) if each is not None]
         report = MismatchBuilder(name, site_text(site), mesh.name_of(site), adopted=any(each.file for each in sides))
-        if theirs is None and sides[0].table == VERSION_TABLE and not mesh.peer_states.get(site, PeerState()).linked:
+        if theirs is None and sides[0].table == VERSION_TABLE and not mesh.state_of(site).linked:
             continue  # the member adds it by itself once it connects
         if name in respelled and theirs is not None and not theirs.removed:
             found = [_case_mismatch(report, respelled[name])]

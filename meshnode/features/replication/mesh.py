@@ -10,13 +10,13 @@ import msgspec
 from msgspec.structs import replace
 
 from meshnode.errors import UsageError
-from meshnode.features.replication import sync_status
-from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, read_mesh
+from meshnode.features.replication.peer_status import MeshSnapshot, PeerState
 from meshnode.home.config import Config, require_enabled
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.model.membership import Member
 from meshnode.runtime.peers import Offline
 from meshnode.runtime.runtime import Runtime
+from meshnode.runtime.site_lookup import find_site, named_sites
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
@@ -103,11 +103,17 @@ class Mesh:
 
     def snapshot(self, tx: Tx, states: Mapping[bytes, PeerState]) -> MeshSnapshot:
         own = meta.read_bytes(tx, meta.SITE)
-        return read_mesh(tx, self._runtime.membership(tx), own, states, wall_ms(), self.own_name)
+        return MeshSnapshot(tx, self._runtime.membership(tx), own, states, wall_ms(), self.own_name)
 
     async def read(self, query: Callable[[MeshSnapshot], T]) -> T:
         states = self.peer_states
         return await self._runtime.storage.read(lambda tx: query(self.snapshot(tx, states)))
 
     def others(self, tx: Tx, peer: str | None) -> list[Member]:
-        return sync_status.select_peers(tx, self._runtime.membership(tx), meta.read_bytes(tx, meta.SITE), peer)
+        """Return all other members, or the one with this name or site id. Raises unless exactly one matches."""
+        own = meta.read_bytes(tx, meta.SITE)
+        members = [member for member in self._runtime.membership(tx).members() if member.site != own]
+        if peer is None:
+            return members
+        wanted = find_site(peer, named_sites(tx, members), "other device")
+        return [member for member in members if member.site == wanted]

@@ -1,23 +1,20 @@
-"""Peer views and the sync completion check behind `peers`, `status` and `wait`.
+"""How far this node and each peer are behind each other. Every report of status or lag starts from these views.
 
-Lag is stated from the peer's side: it is `behind` by what it lacks, and `ahead` by what this node lacks. There are two
-sources: the acks and watermarks that it sent to this node, and its progress report, which others relay (profile §20).
-
-A peer that reported no watermark for a group counts as lacking all of it.
+There are two sources: the acks and watermarks that a peer sent to this node, and its progress report, which others
+relay (profile §20). A peer that reported no watermark for a group counts as lacking all of it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from heapq import nsmallest
 from math import inf
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
-from meshnode.api.states import LEFT_IN_FOLDER, is_delivered
-from meshnode.api.views.common import BehindView, CatchUpView, GroupView, LaggingView, PeerView, WaitResult, table_text
+from meshnode.api.views.common import CatchUpView, GroupView, LaggingView, PeerView, table_text
 from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.errors import CorruptStateError
 from meshnode.features.blobs.outgoing import count_unconfirmed
@@ -25,7 +22,7 @@ from meshnode.features.progress.report_lag import ReportReader
 from meshnode.features.progress.report_store import StoredReport
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.membership import Member, Membership
-from meshnode.model.policy import Policy, TableClass
+from meshnode.model.policy import TableClass
 from meshnode.model.site import short_text, site_text
 from meshnode.store.delivery import catch_ups, folder_state, peer_watermarks, peers, policies
 from meshnode.store.delivery.backlog import Allows, Backlog, backlog, groups_ahead, groups_rejected, sites_ahead
@@ -61,27 +58,44 @@ class PeerState(msgspec.Struct, frozen=True):
     report_current: bool = False  # connected peers have no newer progress report of it
 
 
-class MeshSnapshot(msgspec.Struct, frozen=True):
+class MeshSnapshot:
     """The inputs of all peer views: one database snapshot and the in-memory peer states."""
 
-    tx: Tx
-    membership: Membership
-    own: bytes
-    peer_states: Mapping[bytes, PeerState]
-    rows: Mapping[bytes, peers.PeerRow]
-    applied: Mapping[GroupName, Hlc]  # our watermarks
-    peer_watermarks: Mapping[bytes, Mapping[GroupName, PeerWatermark]]  # by peer, for groups authored by members
-    policy: Policy
-    classes: Mapping[tuple[str, str], TableClass]  # only tables whose class is not SHARED
-    now_ms: int
-    reports: ReportReader
-    own_name: str = ""  # from the settings; the vouch keeps the name that this device joined with
-    left_out: frozenset[str] = frozenset()  # tables with held events that an adopted file deliberately keeps local
+    def __init__(
+        self, tx: Tx, membership: Membership, own: bytes, states: Mapping[bytes, PeerState], now_ms: int, name: str = ""
+    ) -> None:
+        self.tx = tx
+        self.membership = membership
+        self.own = own
+        self.now_ms = now_ms
+        self._states = states
+        self._own_name = name  # from the settings; the vouch keeps the name that this device joined with
+        self.rows = peers.read_all(tx)
+        self.policy = policies.read(tx)
+        self._classes = policies.classes(tx)  # only tables whose class is not SHARED
+        self.applied = {(each.site, each.schema, each.table): each.hlc for each in watermarks.all_watermarks(tx)}
+        self.peer_watermarks = {site: self._watermarks_of(site) for site in membership.by_site if site != own}
+        self.reports = ReportReader(tx, membership, self.applied, now_ms)
+        held = queries.held_tables(tx)
+        # The events of a table that the user has stopped syncing stay held, which needs no fix.
+        self.left_out = _local_tables(tx).intersection(held) if held else set()
+        self.waiting = {table: events for table, events in held.items() if table not in self.left_out}
+
+    def _watermarks_of(self, site: bytes) -> dict[GroupName, PeerWatermark]:
+        """Return a peer's watermarks for known sites, preferring those that it has sent during this run."""
+        marks = self.state_of(site).watermarks or peer_watermarks.of_peer(self.tx, site)
+        return {group: mark for group, mark in marks.items() if self.membership.key_of(group[0]) is not None}
+
+    def state_of(self, site: bytes) -> PeerState:
+        return self._states.get(site, PeerState())
+
+    def offered_to(self, site: bytes) -> PeerFilter:
+        """Return which tables a peer wants from us, according to its latest connection or its stored hello."""
+        return self.state_of(site).offered or PeerFilter(peers.scope_of(self.tx, site))
 
     def report_of(self, site: bytes) -> StoredReport | None:
         """Return another active member's progress report. For a connected member only its acks count."""
-        is_linked = self.peer_states.get(site, PeerState()).linked
-        if site == self.own or is_linked or self.membership.retired(site) is not None:
+        if site == self.own or self.state_of(site).linked or self.membership.retired(site) is not None:
             return None
         return self.reports.get(site)
 
@@ -92,8 +106,8 @@ class MeshSnapshot(msgspec.Struct, frozen=True):
 
     def name_of(self, site: bytes) -> str:
         """Return a site's display name: its current one, else the one that it joined with, else its short id."""
-        if site == self.own and self.own_name:
-            return self.own_name
+        if site == self.own and self._own_name:
+            return self._own_name
         row, member = self.rows.get(site), self.membership.by_site.get(site)
         return row.name if row else member.name if member else short_text(site)
 
@@ -101,7 +115,7 @@ class MeshSnapshot(msgspec.Struct, frozen=True):
         return [member for member in self.membership.members() if member.site != self.own]
 
     def class_of(self, schema: str, table: str) -> TableClass:
-        return self.classes.get((schema, table), TableClass.SHARED)
+        return self._classes.get((schema, table), TableClass.SHARED)
 
     def accepts_history(self, schema: str, table: str) -> bool:
         """Return whether this node accepts a table's full history. Only then can it lag behind a peer."""
@@ -116,53 +130,13 @@ class MeshSnapshot(msgspec.Struct, frozen=True):
         return self.policy.days(self.class_of(schema, table)) == inf
 
 
-def read_mesh(
-    tx: Tx, membership: Membership, own: bytes, peer_states: Mapping[bytes, PeerState], now_ms: int, own_name: str = ""
-) -> MeshSnapshot:
-    reported = {}
-    for site in membership.by_site:
-        # Prefer the watermarks that a peer has sent during this run to the stored ones.
-        on_link = peer_states[site].watermarks if site in peer_states else {}
-        reported[site] = {
-            group: mark
-            for group, mark in (on_link or peer_watermarks.of_peer(tx, site)).items()
-            if membership.key_of(group[0]) is not None  # ignore watermarks for unknown sites
-        }
-    reported.pop(own, None)
-    applied = {(each.site, each.schema, each.table): each.hlc for each in watermarks.all_watermarks(tx)}
-    policy, classes = policies.read(tx), policies.classes(tx)
-    reports = ReportReader(tx, membership, applied, now_ms)
-    return MeshSnapshot(
-        tx,
-        membership,
-        own,
-        peer_states,
-        peers.read_all(tx),
-        applied,
-        reported,
-        policy,
-        classes,
-        now_ms,
-        reports,
-        own_name,
-        _left_out_tables(tx),
-    )
-
-
-def _left_out_tables(tx: Tx) -> frozenset[str]:
-    """Return the tables whose events stay held because the user has stopped syncing them, which needs no fix."""
-    if not (held := queries.held_tables(tx)):
-        return frozenset()
-    return frozenset(held).intersection(
+def _local_tables(tx: Tx) -> set[str]:
+    """Return the tables that an adopted file deliberately keeps local."""
+    return {
         table_text(file.options.schema, name)
         for file in adopted_files.read_all(tx)
         for name in filter(file.options.profile.is_local, file.state.local)
-    )
-
-
-def offered_to(tx: Tx, site: bytes, state: PeerState) -> PeerFilter:
-    """Return which tables a peer wants from us, according to its latest connection or its stored hello."""
-    return state.offered or PeerFilter(peers.scope_of(tx, site))
+    }
 
 
 def peer_views(mesh: MeshSnapshot) -> list[PeerView]:
@@ -187,7 +161,7 @@ def catch_up_views(mesh: MeshSnapshot) -> list[CatchUpView]:
         CatchUpView(
             site=site_text(site),
             name=mesh.name_of(site),
-            linked=mesh.peer_states.get(site, PeerState()).linked,
+            linked=mesh.state_of(site).linked,
             phase=each.phase.stage.value,
             done=each.phase.done,
             total=each.phase.total,
@@ -201,7 +175,7 @@ def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> 
     """Describe a member's connection and lag, from the acks and watermarks that it sent to this node."""
     tx = mesh.tx
     row = mesh.rows.get(member.site)  # from its last hello or bundle; None if there has been no contact
-    state = mesh.peer_states.get(member.site, PeerState())
+    state = mesh.state_of(member.site)
     note = state.stopped or state.note
     stuck = bool(state.stopped)
     pending, groups = Backlog(), PeerGroups()
@@ -209,7 +183,7 @@ def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> 
     in_folder = False  # all that the member lacks is waiting for it in the sync folder
     try:
         if member.cutoff is None:  # nothing is sent to a retired member
-            offered = offered_to(tx, member.site, state)
+            offered = mesh.offered_to(member.site)
             wants = offered.scope.contains
             blobs = count_unconfirmed(tx, member.site, offered, mesh.now_ms)
             pending = backlog(tx, member.site, PATH, wants, mesh.now_ms, state.links)
@@ -242,7 +216,7 @@ def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> 
         clock_offset_ms=row.clock_offset_ms if row else None,
         behind=pending.events_behind + pending.records_behind + pending.unanswered + pending.backfills,
         unconfirmed=pending.waiting,
-        ahead=_count_missing_here(mesh, member.site, state) + pending.requests,
+        ahead=_count_missing_here(mesh, member.site) + pending.requests,
         incoming=state.incoming if state.linked else 0,
         in_flight=pending.staged,
         blobs_behind=blobs,
@@ -276,7 +250,7 @@ def _with_report(mesh: MeshSnapshot, site: bytes, view: PeerView) -> PeerView:
         view = replace(view, blobs_behind=min(view.blobs_behind, stored.signed.content.blobs))
     if not mesh.reports.overrides_acks(stored):
         # The report may be outdated, so still count the events that the member has announced directly.
-        ahead = max(ahead, _count_missing_here(mesh, site, mesh.peer_states.get(site, PeerState())))
+        ahead = max(ahead, _count_missing_here(mesh, site))
         lag_by_report = (lag.behind, ahead)
         lag_by_acks = (view.behind + view.unconfirmed, view.ahead)
         if lag_by_report >= lag_by_acks:  # `ahead` only breaks a tie
@@ -296,12 +270,13 @@ def _with_report(mesh: MeshSnapshot, site: bytes, view: PeerView) -> PeerView:
     )
 
 
-def _count_missing_here(mesh: MeshSnapshot, site: bytes, state: PeerState) -> int:
+def _count_missing_here(mesh: MeshSnapshot, site: bytes) -> int:
     """Estimate what this node lacks from a peer, mostly in groups. 0 means that nothing is known to be missing.
 
     It counts the groups in which the peer reported newer events, or in which we rejected some of its own. A missing
     event that its hello announced, or an unfinished backlog or catch-up, makes it at least 1.
     """
+    state = mesh.state_of(site)
     announced = {} if state.newest is None else {site: state.newest}
     reported = state.watermarks or mesh.peer_watermarks[site]
     newer = {group: mark.hlc for group, mark in reported.items() if mark.hlc > mesh.applied.get(group, ZERO)}
@@ -315,63 +290,6 @@ def _count_missing_here(mesh: MeshSnapshot, site: bytes, state: PeerState) -> in
     if not missing and catch_ups.receiving(mesh.tx, site) is not None:
         missing = 1
     return missing + groups_rejected(mesh.tx, site)
-
-
-def wait_result(views: Sequence[PeerView], *, live_only: bool, unsure: Container[str] = ()) -> WaitResult:
-    """Check whether this node is in sync with every active member, or every connected one if `live_only`.
-
-    This needs more than the state "up to date": a member must also confirm the events that it gets from others. Sites
-    in `unsure` count as not in sync.
-    """
-    members = [view for view in views if not view.retired]
-    awaited = [view for view in members if view.linked] if live_only else members
-    behind = [
-        _behind_view(view) for view in awaited if not is_delivered(view) or view.unconfirmed or view.site in unsure
-    ]
-    reason = "no member is connected" if live_only and not awaited else ""
-    return WaitResult(complete=not behind and not reason, members=len(members), behind=behind, reason=reason)
-
-
-def _behind_view(view: PeerView) -> BehindView:
-    reasons = [] if view.linked else ["not connected"]
-    if view.via:
-        reasons.append(f"last reported through {view.via}")
-    if view.behind:
-        reasons.append(f"{view.behind} outgoing {LEFT_IN_FOLDER if view.in_folder else 'not acknowledged'}")
-    if view.unconfirmed:
-        reasons.append(f"{view.unconfirmed} from other members not offered yet")
-    if view.ahead:
-        reasons.append(f"{view.ahead} incoming groups or responses pending")
-    if view.blobs_behind:
-        state = LEFT_IN_FOLDER if view.in_folder else "not confirmed"
-        reasons.append(f"{view.blobs_behind} large values or attachments {state}")
-    if not reasons and not view.stuck:  # no lag is known, but its backlog has not ended; a stall is in `note`
-        reasons.append("has not confirmed that it sent everything; run `meshnode status` on that device")
-    if view.note:
-        reasons.append(view.note)
-    return BehindView(
-        site=view.site,
-        short=view.short,
-        name=view.name,
-        linked=view.linked,
-        behind=view.behind + view.unconfirmed,
-        ahead=view.ahead,
-        reason=", ".join(reasons),
-    )
-
-
-class GroupDifference(NamedTuple):
-    group: GroupName
-    side: str  # whether the peer is BEHIND or AHEAD
-    applied: Hlc | None
-    reported: PeerWatermark | None
-
-    @property
-    def gap_ms(self) -> int | None:
-        """The difference in physical time, or None if either side has no watermark."""
-        if self.applied is None or self.reported is None:
-            return None
-        return abs(self.applied.physical - self.reported.hlc.physical)
 
 
 class PeerGroups(msgspec.Struct, frozen=True):
@@ -393,16 +311,13 @@ def peer_groups(
     for group in applied.keys() | reported.keys():
         ours, mark = applied.get(group), reported.get(group)
         if ours is not None and (mark is None or mark.hlc < ours) and wants(*group[1:]):
-            behind.append(GroupDifference(group, BEHIND, ours, mark))
+            behind.append((_largest_first(_gap_ms(ours, mark)), group, BEHIND))
         elif mark is not None and (ours is None or ours < mark.hlc) and accepts(*group[1:]):
-            ahead.append(GroupDifference(group, AHEAD, ours, mark))
-    largest = [each for side in (behind, ahead) for each in nsmallest(GROUPS_SHOWN // 2, side, _by_largest_gap)]
-    return PeerGroups(
-        behind=len(behind),
-        ahead=len(ahead),
-        told_ms=max((each.told_ms for each in reported.values()), default=None),
-        shown=tuple(_group_view(each, name_of) for each in sorted(largest, key=_by_largest_gap)),
-    )
+            ahead.append((_largest_first(_gap_ms(ours, mark)), group, AHEAD))
+    largest = sorted(nsmallest(GROUPS_SHOWN // 2, behind) + nsmallest(GROUPS_SHOWN // 2, ahead))
+    shown = (_group_view(group, side, applied.get(group), reported.get(group), name_of) for _, group, side in largest)
+    told_ms = max((each.told_ms for each in reported.values()), default=None)
+    return PeerGroups(len(behind), len(ahead), told_ms, tuple(shown))
 
 
 def lagging_views(
@@ -432,8 +347,8 @@ def lagging_views(
     return sorted(views.values(), key=lambda view: (*_largest_first(view.gap_ms), view.table, view.site))
 
 
-def _by_largest_gap(difference: GroupDifference) -> tuple[int, int, GroupName]:
-    return (*_largest_first(difference.gap_ms), difference.group)
+def _gap_ms(ours: Hlc | None, mark: PeerWatermark | None) -> int | None:
+    return None if ours is None or mark is None else abs(ours.physical - mark.hlc.physical)
 
 
 def _largest_first(gap_ms: int | None) -> tuple[int, int]:
@@ -441,18 +356,19 @@ def _largest_first(gap_ms: int | None) -> tuple[int, int]:
     return (0, 0) if gap_ms is None else (1, -gap_ms)
 
 
-def _group_view(difference: GroupDifference, name_of: _Names) -> GroupView:
-    site, schema, table = difference.group
-    reported = difference.reported
+def _group_view(
+    group: GroupName, side: str, ours: Hlc | None, mark: PeerWatermark | None, name_of: _Names
+) -> GroupView:
+    site, schema, table = group
     return GroupView(
         site=site_text(site),
         name=name_of(site),
         table=table_text(schema, table),
-        side=difference.side,
-        applied=None if difference.applied is None else (*difference.applied,),
-        told=None if reported is None else (*reported.hlc,),
-        gap_ms=difference.gap_ms,
-        told_ms=None if reported is None else reported.told_ms,
+        side=side,
+        applied=None if ours is None else (*ours,),
+        told=None if mark is None else (*mark.hlc,),
+        gap_ms=_gap_ms(ours, mark),
+        told_ms=None if mark is None else mark.told_ms,
     )
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from meshnode.api.views.common import RetirementPreview, table_text
 from meshnode.engine.core.missed_events import RESUMED
 from meshnode.errors import CorruptStateError
-from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, offered_to, peer_views
+from meshnode.features.replication.peer_status import MeshSnapshot, peer_views
 from meshnode.model.authorization import site_label
 from meshnode.model.formatting import pluralize
 from meshnode.model.hlc import ZERO, Hlc
@@ -128,7 +128,7 @@ def _first_unconfirmed_by_author(
     """Yield the clock of each author's first event that neither the member's watermark nor its acks cover."""
     schema, table = entry.schema, entry.name
     try:
-        if not offered_to(mesh.tx, member, mesh.peer_states.get(member, PeerState())).scope.contains(schema, table):
+        if not mesh.offered_to(member).scope.contains(schema, table):
             return  # the member does not replicate this table
         delivery = PeerDelivery(mesh.tx, member)
         for author in set(authors) - {member}:

@@ -174,7 +174,7 @@ def _announcement_view(seen: SeenAnnouncement) -> AnnouncementView:
 def _member_view(
     mesh: MeshSnapshot, member: Member, seen: list[AnnouncementView], scan: DiscoverySnapshot, disabled_reason: str
 ) -> FoundMemberView:
-    peer = mesh.peer_states.get(member.site, PeerState())
+    peer = mesh.state_of(member.site)
     retired = member.cutoff is not None
     reason = scan.dialing.get(member.site, DialReason(DialState.NO_TARGET))
     skip_reason = RETIRED if retired and reason.state is not DialState.LINKED else disabled_reason

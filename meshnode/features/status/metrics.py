@@ -17,10 +17,11 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from meshnode.api.views.common import PeerView
 from meshnode.api.views.metrics import COUNTER, GAUGE, MetricView, histogram, labelled, single
-from meshnode.engine.delivery.stream_status import oldest_unacknowledged_ms
+from meshnode.engine.delivery.peer_filter import TableFilter
+from meshnode.errors import CorruptStateError
 from meshnode.features.conflicts.conflict_queries import count_open
 from meshnode.features.mismatches.report import find_mismatches
-from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, offered_to, peer_views
+from meshnode.features.replication.peer_status import MeshSnapshot, peer_views
 from meshnode.features.status.overview import SOFTWARE
 from meshnode.model.counters import Labels
 from meshnode.model.site import short_text
@@ -28,10 +29,11 @@ from meshnode.model.tokens import is_internal
 from meshnode.runtime import row_queries
 from meshnode.runtime.meter import Meter
 from meshnode.runtime.storage import Storage
+from meshnode.store.delivery.backlog import acknowledged, oldest_after
+from meshnode.store.log import event_counts
 from meshnode.store.log.held import ignored_columns
 from meshnode.store.tables import queries
 from meshnode.util.paths import file_size
-from meshnode.wire.stream_state import PATH
 
 if TYPE_CHECKING:  # read-only commands must not load the network code
     from meshnode.features.replication.network import Network
@@ -57,9 +59,8 @@ def live_metrics(storage: Storage, network: Network | None) -> list[MetricView]:
 
 def _store_metrics(mesh: MeshSnapshot, database: Path) -> Iterator[MetricView]:
     tx = mesh.tx
-    events, held = queries.event_counts(tx)
-    yield single("meshnode_log_events", GAUGE, "Events that the log retains.", events)
-    yield single("meshnode_held_events", GAUGE, "Events held for a missing table.", held)
+    yield single("meshnode_log_events", GAUGE, "Events that the log retains.", event_counts.total(tx))
+    yield single("meshnode_held_events", GAUGE, "Events held for a missing table.", sum(mesh.waiting.values()))
     ignored = [each.values for each in ignored_columns(tx) if not is_internal(each.name)]
     yield single("meshnode_ignored_columns", GAUGE, "Columns in events that a table here ignores.", len(ignored))
     yield single("meshnode_ignored_values", GAUGE, "Values ignored in those columns.", sum(ignored))
@@ -79,12 +80,14 @@ def _store_metrics(mesh: MeshSnapshot, database: Path) -> Iterator[MetricView]:
 
 def _lag_s(mesh: MeshSnapshot, peer: PeerView) -> float:
     """Return the age of the oldest event that a peer has not acknowledged."""
-    is_confirmed_by_report = peer.reported_ms is not None and not peer.behind  # it synced through other members
-    if peer.retired or is_confirmed_by_report:
+    if peer.retired or not (peer.behind or peer.unconfirmed):
         return 0.0
     site = bytes.fromhex(peer.site)
-    offered = offered_to(mesh.tx, site, mesh.peer_states.get(site, PeerState()))
-    oldest = oldest_unacknowledged_ms(mesh.tx, site, PATH, offered, mesh.now_ms)
+    try:
+        stream, cursors = acknowledged(mesh.tx, site)
+    except CorruptStateError:  # the gauge `stuck` reports this
+        return 0.0
+    oldest = oldest_after(mesh.tx, stream, cursors, TableFilter.read(mesh.tx, mesh.offered_to(site), mesh.now_ms))
     return 0.0 if oldest is None else max(mesh.now_ms - oldest, 0) / 1000
 
 

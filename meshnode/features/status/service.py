@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from meshnode.api.views.common import Status
+from meshnode.api.views.common import PeerView, Status
 from meshnode.api.views.metrics import MetricView
 from meshnode.api.views.replication import SyncStatus
 from meshnode.features.conflicts import grouping
@@ -18,7 +18,7 @@ from meshnode.features.conflicts.causes import Causes
 from meshnode.features.conflicts.conflict_queries import stored_conflicts
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.status.metrics import live_metrics, stored_metrics
-from meshnode.features.status.overview import read_status
+from meshnode.features.status.overview import read_peers, read_status
 from meshnode.features.status.summary import in_brief, with_states
 from meshnode.home.lock import unreachable_node
 from meshnode.model.transports import TRANSPORT_HYPERSWARM
@@ -43,6 +43,9 @@ class StatusService:
 
     async def status(self) -> Status:
         return with_states(await self._read_status())
+
+    async def peers(self) -> list[PeerView]:
+        return await self._mesh.read(read_peers)
 
     async def follow_status(self) -> AsyncIterator[SyncStatus]:
         runtime, last = self._runtime, None

@@ -13,7 +13,7 @@ from meshnode.api.views.common import AdoptedFileView, PeerView, Status
 from meshnode.api.views.replication import SyncStatus
 from meshnode.api.views.schema import MismatchView
 from meshnode.home.config import DISABLED, ENABLE_HINT
-from meshnode.model.formatting import pluralize
+from meshnode.model.formatting import pluralize, span
 
 
 class Problem(NamedTuple):
@@ -168,6 +168,19 @@ def _data_problems(status: Status) -> Iterator[Problem]:
 
 def download_text(status: Status) -> str:
     return f"{pluralize(status.blobs.missing_bytes, 'byte')} of large values or attachments to download"
+
+
+def progress_lines(status: Status, most_gaps: int) -> Iterator[str]:
+    """Yield a sentence for each running catch-up, then for the largest gaps in what this device has applied."""
+    for each in status.catching_up:
+        done = f"the current rows ({each.done:,} of {pluralize(each.total, 'change')})"
+        part = done if each.phase == "state" else "history; the rows are current"
+        yield f"Catching up from {each.name}{'' if each.linked else ' (offline)'}: {each.percent}% of {part}."
+    for lag in status.lagging[:most_gaps]:
+        gap = "" if lag.gap_ms is None else f" by {span(lag.gap_ms)}"
+        yield f"Table {lag.table} is behind {lag.name or lag.site[:8]}{gap}: {states.lag_reason(lag)}."
+    if more := len(status.lagging[most_gaps:]) + status.lagging_more:
+        yield f"And {pluralize(more, 'more gap')}: see `meshnode status --output json`."
 
 
 def _unfinished_work(status: Status) -> Iterator[_Work]:

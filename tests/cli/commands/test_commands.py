@@ -121,7 +121,7 @@ async def test_delivery_state_commands(home: Home, node: MemoryNode) -> None:
         "short", "name", "table", "linked", "id",
     ]  # fmt: skip
     for verb in (["sync-state", "--peer"], ["frontier", "--peer"], ["request-sync"]):
-        complains(await meshnode(*verb, "nobody", home=home.path), 1, "no other member")
+        complains(await meshnode(*verb, "nobody", home=home.path), 1, "no other device")
 
 
 async def test_rows_as_table_json_and_jsonl(home: Home, node: MemoryNode) -> None:
@@ -263,7 +263,7 @@ async def test_wait_lists_members_that_are_behind(home: Home, node: MemoryNode) 
     complains(
         await meshnode("wait", "--live", "--timeout", "0.1", home=home.path),
         2,
-        "'nas' (1eed29b1, not connected) is behind: not linked",
+        "not up to date: nas: not linked",
     )
     result = await meshnode("wait", "--timeout", "0.1", "--output", "json", home=home.path)
     assert (result.code, result.json["complete"]) == (2, False)

@@ -9,11 +9,12 @@ from support.mesh_context import START_MS
 from support.pair import NOTES, Node, Wire, mesh, settle
 from support.records import founding, sealed, site_key, vouch
 
+from meshnode.api.views.replication import SyncStateView
 from meshnode.engine.delivery import outbox
-from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.engine.delivery.session_setup import open_link
-from meshnode.engine.delivery.stream_status import SyncState, sync_state
 from meshnode.errors import CloseCode, CorruptStateError, ProtocolError
+from meshnode.features.replication.peer_status import MeshSnapshot
+from meshnode.features.replication.stream_report import sync_state
 from meshnode.features.retention import eviction
 from meshnode.limits import (
     BATCH_BYTES,
@@ -46,9 +47,9 @@ def behind(node: Node, peer: Node) -> Backlog:
         return backlog(tx, peer.site, PATH, anything)
 
 
-def streams(node: Node, peer: Node) -> SyncState:
+def streams(node: Node, peer: Node) -> SyncStateView:
     with node.context.transaction() as tx:
-        return sync_state(tx, peer.site, PATH, PeerFilter(), node.time.now_ms)
+        return sync_state(MeshSnapshot(tx, node.context.membership, node.site, {}, node.time.now_ms), peer.site, PATH)
 
 
 def noticed(node: Node, kind: str) -> bool:
@@ -113,7 +114,7 @@ def test_nothing_is_repeated_after_a_reconnect(tmp_path: Path) -> None:
     again = Wire(right, left)
     again.settle()
     assert not any(isinstance(each, NewEpoch) for each in again.left.effects + again.right.effects)
-    assert streams(right, left).inbound.next == streams(left, right).outbound.settled_no + 1
+    assert streams(right, left).next_inbound == streams(left, right).settled_no + 1
 
 
 def test_records_go_out_before_any_event_and_so_does_a_relayed_vouch(tmp_path: Path) -> None:
@@ -303,7 +304,7 @@ def test_filters_that_let_nothing_through_still_move_the_cursor(tmp_path: Path) 
     left.write("n1", "Milk")
     Wire(left, right).settle()
     assert right.rows() == {}
-    assert streams(left, right).outbound.cursor == 1
+    assert streams(left, right).cursor == 1
     assert behind(left, right).staged == 0
 
 
@@ -397,7 +398,7 @@ def test_an_unrecorded_missing_position_stops_the_stream(tmp_path: Path, lost: i
     right.write("theirs", "y")
     Wire(left, right).settle()
     assert right.rows() == {"theirs": "y"}
-    assert streams(left, right).outbound.cursor == 0
+    assert streams(left, right).cursor == 0
     assert noticed(left, "unreadable-state")
     assert left.rows()["theirs"] == "y"  # the peer's stream is unaffected
 

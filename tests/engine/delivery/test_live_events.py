@@ -17,8 +17,8 @@ from meshnode.engine.delivery import inbox, outbox, staging
 from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.engine.schema.publishing import publish
 from meshnode.errors import CloseCode, ProtocolError
-from meshnode.features.replication.peer_status import PeerState, peer_views, read_mesh
-from meshnode.features.replication.sync_status import sync_states
+from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, peer_views
+from meshnode.features.replication.stream_report import sync_states
 from meshnode.features.retention.erasure import streams_in_flight
 from meshnode.limits import (
     BATCH_EVENTS,
@@ -412,7 +412,7 @@ def test_staged_live_frames_are_listed_and_searchable(tmp_path: Path, always_beh
         )
     with left.context.transaction() as tx:
         members = [each for each in left.context.membership.members() if each.site == right.site]
-        (view,) = sync_states(tx, members, {}, left.time.now_ms)
+        (view,) = sync_states(MeshSnapshot(tx, left.context.membership, left.site, {}, left.time.now_ms), members)
         assert "live events" in {each.kind for each in view.staged}
         tx.execute("DELETE FROM meshnode_staged WHERE substr(items, 1, 1) <> ?", (bytes([outbound_stream.LIVE]),))
         (items, *_) = tx.execute("SELECT items FROM meshnode_staged").fetchone()
@@ -489,7 +489,7 @@ def test_an_author_that_left_mid_backlog_stays_ahead_until_a_relay_delivers_it(t
         wire.left.timer()
         wire.settle()
     with node.context.transaction() as tx:
-        views = peer_views(read_mesh(tx, node.context.membership, node.site, heard, node.time.now_ms))
+        views = peer_views(MeshSnapshot(tx, node.context.membership, node.site, heard, node.time.now_ms))
     assert [each.site for each in views if each.ahead] == ([] if relayed else [author.site.hex()])
 
 

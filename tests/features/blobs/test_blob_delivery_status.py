@@ -4,7 +4,7 @@ import pytest
 from support.blobs import Note, data, eventually, notes
 
 from meshnode import BehindError
-from meshnode.cli import status_report
+from meshnode.cli.commands.status import peer_lines
 from meshnode.control.web.pages.mesh import attention_of
 from meshnode.features.blobs import exchange
 from meshnode.features.progress import report_store
@@ -49,9 +49,9 @@ async def test_a_device_behind_an_on_demand_relay(monkeypatch):
         await eventually(has_given_up)
         await report_through_relay(mesh)
         await eventually(is_reported)
-        with pytest.raises(BehindError, match="1 large values or attachments not confirmed"):
+        with pytest.raises(BehindError, match="1 large value or attachment to send"):
             await a.wait_synced("far", timeout_s=0.1)
-        assert "far: not in sync" in "\n".join(status_report.peer_lines(await a.peers()))
+        assert "far: not in sync" in "\n".join(peer_lines(await a.peers()))
         assert (await relay.status()).blobs.on_demand == 1
         assert any("on demand" in each.text for each in attention_of(await far.status()))
 

@@ -269,8 +269,8 @@ async def test_an_earlier_bundle_does_not_count_while_a_member_is_sending(two, m
         await sync(node)
         replication = node._services.replication
         assert await replication.has_caught_up()
-        sending = {(await node.peers())[0].site: PeerState(linked=True, awaits_backlog=True)}
-        monkeypatch.setattr(replication, "_peer_states", lambda: sending)
+        sending = {bytes.fromhex((await node.peers())[0].site): PeerState(linked=True, awaits_backlog=True)}
+        monkeypatch.setattr(type(node._mesh), "peer_states", sending)
         assert not await replication.has_caught_up()
 
 
@@ -348,7 +348,7 @@ async def test_status_tells_whether_a_blob_is_in_the_folder(two, monkeypatch):
             assert (await node.status()).peers[0].detail.endswith("attachment to send")
         await sync(node)
         assert (await node.status()).peers[0].detail.endswith("attachment left in the folder")
-        assert "attachments left in the folder" in (await node.wait(timeout_s=0)).behind[0].reason
+        assert "attachment left in the folder" in (await node.wait(timeout_s=0)).behind[0].reason
 
 
 async def test_doctor_counts_each_member_once(two):

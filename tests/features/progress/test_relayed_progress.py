@@ -9,7 +9,7 @@ from support.nodes import COLUMNS, KEY, PATIENCE_S, TABLE, add_notes, linked, lo
 
 from meshnode import Node, join
 from meshnode.cli.commands.members import print_acknowledgements
-from meshnode.cli.status_report import peer_lines
+from meshnode.cli.commands.status import peer_lines
 from meshnode.features.progress import log_checksums, report_jobs, report_store
 from meshnode.features.replication import network
 from meshnode.model.hlc import ZERO

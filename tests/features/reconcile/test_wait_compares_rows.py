@@ -11,8 +11,8 @@ from support.nodes import PATIENCE_S, TABLE, add_notes, note
 
 from meshnode import BehindError
 from meshnode.features.replication import network
-from meshnode.features.replication.service import CHANGING_ROUNDS
 from meshnode.features.retention.erasure import remove_row
+from meshnode.features.status.wait import CHANGING_ROUNDS
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.log import event_log, removed_ranges
 from meshnode.store.tables import row_checksums

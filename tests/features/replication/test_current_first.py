@@ -12,9 +12,9 @@ from support.damage import execute
 from support.nodes import PATIENCE_S, TABLE, free_port, loopback, note, pair_of_homes, until
 
 from meshnode import Node
-from meshnode.cli import status_report
 from meshnode.engine.delivery import catch_up, staging
 from meshnode.engine.delivery.staging import FrameStager
+from meshnode.features.status.summary import progress_lines
 from meshnode.runtime.storage import wall_ms
 from meshnode.sync.send_window import SendWindow
 
@@ -77,9 +77,9 @@ async def test_status_wait_and_past_rows_tell_the_truth_in_each_phase(tmp_path, 
     async with Node(homes[0], config=loopback(port=ports[0])) as a:
         between, gate.events = await write_versions(a), 6
         async with Node(homes[1], config=loopback(ports[0], port=ports[1])) as b:
-            assert "current rows 30% (6 of 20 changes)" in next(status_report.own_lines(await reach(b, "state", 6)))
+            assert "30% of the current rows (6 of 20 changes)" in next(progress_lines(await reach(b, "state", 6), 0))
             gate.events = 1000
-            assert "current rows complete, history 0%" in next(status_report.own_lines(await reach(b, "history")))
+            assert ": 0% of history; the rows are current" in next(progress_lines(await reach(b, "history"), 0))
             assert await b.digest() == await a.digest()
             assert [(await node.wait(timeout_s=0)).complete for node in (a, b)] == [False, False]
             assert "have not all arrived" in (await past(b, between))[1]

@@ -97,10 +97,10 @@ async def test_a_peer_is_named_by_site_or_name(tmp_path: Path) -> None:
         assert await a.sync_state(views[0].site.upper()) == await a.sync_state(views[0].short)
         with pytest.raises(UsageError, match="several members"):
             await a.sync_state("twice")
-        with pytest.raises(NotFoundError, match="no other member"):
+        with pytest.raises(NotFoundError, match="no other device"):
             await a.frontier("nobody")
         own = (await a.status()).short
-        with pytest.raises(NotFoundError, match="no other member"):
+        with pytest.raises(NotFoundError, match="no other device"):
             await a.request_sync(own)
         asked = (await a.request_sync(views[1].short, table=TABLE)).asked
         assert [(each.site, each.table, each.linked) for each in asked] == [(views[1].site, TABLE, False)]

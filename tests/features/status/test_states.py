@@ -10,10 +10,10 @@ from support.table_mesh import devices
 
 from meshnode.api.states import file_state
 from meshnode.api.views.common import AdoptedFileView, AvailableDatabaseView, ConflictCounts, PeerView, Status
-from meshnode.cli import status_report
+from meshnode.cli.commands.status import mismatch_lines
 from meshnode.control.web.dashboard import state_of
-from meshnode.features.replication.peer_status import wait_result
 from meshnode.features.status.summary import with_states
+from meshnode.features.status.wait import wait_result
 
 pytestmark = pytest.mark.slow
 
@@ -91,7 +91,7 @@ async def test_advice_about_a_missing_table_is_shown_where_it_is_missing(tmp_pat
         await mesh.sync()
         here, there = await desk.status(), await lap.status()
         assert (here.state, there.state) == ("syncing", "needs attention")
-        assert ["to fix" in "".join(status_report.mismatch_lines(each.mismatches)) for each in (here, there)] == [
+        assert ["to fix" in "".join(mismatch_lines(each.mismatches)) for each in (here, there)] == [
             False,
             True,
         ]
@@ -110,6 +110,31 @@ async def test_a_table_that_every_device_has_left_out_is_not_reported_as_missing
         status = await lap.status()
         assert (status.held, status.waiting) == (1, {})
         assert "parts" not in {each.table for each in (*status.lagging, *status.peers[0].groups)}
+
+
+async def test_status_wait_and_metrics_agree_about_changes_delivered_by_bundle(tmp_path):
+    async def lag():
+        gauges = {each.name: each.samples for each in await desk.metrics()}
+        waited_for = [each.reason for each in (await desk.wait(timeout_s=0)).behind]
+        return (await desk.peers())[0].detail, waited_for, gauges["meshnode_peer_behind_seconds"][0].value > 0
+
+    async def carry(sender, receiver, to):
+        _ = [each async for each in sender.export_events(tmp_path / f"{to}.bundle", peer=to)]
+        _ = [each async for each in receiver.import_events(tmp_path / f"{to}.bundle")]
+
+    async with devices(tmp_path) as mesh:
+        desk, lap = await mesh.start("desk"), await mesh.start("lap")
+        await desk.add_table("notes", {"id": "TEXT"}, {"title": "TEXT"})
+        await mesh.sync()
+        for node in desk, lap:
+            await node.set_online(False)
+        await desk.put("notes", {"id": "a"}, {"title": "Milk"})
+        detail, (reason,), is_late = await lag()
+        assert (detail, is_late) == ("1 change to send", True)
+        assert reason.startswith("not connected, 1 change to send")
+        await carry(desk, lap, "lap")
+        await carry(lap, desk, "desk")
+        assert await lag() == ("", [], False)
 
 
 async def test_three_healthy_devices_look_healthy(tmp_path):
@@ -171,7 +196,7 @@ async def test_advice_to_upgrade_is_shown_on_the_device_that_is_behind(tmp_path,
             status, findings = await node.status(), (await node.doctor(["schema"])).findings
             assert (len(status.mismatches), len(status.files[0].versions)) == (1, version)
             assert (status.state == "needs attention") == (node is lap)
-            assert ("to fix" in "".join(status_report.mismatch_lines(status.mismatches))) == (node is lap)
+            assert ("to fix" in "".join(mismatch_lines(status.mismatches))) == (node is lap)
             assert ("upgrade the application" in str(findings)) == (node is lap)
 
 

@@ -7,7 +7,7 @@ from unittest.mock import patch
 from meshnode.features.progress import report_jobs
 from meshnode.features.progress.holdings import read_holdings
 from meshnode.features.progress.report_lag import ReportReader
-from meshnode.features.replication.peer_status import peer_views, read_mesh
+from meshnode.features.replication.peer_status import MeshSnapshot, peer_views
 from sim.accidents import Accident, PlantedFault
 from sim.books import name_of, names_a_row
 from sim.plan import HOSTILE
@@ -36,7 +36,7 @@ def schedule(world):
 
 
 def mesh_of(node):
-    return read_mesh(node, node.running.context.membership, node.site, {}, node.running.wall_ms())
+    return MeshSnapshot(node, node.running.context.membership, node.site, {}, node.running.wall_ms())
 
 
 class ReportsTrue(Checker):

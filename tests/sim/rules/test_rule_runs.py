@@ -9,7 +9,7 @@ import pytest
 
 from meshnode.engine.conflicts import conflict_store
 from meshnode.features.conflicts import write_backs
-from meshnode.features.replication.service import ReplicationService
+from meshnode.features.status.wait import WaitService
 from meshnode.merge import rules
 from meshnode.merge.heads import RowHeads
 from meshnode.model.schema_records import MergeRule
@@ -44,7 +44,7 @@ def write_backs_outlast_wait():
 
     with (
         patch.object(write_backs.WriteBacks, "finish", late),
-        patch.object(ReplicationService, "_merge_count", AsyncMock(return_value=0)),
+        patch.object(WaitService, "_merge_count", AsyncMock(return_value=0)),
     ):
         yield
 

@@ -14,13 +14,12 @@ from typing import Final
 
 from meshnode.api.times import parse_time
 from meshnode.errors import UsageError
-from meshnode.model.formatting import pluralize, size_text
+from meshnode.model.formatting import TIME_UNITS, pluralize, size_text, span
 
 SHOWN: Final = 80  # characters of a value in a table or a line
 _CONTROLS: Final = re.compile("[\x00-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff]")
 _KEEPS: Final = frozenset("\n\t")
 _HUES: Final = 12
-_SPANS: Final = (("day", 86_400), ("h", 3_600), ("min", 60), ("s", 1))
 _LATEST_MS: Final = 253_402_300_799_999  # the end of year 9999, the limit of `datetime`
 _ZONE: Final = re.compile(r" UTC(?:([+-])([0-9]{1,2})(?::([0-9]{2}))?)?$")  # as `zone` writes it
 
@@ -67,16 +66,6 @@ def rate(number: float) -> str:
     return f"{size_text(number)}/s"
 
 
-def span(ms: float) -> str:
-    """Format a duration: `5 min`."""
-    seconds = max(int(ms // 1000), 0)
-    for unit, length in _SPANS:
-        if seconds >= length:
-            count = seconds // length
-            return f"{count} {unit}{'s' if unit == 'day' and count != 1 else ''}"
-    return "0 s"
-
-
 def ago(ms: int, now_ms: int) -> str:
     """Format a relative time: `5 min ago` (rounded down) or `in 5 min` (rounded to the nearest unit)."""
     if abs(now_ms - ms) < 2000:
@@ -86,7 +75,7 @@ def ago(ms: int, now_ms: int) -> str:
 
 def _nearest(ms: int) -> str:
     """Format a duration, rounded to the nearest whole number of its largest unit."""
-    unit_ms = next((1000 * length for _, length in _SPANS if ms >= 1000 * length), 1000)
+    unit_ms = next(length for _, length in TIME_UNITS if ms >= length)
     return span((2 * ms + unit_ms) // (2 * unit_ms) * unit_ms)
 
 

@@ -9,14 +9,14 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from meshnode.api.states import STALLED, SYNCING, TABLES_DIFFER, UP_TO_DATE, lag_reason
-from meshnode.api.views.common import LaggingView, Status, TableView, table_text
+from meshnode.api.states import STALLED, SYNCING, TABLES_DIFFER, UP_TO_DATE
+from meshnode.api.views.common import Status, TableView, table_text
 from meshnode.control.web.display.badges import State, badge_of
-from meshnode.control.web.display.texts import asked, sentence, shown, span
+from meshnode.control.web.display.texts import asked, sentence, shown
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import OVERVIEW, Context, Form, Fragment, Page, Query, Web, action_response
 from meshnode.control.web.pages.databases import databases
-from meshnode.features.status.summary import download_text, problems
+from meshnode.features.status.summary import download_text, problems, progress_lines
 from meshnode.model.formatting import pluralize
 
 LINES: Final = 12  # most warnings, and most tables, that are shown
@@ -80,17 +80,8 @@ def attention_of(status: Status) -> Iterator[Attention]:
         return
     if status.blobs.missing and not status.blobs.problem:
         yield Attention("info", f"{download_text(status)}.")
-    for each in status.catching_up:
-        part = "the current rows" if each.phase == "state" else "history; the rows are current"
-        yield Attention("info", f"Catching up from {shown(each.name, 40)}: {each.percent}% of {part}.")
-    for group in status.lagging:
-        yield Attention("info", _lagging_text(group))
-
-
-def _lagging_text(group: LaggingView) -> str:
-    gap = "" if group.gap_ms is None else f" by {span(group.gap_ms)}"
-    name = shown(group.name or group.site[:8], 40)
-    return f"Table {shown(group.table)} is behind {name}{gap}: {lag_reason(group)}."
+    for line in progress_lines(status, LINES):
+        yield Attention("info", line)
 
 
 async def request_sync(web: Web, request: Request, form: Form) -> Response:

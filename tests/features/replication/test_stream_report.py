@@ -8,16 +8,18 @@ import pytest
 from support.pair import NOTES, Node, Wire, mesh, settle
 from support.records import site_key, vouch
 
+from meshnode.api.views.replication import SyncStateView
 from meshnode.engine.delivery.outbox import stream_of
 from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.engine.delivery.session_setup import open_link
-from meshnode.engine.delivery.stream_status import SyncState, sync_state
 from meshnode.errors import CorruptStateError
+from meshnode.features.replication.peer_status import MeshSnapshot, PeerState
+from meshnode.features.replication.stream_report import sync_state
 from meshnode.limits import CYCLE_MS, SKEW_MS
 from meshnode.model.hlc import Hlc
 from meshnode.model.policy import TableClass
 from meshnode.model.scope import Scope
-from meshnode.store.delivery import outbound_stream, resend_queue
+from meshnode.store.delivery import backfills, inbound, outbound_stream, resend_queue
 from meshnode.store.delivery.backfills import BackfillSelector
 from meshnode.sync.effects import NewEpoch
 from meshnode.wire.stream_state import PATH
@@ -32,9 +34,18 @@ def pair(tmp_path: Path) -> tuple[Node, Node]:
     return left, right
 
 
-def state(node: Node, peer: Node, scope: Scope | None = None) -> SyncState:
+def state(node: Node, peer: Node, scope: Scope | None = None) -> SyncStateView:
     with node.context.transaction() as tx:
-        return sync_state(tx, peer.site, PATH, PeerFilter(scope or Scope()), node.time.now_ms)
+        states = {peer.site: PeerState(offered=PeerFilter(scope or Scope()))}
+        return sync_state(
+            MeshSnapshot(tx, node.context.membership, node.site, states, node.time.now_ms), peer.site, PATH
+        )
+
+
+def only_fault(seen: SyncStateView) -> str:
+    assert seen.stuck
+    assert seen.why == seen.last_error, "`why` joins all faults, and `last_error` is the last"
+    return seen.why
 
 
 def until_staged(wire: Wire, frames: int) -> None:
@@ -56,13 +67,12 @@ def test_before_anything_was_sent_everything_is_behind(pair: tuple[Node, Node]) 
     left.write("o1", "x", table=OTHER)
     left.time.now_ms += 1_500
     seen = state(left, right)
-    assert (seen.outbound, seen.inbound, seen.staged) == (None, None, ())
-    assert (seen.events_behind, seen.records_behind, seen.faults) == (2, 3, [])
-    assert seen.oldest_ms is not None
-    assert left.time.now_ms - seen.oldest_ms == 1_500
-    assert state(left, right, Scope(("main.other",))).events_behind == 1
+    assert (seen.cursor, seen.settled_no, seen.next_inbound, seen.staged) == (0, 0, 0, [])
+    assert (seen.lag_events, seen.lag_records, seen.stuck) == (2, 3, False)
+    assert seen.lag_ms == 1_500
+    assert state(left, right, Scope(("main.other",))).lag_events == 1
     left.classify(TableClass.PRIVATE)
-    assert state(left, right).events_behind == 1
+    assert state(left, right).lag_events == 1
 
 
 def test_staged_frames_are_listed_with_contents_and_attempts(pair: tuple[Node, Node]) -> None:
@@ -70,7 +80,7 @@ def test_staged_frames_are_listed_with_contents_and_attempts(pair: tuple[Node, N
     wire = Wire(left, right)
     until_staged(wire, 1)
     (records,) = state(left, right).staged
-    assert (records.no, records.kind, records.items, records.attempts) == (1, outbound_stream.RECORDS, 3, 0)
+    assert (records.no, records.kind, records.items, records.attempts) == (1, "records", 3, 0)
     wire.settle()
     wire.cut()
     left.write("n1", "x")
@@ -82,16 +92,14 @@ def test_staged_frames_are_listed_with_contents_and_attempts(pair: tuple[Node, N
                 step()
         wire.cut()
         (events,) = state(left, right).staged
-        assert (events.no, events.kind, events.items, events.attempts) == (2, outbound_stream.EVENTS, 1, attempts)
+        assert (events.no, events.kind, events.items, events.attempts) == (2, "events", 1, attempts)
         assert events.bytes > 100
     Wire(left, right).settle()
+    left.time.now_ms += 1
     seen = state(left, right)
-    assert seen.outbound is not None
-    assert (seen.outbound.cursor, seen.outbound.settled_no, seen.staged, seen.events_behind) == (1, 2, [], 0)
-    assert seen.oldest_ms is None
-    held = state(right, left).inbound
-    assert held is not None
-    assert held.next == 3
+    assert (seen.cursor, seen.settled_no, seen.staged, seen.lag_events) == (1, 2, [], 0)
+    assert seen.lag_ms == 0
+    assert state(right, left).next_inbound == 3
 
 
 def test_requests_resends_and_backfills_are_shown(pair: tuple[Node, Node]) -> None:
@@ -103,17 +111,21 @@ def test_requests_resends_and_backfills_are_shown(pair: tuple[Node, Node]) -> No
     left.write("future", "x", table=OTHER)
     Wire(left, right).settle()
     seen = state(left, right)
-    assert (seen.reoffers, seen.rejected, seen.events_behind) == (1, 1, 0)
+    assert (seen.reoffers, seen.rejected, seen.lag_events) == (1, 1, 0)
     for end in list(left.ends):
         end.wire.cut()
     left.classify(TableClass.SHARED)
     right.classify(TableClass.SHARED)
-    assert list(state(left, right).backfills) == [BackfillSelector(*NOTES, covering=True)]
-    (asked,) = state(right, left).asked
+    assert state(left, right).backfills == [each.what for each in state(right, left).asked] == ["table notes"]
+    with left.context.transaction() as tx:
+        (pending,) = backfills.pending(tx, stream_of(left.context, tx, right.site, PATH))
+    assert pending.wanted == BackfillSelector(*NOTES, covering=True)
+    with right.context.transaction() as tx:
+        (asked,) = map(inbound.read_request, inbound.requests(tx, stream_of(right.context, tx, left.site, PATH)))
     assert (asked.what, asked.schema, asked.table, asked.covering) == ("table", *NOTES, True)
     with left.context.transaction() as tx:
         resend_queue.add_answer(tx, stream_of(left.context, tx, right.site, PATH), b"01234567")
-    assert list(state(left, right).unanswered) == [b"01234567"]
+    assert state(left, right).unanswered == [b"01234567".hex()]
 
 
 # --- Unreadable state.
@@ -166,9 +178,7 @@ def test_an_unreadable_outbound_stream_stops_alone_until_repaired(tmp_path: Path
     scoped = f"{damage} {'AND' if 'WHERE' in damage else 'WHERE'} 1"
     left.query(scoped)
     before = left.query("SELECT cursor, record_cursor FROM meshnode_outbound")
-    seen = state(left, right)
-    assert len(seen.faults) == 1, seen.faults
-    assert "check --repair" in seen.faults[0]
+    assert "check --repair" in only_fault(state(left, right))
     right.write("r", "x")
     wire = Wire(left, right)
     wire.settle()
@@ -201,7 +211,7 @@ def test_an_unreadable_outbound_stream_stops_alone_until_repaired(tmp_path: Path
     later(left, CYCLE_MS)
     wire.settle()
     assert right.rows()["n2"] == "x"
-    assert state(left, right).faults == []
+    assert not state(left, right).stuck
     assert not wire.is_cut
     assert wire.left.session.stopped == ""
 
@@ -216,7 +226,7 @@ def test_an_event_to_be_offered_that_cannot_be_read_stops_the_stream_until_it_is
     damage, repair = (each.replace("position = 2", "position = 1") for each in SENDING["log row"] if each)
     left.query(damage)
     before = left.query("SELECT offer_cursor FROM meshnode_outbound ORDER BY site_no")
-    (fault,) = state(left, right).faults
+    fault = only_fault(state(left, right))
     assert "check --repair" in fault
     left.write("n2", "x")
     wire = Wire(left, right)
@@ -228,7 +238,7 @@ def test_an_event_to_be_offered_that_cannot_be_read_stops_the_stream_until_it_is
     later(left, CYCLE_MS)
     wire.settle()
     assert right.rows().keys() == {"n1", "n2"}
-    assert state(left, right).faults == []
+    assert not state(left, right).stuck
 
 
 RECEIVING = {
@@ -262,7 +272,7 @@ def test_an_unreadable_inbound_stream_refuses_connections_until_repaired(tmp_pat
     backup = right.backup()
     right.query(damage.replace("x'00', 2", f"x'00', {number}"))
     before = right.query("SELECT * FROM meshnode_inbound"), right.query("SELECT * FROM meshnode_acks")
-    assert len(state(right, left).faults) == 1
+    assert only_fault(state(right, left))
     left.write("n2", "x")
     with pytest.raises(CorruptStateError, match="meshnode check --repair"):
         open_link(right.context, left.site, PATH)
@@ -277,7 +287,7 @@ def test_an_unreadable_inbound_stream_refuses_connections_until_repaired(tmp_pat
         right.query(repair)
     Wire(left, right).settle()
     assert right.rows()["n2"] == "x"
-    assert state(right, left).faults == []
+    assert not state(right, left).stuck
 
 
 def test_acks_before_an_unreadable_log_row_still_settle(pair: tuple[Node, Node]) -> None:
@@ -290,9 +300,8 @@ def test_acks_before_an_unreadable_log_row_still_settle(pair: tuple[Node, Node])
     wire.settle()
     assert right.rows() == {"n1": "x"}
     seen = state(left, right)
-    assert seen.outbound is not None
-    assert (seen.outbound.cursor, len(seen.staged)) == (1, 0)
-    assert len(seen.faults) == 1
+    assert (seen.cursor, len(seen.staged)) == (1, 0)
+    assert only_fault(seen)
 
 
 def test_staged_frames_of_an_earlier_format_are_staged_again_from_the_settled_cursor(
