@@ -108,7 +108,9 @@ async def test_a_table_that_every_device_has_left_out_is_not_reported_as_missing
         await lap.adopt_file(write(tmp_path / "lap.db", SCHEMA), local=["parts"])
         await mesh.sync()
         status = await lap.status()
-        assert (status.held, status.waiting) == (1, {})
+        assert (status.held, status.waiting) == (0, {})
+        assert [each.verdict for each in (await lap.events()).events if each.table == "parts"] == ["held"]
+        assert [each.samples[0].value for each in await lap.metrics() if each.name == "meshnode_held_events"] == [0]
         assert "parts" not in {each.table for each in (*status.lagging, *status.peers[0].groups)}
 
 
