@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import argparse
+import asyncio
 import sys
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
 
 from meshnode.api.interface import CONFLICTS_PER_PAGE, Operations
 from meshnode.api.json_values import parse_value
@@ -20,13 +22,13 @@ from meshnode.api.views.conflicts import (
 from meshnode.cli import connect
 from meshnode.cli.app_hints import with_app
 from meshnode.cli.arguments import argument, flag, has_subcommands, one_of, subcommand
-from meshnode.cli.output import print_many, print_one, print_result, printable
+from meshnode.cli.output import print_many, print_result, printable
 from meshnode.cli.progress import progress
 from meshnode.errors import UsageError
 from meshnode.model.formatting import key_text, pluralize, time_text
 
 _SHORT = 8  # digits of a conflict id in table output
-_CARDS_PER_CALL = 50  # cards that are settled between two updates of the progress bar
+_PROGRESS_S = 0.5  # between two counts of the open conflicts
 _ID_HELP = "the conflict id, its first eight digits, or a content id"
 _NOTHING_WRITTEN = (
     "That value was already current, so the row is unchanged. If the mesh has a device with an older release, "
@@ -114,7 +116,9 @@ async def _resolve(options: argparse.Namespace) -> int:
             receipt = await operations.resolve_conflict(options.id, value=_parse_user_value(options.value))
         else:
             receipt = await _prefer(operations, options)
-    print_one(receipt, options.output)
+    chosen = f"{options.prefer}'s version" if options.value is None else "your value"
+    text = f"Conflict {receipt.id[:_SHORT]} is {receipt.status}. Chosen: {chosen}. {receipt.note or ''}"
+    print_result(receipt, options.output, printable(text.strip()))
     # Resolving two writes to one cell creates no event if the chosen value was already current.
     if receipt.event is None and receipt.kind == "write" and not options.as_json:
         print(_NOTHING_WRITTEN)
@@ -126,7 +130,7 @@ async def _resolve(options: argparse.Namespace) -> int:
 def _acknowledge(options: argparse.Namespace) -> None:
     """Dismiss a conflict and keep the current value. It is not reported again."""
     receipt = connect.write(options, "conflicts acknowledge", lambda node: node.acknowledge_conflict(options.id))
-    print_one(receipt, options.output)
+    print_result(receipt, options.output, f"Conflict {receipt.id[:_SHORT]} is dismissed on this device.")
 
 
 async def _prefer(operations: Operations, options: argparse.Namespace) -> ConflictReceipt:
@@ -145,18 +149,18 @@ async def _resolve_by_cause(options: argparse.Namespace) -> list[SettleReceipt]:
     if options.value is not None:
         raise UsageError("--value resolves one conflict: give its ID instead of --every")
     async with connect.open_for_writing(options, "conflicts resolve") as operations:
-        if not options.every:
-            return await operations.settle_conflicts([options.id], choice=options.choose)
-        conflicts = await operations.conflicts(options.table, content_id=options.content_id)
-        cards, receipts = _by_cause(conflicts), list[SettleReceipt]()
-        with progress("Deciding", "done") as advance:
-            for start in range(0, len(cards), _CARDS_PER_CALL):
-                ids = [each.id for card in cards[start : start + _CARDS_PER_CALL] for each in card]
-                receipts += await operations.settle_conflicts(ids, choice=options.choose, prefer=options.prefer)
-                advance(min(start + _CARDS_PER_CALL, len(cards)), len(cards), len(receipts))
+        conflicts = await operations.conflicts(options.table, content_id=options.content_id) if options.every else []
+        ids = [each.id for card in _by_cause(conflicts) for each in card] if options.every else [options.id]
+        total = (await operations.status()).conflicts.certain
+        work = asyncio.ensure_future(operations.settle_conflicts(ids, choice=options.choose, prefer=options.prefer))
+        with progress("Deciding", "decided", transient=True) as advance, ExitStack() as stack:
+            stack.callback(work.cancel)
+            while not (await asyncio.wait([work], timeout=_PROGRESS_S))[0]:
+                decided = max(0, total - (await operations.status()).conflicts.certain)
+                advance(decided, total, decided)
         if len(conflicts) == CONFLICTS_PER_PAGE:
             print(f"These were the latest {len(conflicts):,} conflicts. Run it again for the rest.", file=sys.stderr)
-        return receipts
+        return work.result()
 
 
 def _parse_user_value(text: str) -> object:

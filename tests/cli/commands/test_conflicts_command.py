@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import argparse
+import asyncio
 from collections.abc import AsyncIterator
+from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from support.command import meshnode
@@ -11,6 +15,7 @@ from support.memory_node import CONFLICT, PEER, MemoryNode
 from support.nodes import TABLE
 from support.separate import titles, write
 
+from meshnode.cli.commands import conflicts
 from meshnode.control.client import ControlClient
 from meshnode.control.server import ControlServer
 from meshnode.home.config import Config
@@ -63,6 +68,35 @@ async def test_resolve_and_acknowledge(home: Home) -> None:
     }
     left = await meshnode("conflicts", "acknowledge", CONFLICT.id, "--output", "json", home=home.path)
     assert (left.json["status"], left.json["event"]) == ("acknowledged", None)
+
+
+async def test_a_decision_is_reported_in_a_sentence(home: Home) -> None:
+    done = await meshnode("conflicts", "resolve", CONFLICT.id, "--prefer", "nas", home=home.path)
+    assert done.out == f"Conflict {CONFLICT.id[:8]} is resolved. Chosen: nas's version.\n"
+    left = await meshnode("conflicts", "acknowledge", CONFLICT.id, home=home.path)
+    assert left.out == f"Conflict {CONFLICT.id[:8]} is dismissed on this device.\n"
+
+
+async def test_one_long_decision_shows_progress(monkeypatch: pytest.MonkeyPatch) -> None:
+    counts, shown, counted = [3000, 2900, 1000], [], asyncio.Event()
+
+    async def status():
+        if len(counts) == 1:
+            counted.set()
+        return SimpleNamespace(conflicts=SimpleNamespace(certain=counts.pop(0) if counts else 0))
+
+    async def settle_conflicts(*_, **__):
+        await counted.wait()
+        return []
+
+    node = SimpleNamespace(status=status, settle_conflicts=settle_conflicts)
+    monkeypatch.setattr(conflicts.connect, "open_for_writing", lambda *_: nullcontext(node))
+    monkeypatch.setattr(conflicts, "progress", lambda *_, **__: nullcontext(lambda *step: shown.append(step[:2])))
+    monkeypatch.setattr(conflicts, "_PROGRESS_S", 0.001)
+    await conflicts._resolve_by_cause(
+        argparse.Namespace(id="1", every=False, choose="keep-all", prefer=None, value=None)
+    )
+    assert shown[:2] == [(100, 3000), (2000, 3000)]
 
 
 @pytest.mark.parametrize(
