@@ -12,12 +12,13 @@ from msgspec.structs import replace
 
 from meshnode.api.views.conflicts import CardChoice, ConflictCard
 from meshnode.engine.conflicts import conflict_store
+from meshnode.features.conflicts.cards import DISMISS
 from meshnode.features.conflicts.causes import Batch, Causes, Group
 from meshnode.model.formatting import pluralize
 
 KEEP_ALL: Final = "keep-all"
 LABEL: Final = "Keep what is shown for all"
-_MIGRATED: Final = "One side of each was written along with the migration, by the migration itself or by a user."
+_MIGRATED: Final = "The application was upgraded while devices were apart, so a value may come from its migration."
 _EQUAL_COUNTS: Final = "Each pair may be copies of one count or two separate counts, so it has not been added up."
 
 
@@ -44,12 +45,12 @@ def title(batch: Batch, count: int) -> str:
 def view(causes: Causes, batch: Batch, named: Sequence[Group], part: ConflictCard) -> ConflictCard:
     """Return the batch's card if several parts are named. Otherwise add its choice to the `part`'s own card."""
     ids = [*dict.fromkeys([*(x for each in named for x in each.ids), *map(bytes.hex, open_ids(causes, batch))])]
-    if len(ids) == len(part.conflicts):
-        return part
-    effect = f"Closes all {len(ids):,} conflicts of this kind. Your application sees no change."
-    choice = CardChoice(name=KEEP_ALL, label=LABEL, effect=effect)
-    if len(named) == 1:
-        return replace(part, choices=[*part.choices, choice])
     cause = _EQUAL_COUNTS if batch.is_equal_counts else _MIGRATED
-    summary = f"{cause} For example, in {causes.phrase(named[0].row)}: {part.summary}"
-    return replace(part, conflicts=ids, title=title(batch, len(ids)), summary=summary, sides=[], choices=[choice])
+    effect = f"Keeps what this device shows in all {len(ids):,} such conflicts, on every device, and discards the rest."
+    offers_all = len(ids) > len(part.conflicts) and any(each.name != DISMISS for each in part.choices)
+    choices = [CardChoice(name=KEEP_ALL, label=LABEL, effect=effect)] if offers_all else []
+    if len(named) == 1:
+        return replace(part, summary=f"{cause} Here, {part.summary}", choices=[*part.choices, *choices])
+    shown = "".join(f" Shown now: {each.heading}." for each in part.sides if each.shown)
+    summary = f"{cause} For example, in {causes.phrase(named[0].row)}: {part.summary}{shown}"
+    return replace(part, conflicts=ids, title=title(batch, len(ids)), summary=summary, sides=[], choices=choices)

@@ -34,6 +34,7 @@ from meshnode.store.tables import queries
 CURRENT: Final = "current"
 """Stands for the choice that keeps what the application sees."""
 VALUE: Final = "value"
+DISMISS: Final = "dismiss"
 
 _SENTENCES: Final = 3  # in a summary
 _EDITABLE: Final = 20_000  # characters of the longest text that a card offers for editing
@@ -108,8 +109,8 @@ class Card:
             title=self._title(),
             summary=" ".join(self._sentences()),
             status=(Status.OPEN if self._is_open() else status).value,
-            sides=self._sides(),
-            choices=[self._preview(each) for each in self._options()],
+            sides=[msgspec.structs.replace(x, shown=x.shown and not self._awaits_upgrade) for x in self._sides()],
+            choices=[self._preview(x) for x in self._options() if x.name == DISMISS or not self._awaits_upgrade],
         )
 
     def settle(self, choice: str | bytes, value: Value = UNSET) -> SettleReceipt:
@@ -132,6 +133,15 @@ class Card:
 
     def _sides(self) -> list[CardSide]:
         return card_sides(self._causes, self._group)
+
+    @cached_property
+    def _awaits_upgrade(self) -> bool:
+        """Whether a migration that this device's file lacks has converted a side, so the sides cannot be compared."""
+        workspace, lead = self._scope.workspace, self._lead
+        if workspace is None or not lead.is_undecided:
+            return False
+        known = workspace.provenance(workspace.tables[lead.row[0]])
+        return lead.column in known.rewritten and any(known.order(each.rank).is_ahead for each in lead.sides)
 
     @cached_property
     def _new_key(self) -> str:
@@ -177,16 +187,15 @@ class Card:
 
     def _remark(self) -> str:
         """Return a sentence for a conflict that is not simply two concurrent writes, or an empty string."""
-        lead, explanation = self._lead, self._lead.detail.text
+        lead = self._lead
+        if self._awaits_upgrade:
+            return f"This device still has {lead.column} in the old format. Upgrade its application, and then decide."
         if not lead.certain:
             return "It is unknown whether the later author had seen the earlier change."
-        if (
-            lead.kind is Kind.CELL and lead.active
-        ):  # the file holds a value back: "not shown: the edit is from an older…"
-            return f"One value is {explanation}."
-        if self._lead.is_suspected_delete:  # "shown again: it was missing…"
-            return f"The row is {explanation}."
-        return ""
+        if lead.kind is Kind.CELL and lead.active:  # the file does not show an older version's edit, the first side
+            editor = self._causes.device(lead.sides[0])
+            return f"{editor}'s edit is in the old format. Upgrade the application there to convert it and show it."
+        return f"The row is {lead.detail.text}." if lead.is_suspected_delete else ""  # "shown again: it was missing…"
 
     # --- Plans
 
@@ -264,7 +273,7 @@ class Card:
         yield from self._choices()
         if self._is_open() and self._lead.kind is not Kind.ORIGIN:
             effect = f"Changes no data, so {self._present_state()}. Stops listing the conflict, on this device only."
-            yield Option("dismiss", "Dismiss", effect, dismisses=self._group.entries, is_current=True)
+            yield Option(DISMISS, "Dismiss", effect, dismisses=self._group.entries, is_current=True)
 
     def _choices(self) -> Iterator[Option]:
         return {
@@ -288,6 +297,7 @@ class Card:
             text = self._causes.value_text(row, column, each.loaded.value) if each.loaded.kept else ""
             text = text or f"{each.owner} version"
             effect = f"Leaves {column} as {text}" if each.shown else f"Changes {column} to {text}"
+            effect += ", without converting it," if each.entry.active and each.side is each.entry.sides[0] else ""
             label = f"{'Keep' if each.shown else 'Use'} {each.owner} version"
             rest = [entry for entry in entries if entry is not each.entry]
             yield _version_option(

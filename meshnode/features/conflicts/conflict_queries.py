@@ -349,8 +349,7 @@ def _side_in_table(
 
     A later write of an equal value counts as that side.
     """
-    stored = row_states.load(tx, row[0], [row[1]]).get(row[1])
-    state = RowState() if stored is None else stored[0]
+    state = row_states.get(tx, *row) or RowState()
     if column is None:  # an edit against a delete: the edit is shown if the row exists
         write, delete = (ours, theirs) if ours.is_write else (theirs, ours)
         # The row does not count if its adopted file hides it for having only the edited columns.

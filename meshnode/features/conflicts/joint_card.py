@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from meshnode.api.views.common import Value
 from meshnode.api.views.conflicts import CardSide, SettleReceipt
-from meshnode.features.conflicts.cards import VALUE, Card, Option, version_name
+from meshnode.features.conflicts.cards import CURRENT, VALUE, Card, Option, version_name
 from meshnode.features.conflicts.causes import Group
 from meshnode.features.conflicts.plans import Scope
 from meshnode.features.conflicts.sides import transaction_side
@@ -47,6 +47,11 @@ class JointCard(Card):
             return self._named.settle(choice, value)
         self._parts = [Card(self._scope, each) for each in self._groups]
         return super().settle(choice)
+
+    def _find_option(self, choice: str | bytes, value: Value) -> Option:
+        if choice == CURRENT and self._causes.batch(self._group.entries):  # no one device wrote all that is shown
+            return self._joined([each._find_option(choice, value) for each in self._parts], [*self._authors])
+        return super()._find_option(choice, value)
 
     def _title(self) -> str:
         columns = dict.fromkeys(each.lead.column or "" for each in self._groups)

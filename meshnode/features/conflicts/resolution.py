@@ -76,19 +76,9 @@ def chosen_cells(context: Context, tx: Tx, conflict: Conflict, choice: Choice) -
     """Return the cells that a choice asks for, or None for a delete. Raises UsageError."""
     if isinstance(choice, dict):
         return choice
-    return _written_cells(context, tx, conflict, _with_value(context, tx, conflict, choice))
-
-
-def _with_value(context: Context, tx: Tx, conflict: Conflict, side: Side) -> Side:
-    """Return a side with its value loaded from the log. Raises UsageError if the value is not available."""
-    preferred = load_side(tx, context.sites, side, conflict.column)
-    if not preferred.kept:
+    side = load_side(tx, context.sites, choice, conflict.column)
+    if not side.kept:
         raise UsageError("that value is no longer in the log, or its content has not arrived: write the row directly")
-    return preferred
-
-
-def _written_cells(context: Context, tx: Tx, conflict: Conflict, side: Side) -> dict[str, Cell] | None:
-    """Return the cells that one side wrote, or None for a delete."""
     if conflict.column is None:
         return side.value if isinstance(side.value, dict) else None
     assert not isinstance(side.value, dict)

@@ -138,10 +138,15 @@ class ConflictService:
     async def _keep_all(self, batch: Batch) -> SettleReceipt:
         """Keep what is shown in each of a batch's conflicts. One that refuses does not hold up the others."""
         parts = await self._read(lambda causes: batch_card.parts(causes, batch))
-        receipts = await self._for_each_card([[each] for each in parts], lambda card: card.settle(CURRENT), writes=True)
+        ids, chunks = [each for part in parts for each in part.ids], defaultdict[object, list[Group]](list)
+        for at, part in enumerate(each for each in parts if each.lead.kind is Kind.CELL):
+            chunks[part.row[0], at // _CELLS_AT_ONCE].append(part)
+        # Signing many cells at once is faster. The parts of a refused chunk are then tried one by one.
+        await self._for_each_card([*chunks.values()], lambda card: card.settle(CURRENT), writes=True)
+        rest = await self._read(lambda causes: [[each] for each in batch_card.parts(causes, batch)])
+        receipts = await self._for_each_card(rest, lambda card: card.settle(CURRENT), writes=True)
         still_open = {each.hex() for each in await self._read(partial(batch_card.open_ids, batch=batch))}
         refusals = [each.text for each in receipts if not each.settled and still_open.intersection(each.conflicts)]
-        ids = [each for part in parts for each in part.ids]
         text = f"{len(refusals):,} stay open: {refusals[0]}" if refusals else batch_card.LABEL
         return SettleReceipt(conflicts=ids, title=batch_card.title(batch, len(ids)), settled=not refusals, text=text)
 

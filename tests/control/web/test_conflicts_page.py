@@ -108,5 +108,9 @@ def test_a_migrations_conflicts_are_one_card_from_which_each_can_be_opened(brows
         assert violations(page) == []
         page.locator(".case details a").first.click()
         expect(page.locator(".case .side")).to_have_count(2)
+        bar, bar_during_request = page.get_by_role("progressbar", name="Deciding"), []
+        expect(bar).to_be_hidden()
+        page.route("**/resolve", lambda route: (bar_during_request.append(bar.is_visible()), route.continue_()))
         page.get_by_role("button", name="Keep what is shown for all").click()
         expect(page.get_by_text("No unresolved conflicts")).to_be_visible()
+        assert bar_during_request == [True]

@@ -1,9 +1,13 @@
 """The conflicts of one migration share a card, and each can still be decided by itself."""
 
+import asyncio
 from contextlib import asynccontextmanager
 
 import pytest
-from support.cookbook import column, kitchen
+from support.cookbook import column, execute, kitchen
+
+from meshnode.features.adoption import resolution
+from meshnode.features.adoption.migrations.migration import RECENT_MS
 
 pytestmark = pytest.mark.slow
 
@@ -52,3 +56,45 @@ async def test_one_conflict_can_be_opened_and_decided_alone(tmp_path):
         (receipt,) = await k.desk.settle_conflicts([first], choice="current")
         assert receipt.settled
         assert sorted(ids_of(await k.desk.conflicts(), "price")) == sorted(rest)
+
+
+async def test_the_card_says_which_device_is_not_upgraded_and_offers_no_value_there(tmp_path):
+    async with kitchen(tmp_path, SCHEMA, ROWS) as k:
+        await k.apart((MIGRATION, EDITS))
+        ids = await k.ids()
+        (whole,), (one,) = await k.lap.explain_conflicts(ids), await k.lap.explain_conflicts(ids[:1])
+        for card in (whole, one):
+            assert "The application was upgraded while devices were apart" in card.summary
+            assert "This device still has price in the old format" in card.summary
+        assert (whole.choices, [each.name for each in one.choices]) == ([], ["dismiss"])
+        assert not any(each.shown for each in one.sides)
+
+        (card,) = await k.desk.explain_conflicts(ids[:1])
+        assert "lap's edit is in the old format" in card.summary
+        assert [each.label for each in card.choices if "without converting" in each.effect] == ["Use lap's version"]
+
+        await k.apart(("", MIGRATION))
+        (card,) = await k.lap.explain_conflicts(await k.ids())
+        assert "old format" not in card.summary
+        assert card.summary.endswith("Shown now: lap's version.")
+        assert [each.name for each in card.choices] == ["keep-all"]
+
+
+async def test_keeping_all_signs_once_per_table_and_ends_the_conflicts_everywhere(tmp_path, monkeypatch):
+    async with kitchen(tmp_path, SCHEMA, ROWS) as k:
+        await k.mesh.partition()
+        for node, path, edits in zip(k.mesh, k.paths, ("UPDATE t SET price = 5 WHERE id = 4", EDITS), strict=True):
+            execute(path, edits)
+            await node.wait(timeout_s=0)
+        await asyncio.sleep(RECENT_MS / 1000)  # or the edits would count as part of the migration
+        await k.apart((MIGRATION, MIGRATION))
+        assert {each.shown for each in await k.lap.conflicts()} == {"ours", "theirs"}
+        ids, before = await k.ids(), k.agreed(PRICES)
+        signed, sign_now = [], resolution.sign_now
+        monkeypatch.setattr(
+            resolution, "sign_now", lambda space, rows: signed.append(len(rows)) or sign_now(space, rows)
+        )
+        (receipt,) = await k.lap.settle_conflicts(ids[:1], choice="keep-all")
+        assert (receipt.settled, sorted(receipt.conflicts), sorted(signed)) == (True, sorted(ids), [1, 4])
+        await k.assert_settled()
+        assert k.agreed(PRICES) == before == [200, 500, 800, 900, 900, 1000]
