@@ -65,6 +65,10 @@ def capture(target: Path) -> None:
                 page.goto(f"{desk.origin}/{path}")
                 page.wait_for_timeout(1000)
                 page.screenshot(path=target / image)
+            page.set_viewport_size({"width": 1100, "height": 700})
+            for path, part, image in (("databases", "#add", "add-database"), ("members", ".halves", "add-device")):
+                page.goto(f"{desk.origin}/{path}")
+                page.locator(part).first.screenshot(path=target / f"{image}.png")
 
 
 if __name__ == "__main__":

@@ -122,6 +122,13 @@ def test_source_paths_exist():
     assert sorted(path for path in paths if not (ROOT / "meshnode" / path).exists()) == []
 
 
+def test_adoption_paths_exist():
+    paths = set(re.findall(r"`([\w/]+(?:/|\.py))`", read("docs/internals/working-copies.md")))
+    assert len(paths) > 20
+    folders = (ROOT, ROOT / "meshnode/features/adoption")
+    assert sorted(path for path in paths if not any((each / path).exists() for each in folders)) == []
+
+
 def test_clauses_cited_in_the_source_are_in_the_protocol():
     source = "\n".join(map(read, ROOT.glob("meshnode/**/*.py")))
     protocol = read(PROTOCOL)
