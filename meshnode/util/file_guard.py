@@ -46,7 +46,8 @@ class FileGuard:
         self._database = database.resolve()  # as SQLite does to name the WAL
         self._wal = Path(f"{self._database}-wal")
         paths = (self._database, self._wal, Path(f"{self._database}-shm"))
-        self._files = {path: file_id for path in paths if (file_id := _file_id(path))}
+        self.database_bytes = 0  # the size of the database file at the last check
+        self._files = {path: file_id for path in paths if (file_id := self._check(path))}
         self._locks = lock_files(self._database)
         self._closed = False
         for file_id in self._files.values():
@@ -54,7 +55,13 @@ class FileGuard:
 
     def displaced(self) -> Path | None:
         """Return a path that no longer names the file that the connection has open, or None."""
-        return next((name for name, opened in self._files.items() if _file_id(name) != opened), None)
+        return next((name for name, opened in self._files.items() if self._check(name) != opened), None)
+
+    def _check(self, path: Path) -> _FileId | None:
+        file_id, size = _id_and_size(path)
+        if path is self._database:
+            self.database_bytes = size
+        return file_id
 
     def has_orphaned_wal(self) -> bool:
         """Return whether the WAL was separated from its database and no other writer has started a new one."""
@@ -84,12 +91,12 @@ class FileGuard:
 
 def is_open_database(path: Path) -> bool:
     """Return whether `path` leads to a file of a database that this process is writing, without opening it."""
-    return _file_id(path) in _open_files
+    return _id_and_size(path)[0] in _open_files
 
 
-def _file_id(path: Path) -> _FileId | None:
+def _id_and_size(path: Path) -> tuple[_FileId | None, int]:
     try:
         status = path.stat()
     except OSError:
-        return None
-    return status.st_dev, status.st_ino
+        return None, 0
+    return (status.st_dev, status.st_ino), status.st_size

@@ -22,6 +22,7 @@ from meshnode.model.verdict import ValidationResult
 from meshnode.runtime.engine import Engine
 from meshnode.store.log.notices import StoredNotice, latest
 from meshnode.store.sqlite.database import Database, Fault, Timing, Tx, no_fault
+from meshnode.store.sqlite.query_cache import QueryCache
 from meshnode.store.sqlite.reader import Reader
 from meshnode.store.tables.queries import FeedEntry, Row, Table, changes_since
 from meshnode.util.file_guard import FileGuard
@@ -193,6 +194,7 @@ class _OneConnection(Database):
     def __init__(self, connection: sqlite3.Connection, fault: Fault) -> None:
         self.path, self.sqlite, self._fault, self._connection = Path(":memory:"), sqlite3, fault, connection
         self._timing, self._guard, self._key = Timing(), FileGuard(self.path), None
+        self._queries = QueryCache(connection)
 
     def close(self) -> None:
         """Keep the connection open, so that the data survives a restart."""
@@ -224,6 +226,7 @@ class MemoryBench(Bench):
         self._connection.close()
 
     def sql(self, statement: str, *parameters: Any) -> list[tuple[Any, ...]]:
+        self.engine.context.db._queries.clear()  # the node would notice a commit by another connection
         return self._connection.execute(statement, parameters).fetchall()
 
     def read(self, query: Callable[..., Any], *arguments: Any) -> Any:

@@ -26,7 +26,7 @@ from meshnode.model.conflict import conflict_id as derive_id
 from meshnode.model.hlc import RANK_BYTES, Rank
 from meshnode.store.blobs import references
 from meshnode.store.sqlite import meta
-from meshnode.store.sqlite.database import Queryable, Tx
+from meshnode.store.sqlite.database import Queryable, Tx, fetch_cached
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.renames import with_current_names
@@ -296,9 +296,9 @@ def watched_rows(tx: Queryable) -> Iterator[tuple[int, bytes]]:
 
 def possible(tx: Queryable, their_no: int, first: int, last: int) -> list[Conflict]:
     """Return the unconfirmed conflicts between a site and our events in a range of log positions."""
-    return select(
-        tx, "certain = 0 AND watched = 1 AND their_no = ? AND position BETWEEN ? AND ?", their_no, first, last
-    )
+    of_site = "certain = 0 AND watched = 1 AND their_no = ?"
+    exist = fetch_cached(tx, f"SELECT 1 FROM meshnode_conflicts WHERE {of_site} LIMIT 1", (their_no,))  # noqa: S608
+    return select(tx, f"{of_site} AND position BETWEEN ? AND ?", their_no, first, last) if exist else []
 
 
 def get(tx: Queryable, conflict_id: bytes) -> Conflict | None:

@@ -13,7 +13,7 @@ from meshnode.model.verdict import ValidationResult
 from meshnode.store.log import clock_bounds, event_log
 from meshnode.store.log.notices import StoredNotice
 from meshnode.store.sqlite import meta
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.database import Tx, fetch_cached
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.table_writer import TransactionLostError
 
@@ -32,7 +32,7 @@ class Counters:
         self.next_position = meta.read_counter(tx, meta.NEXT_POSITION)
         self.next_change = meta.read_counter(tx, meta.NEXT_CHANGE)
         self.stride = meta.read_stride(tx)
-        self._saved_position, self._saved_change = self.next_position, self.next_change
+        self._saved = {meta.NEXT_POSITION: self.next_position, meta.NEXT_CHANGE: self.next_change}
 
     def load_clock(self, tx: Tx) -> None:
         """Resume from the later of the stored clock and the log, since the former may lag (SSP/1 §13.5)."""
@@ -43,18 +43,16 @@ class Counters:
 
     def save(self, tx: Tx, now_ms: int, newest_known: Callable[[Hlc], Hlc]) -> None:
         """Store the values that changed. `newest_known` returns the newest event's or record's clock up to a limit."""
+        sequences = {meta.NEXT_POSITION: self.next_position, meta.NEXT_CHANGE: self.next_change}
+        changed: dict[str, int | bytes] = {name: no for name, no in sequences.items() if no != self._saved[name]}
         if self._saved_clock != self.clock:
-            meta.write_clock(tx, self.clock)
+            changed[meta.CLOCK] = meta.pack_hlc(self.clock)
+        if changed:
+            meta.write_all(tx, changed)
         if self._saved_clock < self.clock:
             # If the clock has leapt, note the earliest real time, so that a repair can date these writes again.
             clock_bounds.note_advance(tx, self._saved_clock, self.clock, now_ms, newest_known)
-        if self._saved_position != self.next_position:
-            meta.write(tx, meta.NEXT_POSITION, self.next_position)
-        if self._saved_change != self.next_change:
-            meta.write(tx, meta.NEXT_CHANGE, self.next_change)
-        self._saved_clock = self.clock
-        self._saved_position = self.next_position
-        self._saved_change = self.next_change
+        self._saved_clock, self._saved = self.clock, sequences
 
     def allocate_position(self) -> int:
         """Return the next log position. Positions are never reused (profile §1)."""
@@ -134,7 +132,7 @@ class SchemaState(msgspec.Struct):
 
     def check(self, tx: Tx) -> None:
         """Drop the definitions if the schema version has changed."""
-        version = tx.execute("PRAGMA schema_version").fetchone()[0]
+        version = fetch_cached(tx, "PRAGMA schema_version")[0][0]
         if version != self.version:
             self.version = version
             self.changed = True

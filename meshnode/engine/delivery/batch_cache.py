@@ -15,7 +15,7 @@ from meshnode.engine.core.writer_state import Cache
 from meshnode.engine.delivery.peer_filter import TableFilter
 from meshnode.store.delivery import offers
 from meshnode.store.delivery.offers import FrameContent
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.database import Tx, fetch_cached
 from meshnode.wire.deflate import deflated_events
 
 KEPT: Final = 8  # batches cached; peers that are further apart read the log separately
@@ -64,7 +64,7 @@ class BatchCache(Cache):
 
         `last` is the end of the log. `author_no` selects one author; without it, all but the peer are included.
         """
-        version = tx.execute("PRAGMA data_version").fetchone()[0]
+        version = fetch_cached(tx, "PRAGMA data_version")[0][0]
         # One author's events are the same for every peer, so the key leaves the peer out.
         key = _Key(position, 0 if author_no is not None else peer_no, author_no, allowed.text, most, version)
         if tx.log_touched:  # this transaction has changed or deleted log rows

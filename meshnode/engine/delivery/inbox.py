@@ -24,7 +24,7 @@ from meshnode.engine.apply.commit import commit_events
 from meshnode.engine.apply.forked_writes import keep_hidden_values
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import asks_for_own_events, read_completeness
-from meshnode.engine.core.signature_verification import VerificationResult, verify_untrusted
+from meshnode.engine.core.signature_verification import VerificationResult, VerifiedEvent, verify_untrusted
 from meshnode.engine.delivery.catch_up_receiver import record_phase_untrusted
 from meshnode.engine.delivery.offer_planner import PeerCaches
 from meshnode.engine.delivery.outbox import stream_of
@@ -210,6 +210,9 @@ def _commit_batches(
     )
     if context.next_position > first_position:  # the peer has these events, so they need not be offered to it
         context.cache(PeerCaches)[job.stream.key].positions.add(first_position, context.next_position - 1)
+    # A peer's own events, which are the usual case, need neither of the next two steps.
+    is_direct = all(isinstance(each, VerifiedEvent) and each.event.site == job.stream.peer for each in checked)
+    if context.next_position > first_position and not is_direct:
         # Relayed events are later offered to their own author, in case it has lost them in a restore.
         relay_positions.record(job.tx, first_position, stream_of=job.stream.no)
         # These may include our own events, lost in a restore. If we have overwritten one since, keep it as a conflict.

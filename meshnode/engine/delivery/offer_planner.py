@@ -186,6 +186,8 @@ class OfferPlanner:
     def _skip_page(self) -> int | None:
         """Skip a page written only by this node or the peer. Return its row count, or None if it has other rows."""
         cache = self._cache
+        if cache.scanned_to == self._context.next_position - 1:
+            return 0
         rows = offers.skippable_after(self._tx, cache.scanned_to, self._excluded_authors)
         if rows:
             if cache.scanned_to == self.cursor:  # no earlier event awaits an offer

@@ -28,7 +28,6 @@ from meshnode.engine.conflicts.ack_tracking import confirm_possible, record_acks
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import resend_schema_records, restart_answers
 from meshnode.engine.delivery import catch_up
-from meshnode.engine.delivery.backfill import Coverages
 from meshnode.engine.delivery.catch_up import CatchUpPlans
 from meshnode.engine.delivery.offer_planner import PeerCache, PeerCaches
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
@@ -82,7 +81,8 @@ def advance(
 
     Raises CorruptStateError if the data to stage is unreadable. The acks still settle, and the cursor stops before it.
     """
-    with context.transaction() as tx:
+
+    def run(tx: Tx, room: int, live_room: int) -> AdvanceResult | None:
         stream = stream_of(context, tx, peer, path)
         before = outbound_stream.read_outbound(tx, stream)
         if before is None or before.epoch != epoch:
@@ -102,49 +102,26 @@ def advance(
         stager = FrameStager(
             context, tx, stream, outbound, in_flight, offered, batch=batch, linked=linked, offer_to=offer_to
         )
-        live_cursor = LiveCursor(live_after, live_room)
-        more, fault = _stage_frames(context, tx, stream, stager, frames, room, live_cursor)
-        if not in_flight and not stager.frames and fault is None:
+        live_frames = sum(each.staged.live for each in frames)  # the session does not know of these frames yet
+        live = LiveCursor(live_after, max(live_room - live_frames, 0))
+        more = stager.fill(max(room - (len(frames) - live_frames), 0), live)
+        if not in_flight and not stager.frames:
             outbound = stager.with_cursors(outbound)  # only filtered events were passed, so no ack is needed
         if _is_worth_writing(before, outbound, at_once=more or stager.passed_known_event):
             outbound_stream.write_outbound(tx, stream, outbound)
-        # These are the authors whose offers wait, and the log position that was scanned for offers. Read them now,
-        # because other jobs may join this transaction and extend the log.
-        delayed, seen_to = stager.delayed_authors, stager.seen_to
-        claims = (
-            claimable(context, tx, offered, delayed) if watermarks and stager.may_report and fault is None else None
-        )
-    if fault is not None:
-        raise fault
-    all_frames = (*frames, *stager.frames)
-    return AdvanceResult(outbound.settled_no, all_frames, more, claims, live_cursor.after, seen_to, bool(delayed))
+        delayed = stager.delayed_authors
+        claims = claimable(context, tx, offered, delayed) if watermarks and stager.may_report else None
+        all_frames = (*frames, *stager.frames)
+        return AdvanceResult(outbound.settled_no, all_frames, more, claims, live.after, stager.seen_to, bool(delayed))
 
-
-def _stage_frames(
-    context: Context,
-    tx: Tx,
-    stream: Stream,
-    stager: FrameStager,
-    already_staged: Sequence[StagedFrame],
-    room: int,
-    live_cursor: LiveCursor,
-) -> tuple[bool, CorruptStateError | None]:
-    """Stage frames in the room that `already_staged` leaves. Return whether more may follow, and any error.
-
-    Unreadable data undoes the staging. The error is returned, so that the caller can commit its acks before raising it.
-    """
-    live = sum(each.staged.live for each in already_staged)
-    backlog = len(already_staged) - live
-    live_cursor.room = max(live_cursor.room - live, 0)
     try:
-        with tx.savepoint("meshnode_staging"):
-            return stager.fill(max(room - backlog, 0), live_cursor), None
-    except CorruptStateError as error:
-        # These caches may describe frames that were just rolled back.
-        context.cache(Coverages).discard(tx)
-        context.cache(PeerCaches).forget(stream.key)
-        context.cache(CatchUpPlans).forget(stream)
-        return False, error
+        with context.transaction() as tx:
+            return run(tx, room, live_room)
+    except CorruptStateError:
+        if settled:  # the acks were rolled back too
+            with context.transaction() as tx:
+                run(tx, 0, 0)
+        raise
 
 
 def resend(

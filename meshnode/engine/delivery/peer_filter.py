@@ -9,7 +9,7 @@ import msgspec
 from meshnode.model.policy import DAY_MS, NEVER, Policy, TableClass
 from meshnode.model.scope import Scope
 from meshnode.store.delivery import policies
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.database import Tx, fetch_cached
 from meshnode.store.sqlite.u64 import from_sql
 from meshnode.wire.frames import FEATURE_OFFER, NO_HISTORY, Hello
 
@@ -91,7 +91,7 @@ class TableFilter:
 
     def _oldest_of(self, table_no: int) -> int:
         """Return the time of the oldest event of a table that may be sent: 0 for all, or NEVER for none."""
-        row = self._tx.execute("SELECT schema, name, class FROM meshnode_tables WHERE no = ?", (table_no,)).fetchone()
-        if row is None or not self._offered.scope.contains(row[0], row[1]):
+        rows = fetch_cached(self._tx, "SELECT schema, name, class FROM meshnode_tables WHERE no = ?", (table_no,))
+        if not rows or not self._offered.scope.contains(*rows[0][:2]):
             return NEVER
-        return self._policy.oldest_ms(TableClass(row[2]), self._now_ms)
+        return self._policy.oldest_ms(TableClass(rows[0][2]), self._now_ms)

@@ -322,6 +322,8 @@ class FrameStager:
 
     def _new_events(self) -> bool:
         """Stage the next events in log order. A batch that skips events is specific to this peer, and not cached."""
+        if self.cursor == self._context.next_position - 1:
+            return False
         query = self._tx, self.cursor, self._stream.no, self._allowed, self._context.next_position - 1, self._batch
         if (skip := self._catch_up.skip()) is None:
             content = self._context.cache(BatchCache).events_after(*query, self._only_author)

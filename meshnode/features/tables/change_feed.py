@@ -67,8 +67,9 @@ def snapshot_cursor() -> ChangeCursor:
 
 def read_next_page(tx: Tx, cursor: ChangeCursor, wanted: Wanted, limit: int) -> tuple[list[ChangeView], ChangeCursor]:
     """Return the next page and the cursor after it. The cursor is unchanged at the end of the feed."""
-    if cursor.rows is None and queries.oldest_change(tx) <= cursor.seq + 1:
-        if page := queries.changes_since(tx, cursor.seq, limit, PAGE_BYTES):
+    if cursor.rows is None:
+        page = queries.changes_since(tx, cursor.seq, limit, PAGE_BYTES)
+        if page and (page[0].seq == cursor.seq + 1 or queries.oldest_change(tx) <= cursor.seq + 1):
             own_site = meta.read_bytes(tx, meta.SITE)
             page_views = [_change_view(each, own_site) for each in page if wanted(table_text(each.schema, each.table))]
             return page_views, ChangeCursor(page[-1].seq)

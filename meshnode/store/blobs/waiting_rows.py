@@ -7,13 +7,13 @@ from typing import Final
 
 from meshnode.model.hlc import Rank
 from meshnode.store.sqlite.bulk import values_lists
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.database import Tx, fetch_cached
 
 _BLOCKED: Final = "blob_no IN (SELECT no FROM meshnode_blobs WHERE missing)"
 
 
 def exist(tx: Tx) -> bool:
-    return tx.execute("SELECT 1 FROM meshnode_waiting LIMIT 1").fetchone() is not None
+    return bool(fetch_cached(tx, "SELECT 1 FROM meshnode_waiting LIMIT 1"))
 
 
 def keys(tx: Tx, table_no: int) -> set[bytes]:

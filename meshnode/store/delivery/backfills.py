@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from meshnode.store.delivery.outbound_stream import Stream
-from meshnode.store.sqlite.database import Queryable, Tx
+from meshnode.store.sqlite.database import Queryable, Tx, fetch_cached
 
 START: Final = b""
 _COLUMNS: Final = "no, schema, name, author, covering, own, passed, passed_others, last, place"
@@ -58,7 +58,7 @@ def pending(tx: Queryable, stream: Stream, limit: int = -1) -> list[Backfill]:
 
 def any_pending(tx: Queryable, stream: Stream) -> bool:
     sql = "SELECT 1 FROM meshnode_backfills WHERE site_no = ? AND path = ? LIMIT 1"
-    return tx.execute(sql, stream.key).fetchone() is not None
+    return bool(fetch_cached(tx, sql, stream.key))
 
 
 def rewind(tx: Tx, stream: Stream) -> None:

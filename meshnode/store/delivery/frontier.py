@@ -9,11 +9,13 @@ from collections.abc import Mapping
 
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.limits import COUNTER_MAX, FRONTIER_SITES
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.database import Tx, fetch_cached
+
+_READ = "SELECT site, counter FROM meshnode_frontier"
 
 
 def read(tx: Tx) -> dict[bytes, int]:
-    slots: dict[bytes, int] = dict(tx.execute("SELECT site, counter FROM meshnode_frontier").fetchall())
+    slots: dict[bytes, int] = dict(fetch_cached(tx, _READ))
     if any(type(counter) is not int or counter < 0 for counter in slots.values()):
         raise CorruptStateError(f"the causal frontier in the database cannot be read; {REPAIR_ADVICE}")
     return slots
@@ -37,7 +39,8 @@ def tick(slots: dict[bytes, int], local: bytes) -> dict[bytes, int]:
 
 
 def write_local(tx: Tx, slots: Mapping[bytes, int], local: bytes) -> None:
-    tx.execute("INSERT OR REPLACE INTO meshnode_frontier (site, counter) VALUES (?, ?)", (local, slots[local]))
+    sql = "INSERT OR REPLACE INTO meshnode_frontier (site, counter) VALUES (?, ?)"
+    tx.write_through(sql, [(local, slots[local])], _READ, {(): sorted({**read(tx), local: slots[local]}.items())})
 
 
 def merge(tx: Tx, local: bytes, clock: Mapping[bytes, int]) -> None:

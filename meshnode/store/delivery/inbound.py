@@ -6,7 +6,7 @@ from meshnode.codec.digest import DIGEST_BYTES
 from meshnode.errors import ProtocolError
 from meshnode.limits import STORED_ACK_WINDOWS, WINDOW_FRAMES
 from meshnode.store.delivery.outbound_stream import Stream
-from meshnode.store.sqlite.database import Queryable, Tx
+from meshnode.store.sqlite.database import Queryable, Tx, fetch_cached
 from meshnode.wire.frame_decoder import decode_control_untrusted
 from meshnode.wire.frames import EPOCH_BYTES, FEATURE_COVERING, FEATURE_OFFER, Ack, Request
 from meshnode.wire.stream_state import AdoptEpoch, InboundStream, StoredAck
@@ -14,22 +14,24 @@ from meshnode.wire.stream_state import AdoptEpoch, InboundStream, StoredAck
 ACKS_KEPT = STORED_ACK_WINDOWS * WINDOW_FRAMES
 # Features that stored requests and acks may use. A session strips from a request those that it did not negotiate.
 _STORED_FEATURES = frozenset({FEATURE_COVERING, FEATURE_OFFER})
+# `link` is the number of the connection that opened the epoch, and `first` that of the frame at which it did.
+_READ = "SELECT epoch, next, link, first FROM meshnode_inbound WHERE site_no = ? AND path = ?"
 
 
 def read_inbound(tx: Queryable, stream: Stream, *, acks_from: int = 0) -> InboundStream | None:
-    """Return the stream with its last ack and those from frame `acks_from` on, or None if it was never opened."""
-    row = tx.execute(
-        "SELECT epoch, next, link FROM meshnode_inbound WHERE site_no = ? AND path = ?", stream.key
-    ).fetchone()
-    if row is None:
+    """Return the stream with its acks from frame `acks_from` on, or None if it was never opened.
+
+    The digest of the last frame is known only if its ack is among them.
+    """
+    if not (rows := fetch_cached(tx, _READ, stream.key)):
         return None
-    epoch, next_no, link = row  # `link` is the number of the connection that opened the epoch
+    epoch, next_no, link, _ = rows[0]
     if type(epoch) is not bytes or len(epoch) != EPOCH_BYTES or type(next_no) is not int or next_no < 1:
         stream.unreadable("the inbound high-water mark")
-    rows = tx.execute(
-        "SELECT no, digest, ack FROM meshnode_acks WHERE site_no = ? AND path = ? AND no >= ? ORDER BY no",
-        (*stream.key, min(acks_from, next_no - 1)),
-    ).fetchall()
+    if acks_from >= next_no:
+        return InboundStream(epoch, next_no, None, (), link)
+    sql = "SELECT no, digest, ack FROM meshnode_acks WHERE site_no = ? AND path = ? AND no >= ? ORDER BY no"
+    rows = tx.execute(sql, (*stream.key, acks_from)).fetchall()
     # An epoch that was joined midway has an empty placeholder for the frame before its first.
     acks = tuple(StoredAck(no, digest, ack) for no, digest, ack in rows if ack)
     if any(type(ack.digest) is not bytes or len(ack.digest) != DIGEST_BYTES for ack in acks):
@@ -77,13 +79,14 @@ def record(tx: Tx, stream: Stream, acks: list[StoredAck]) -> None:
     )
     last = acks[-1].no
     tx.execute("DELETE FROM meshnode_acks WHERE site_no = ? AND path = ? AND no <= ?", (*stream.key, last - ACKS_KEPT))
-    tx.execute("UPDATE meshnode_inbound SET next = ? WHERE site_no = ? AND path = ?", (last + 1, *stream.key))
+    sql = "UPDATE meshnode_inbound SET next = ? WHERE site_no = ? AND path = ?"
+    advanced = [(epoch, last + 1, *rest) for epoch, _, *rest in fetch_cached(tx, _READ, stream.key)]
+    tx.write_through(sql, [(last + 1, *stream.key)], _READ, {stream.key: advanced})
 
 
 def has_stream(tx: Tx, stream: Stream) -> bool:
     """Return whether the peer ever opened a stream to this node."""
-    row = tx.execute("SELECT 1 FROM meshnode_inbound WHERE site_no = ? AND path = ?", stream.key).fetchone()
-    return row is not None
+    return bool(fetch_cached(tx, _READ, stream.key))
 
 
 def is_complete(tx: Tx, stream: Stream) -> bool:
@@ -91,8 +94,7 @@ def is_complete(tx: Tx, stream: Stream) -> bool:
 
     Otherwise the stream does not show that this node has the peer's earlier events.
     """
-    row = tx.execute("SELECT first FROM meshnode_inbound WHERE site_no = ? AND path = ?", stream.key).fetchone()
-    return row is not None and row[0] == 1
+    return any(first == 1 for *_, first in fetch_cached(tx, _READ, stream.key))
 
 
 def requests(tx: Tx, stream: Stream) -> tuple[bytes, ...]:
@@ -109,8 +111,8 @@ def incomplete_requests(tx: Tx, stream: Stream) -> list[tuple[Request | None, bo
 
     The flag marks a request made after this node was restored, which may have lost events that the peer relayed.
     """
-    rows = tx.execute("SELECT body, restored FROM meshnode_requests WHERE site_no = ?", (stream.no,))
-    return [(read_request(body), bool(restored)) for body, restored in rows.fetchall()]
+    rows = fetch_cached(tx, "SELECT body, restored FROM meshnode_requests WHERE site_no = ?", (stream.no,))
+    return [(read_request(body), bool(restored)) for body, restored in rows]
 
 
 def read_request(body: object) -> Request | None:
@@ -151,7 +153,7 @@ def mark_peer_incomplete(tx: Tx, request_id: bytes) -> None:
 
 def all_requests(tx: Tx) -> list[tuple[bytes, int, object]]:
     """Return the id, peer number and unvalidated CBOR of every unanswered request."""
-    return tx.execute("SELECT request_id, site_no, body FROM meshnode_requests").fetchall()  # type: ignore[no-any-return]
+    return list(fetch_cached(tx, "SELECT request_id, site_no, body FROM meshnode_requests"))
 
 
 def cancel_request(tx: Tx, request_id: bytes) -> None:

@@ -20,7 +20,7 @@ from meshnode.limits import BATCH_BYTES, BATCH_EVENTS, MIB
 from meshnode.model.hlc import Hlc
 from meshnode.store.delivery.schema_filter import SchemaFilter
 from meshnode.store.log import event_log, removed_ranges
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.database import Tx, fetch_cached
 from meshnode.store.sqlite.u64 import from_sql
 
 SCAN_ROWS: Final = 8_192  # log rows scanned per frame; the rest wait for the next transaction
@@ -38,6 +38,10 @@ _RECORDS: Final = (
     "SELECT position, record, record_id, NULL, NULL, NULL, NULL FROM meshnode_records WHERE position {0} ? UNION ALL"
     " SELECT position, record, record_id, signer, schema, name, raw FROM meshnode_schema_records WHERE position {0} ?"
     " ORDER BY position"
+)
+_LAST_RECORDS: Final = (
+    "SELECT max(position) FROM meshnode_records",
+    "SELECT max(position) FROM meshnode_schema_records",
 )
 
 
@@ -241,6 +245,9 @@ def newest_of(tx: Tx, site_no: int, after: int, limit: int, *, after_ms: int = -
 def records_after(tx: Tx, position: int, allowed: RecordFilter = MEMBERSHIP_RECORDS) -> FrameContent:
     """Return the next records that the filter allows (profile §9)."""
     content = FrameContent.after(position)
+    content.exhausted = all((fetch_cached(tx, query)[0][0] or 0) <= position for query in _LAST_RECORDS)
+    if content.exhausted:
+        return content
     with closing(tx.execute(_RECORDS.format(">"), (position, position))) as rows:
         # Each row starts with the position, the record and its id.
         for row in rows:

@@ -10,13 +10,13 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, NoReturn
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from meshnode.codec import cbor
 from meshnode.codec.digest import DIGEST_BYTES, blake3_256
 from meshnode.errors import REPAIR_ADVICE, CodecError, CorruptStateError
 from meshnode.model.site import short_text
-from meshnode.store.sqlite.database import Queryable, Tx
+from meshnode.store.sqlite.database import Queryable, Tx, fetch_cached
 from meshnode.wire.frames import EPOCH_BYTES, REQUEST_ID_BYTES
 from meshnode.wire.stream_state import OutboundStream, ReplacedEpoch, Staged, StagedFrame
 
@@ -35,6 +35,9 @@ AHEAD: Final = 7  # events of the current rows, sent ahead of the cursors (featu
 STATE_SENT: Final = 8  # an empty batch that follows the last of those
 CAUGHT_UP: Final = 9  # an empty batch that follows their history
 OVERTAKING: Final = (LIVE, AHEAD)
+
+_OUTBOUND: Final = "epoch, cursor, record_cursor, settled_no, settled_digest, rewound_ms, replaces, offer_cursor"
+_READ_OUTBOUND: Final = f"SELECT {_OUTBOUND} FROM meshnode_outbound WHERE site_no = ? AND path = ?"  # noqa: S608
 
 
 class Stream(msgspec.Struct, frozen=True):
@@ -128,14 +131,10 @@ class StagedRow(msgspec.Struct, frozen=True):
 
 def read_outbound(tx: Queryable, stream: Stream) -> Outbound | None:
     """Return the stream's cursor, or None if the stream was never opened."""
-    row = tx.execute(
-        "SELECT epoch, cursor, record_cursor, settled_no, settled_digest, rewound_ms, replaces, offer_cursor"
-        " FROM meshnode_outbound WHERE site_no = ? AND path = ?",
-        stream.key,
-    ).fetchone()
-    if row is None:
+    rows = fetch_cached(tx, _READ_OUTBOUND, stream.key)
+    if not rows:
         return None
-    epoch, cursor, record_cursor, settled_no, settled_digest, rewound_ms, packed, offer_cursor = row
+    epoch, cursor, record_cursor, settled_no, settled_digest, rewound_ms, packed, offer_cursor = rows[0]
     # Only a stream with the feature `offer` has an offer cursor, and there is no digest until a frame has settled.
     numbers = (cursor, record_cursor, settled_no, rewound_ms, 0 if offer_cursor is None else offer_cursor)
     if (
@@ -149,21 +148,10 @@ def read_outbound(tx: Queryable, stream: Stream) -> Outbound | None:
 
 
 def write_outbound(tx: Tx, stream: Stream, outbound: Outbound) -> None:
-    tx.execute(
-        "INSERT OR REPLACE INTO meshnode_outbound (site_no, path, epoch, cursor, record_cursor, settled_no,"
-        " settled_digest, rewound_ms, replaces, offer_cursor) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
-        (
-            *stream.key,
-            outbound.epoch,
-            outbound.cursor,
-            outbound.record_cursor,
-            outbound.settled_no,
-            outbound.settled_digest,
-            outbound.rewound_ms,
-            cbor.encode([[each.epoch, each.no, each.digest] for each in outbound.replaces]),
-            outbound.offer_cursor,
-        ),
-    )
+    *fields, replaces, offer_cursor = astuple(outbound)
+    row = (*fields, cbor.encode([[each.epoch, each.no, each.digest] for each in replaces]), offer_cursor)
+    sql = f"INSERT OR REPLACE INTO meshnode_outbound (site_no, path, {_OUTBOUND}) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"  # noqa: S608
+    tx.write_through(sql, [(*stream.key, *row)], _READ_OUTBOUND, {stream.key: [row]})
 
 
 def read_staged(tx: Queryable, stream: Stream, outbound: Outbound) -> list[StagedRow]:

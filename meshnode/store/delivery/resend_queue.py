@@ -11,7 +11,7 @@ from typing import Final
 from meshnode.errors import CorruptStateError
 from meshnode.store.delivery import outbound_stream
 from meshnode.store.delivery.outbound_stream import Items, Stream
-from meshnode.store.sqlite.database import Queryable, Tx
+from meshnode.store.sqlite.database import Queryable, Tx, fetch_cached
 
 EVENT: Final = 0
 RECORD: Final = 1
@@ -19,11 +19,9 @@ RECORD: Final = 1
 
 def add(tx: Tx, stream: Stream, kind: int, positions: Iterable[int], *, waiting: bool) -> None:
     """Queue positions for resending: immediately, or from the next retry cycle if `waiting`. A due one stays due."""
-    tx.executemany(
-        "INSERT INTO meshnode_reoffers (site_no, path, kind, position, waiting) VALUES (?, ?, ?, ?, ?)"
-        " ON CONFLICT DO UPDATE SET waiting = min(waiting, excluded.waiting)",
-        [(*stream.key, kind, position, int(waiting)) for position in positions],
-    )
+    sql = "INSERT INTO meshnode_reoffers (site_no, path, kind, position, waiting) VALUES (?, ?, ?, ?, ?)"
+    if rows := [(*stream.key, kind, position, int(waiting)) for position in positions]:
+        tx.executemany(f"{sql} ON CONFLICT DO UPDATE SET waiting = min(waiting, excluded.waiting)", rows)
 
 
 def start_cycle(tx: Tx, stream: Stream, cursor: int) -> None:
@@ -49,13 +47,11 @@ def rewind(tx: Tx, stream: Stream) -> None:
 
 
 def due(tx: Tx, stream: Stream, kind: int, limit: int) -> list[int]:
-    rows = tx.execute(
+    sql = (
         "SELECT position FROM meshnode_reoffers INDEXED BY meshnode_reoffers_due"
-        " WHERE site_no = ? AND path = ? AND kind = ? AND waiting = 0"
-        " ORDER BY position LIMIT ?",
-        (*stream.key, kind, limit),
+        " WHERE site_no = ? AND path = ? AND kind = ? AND waiting = 0 ORDER BY position LIMIT ?"
     )
-    return [row[0] for row in rows]
+    return [row[0] for row in fetch_cached(tx, sql, (*stream.key, kind, limit))]
 
 
 def lowest(tx: Queryable, stream: Stream, kind: int) -> int | None:
@@ -131,10 +127,8 @@ def add_answer(tx: Tx, stream: Stream, request_id: bytes) -> None:
 
 def answers(tx: Tx, stream: Stream, limit: int = -1) -> list[bytes]:
     """Return the ids of the requests to mark as answered once everything else is staged."""
-    rows = tx.execute(
-        "SELECT request_id FROM meshnode_answers WHERE site_no = ? AND path = ? LIMIT ?", (*stream.key, limit)
-    )
-    return [row[0] for row in rows]
+    sql = "SELECT request_id FROM meshnode_answers WHERE site_no = ? AND path = ? LIMIT ?"
+    return [row[0] for row in fetch_cached(tx, sql, (*stream.key, limit))]
 
 
 def remove_answer(tx: Tx, stream: Stream, request_id: bytes) -> None:

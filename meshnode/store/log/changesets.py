@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from meshnode.store.sqlite.bulk import values_lists
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.database import Tx, fetch_cached
 
 _ID_BYTES: Final = 32  # more than any changeset's id, which starts with a site id
 
@@ -48,7 +48,7 @@ def incomplete(tx: Tx, among: Iterable[bytes] | None = None) -> dict[bytes, Tall
 def exist(tx: Tx, site: bytes = b"") -> bool:
     """Return whether a changeset that this site wrote or sends as its state is incomplete, or any changeset."""
     sql = "SELECT 1 FROM meshnode_changesets WHERE id BETWEEN ? AND ? LIMIT 1"
-    return tx.execute(sql, (site, site.ljust(_ID_BYTES, b"\xff"))).fetchone() is not None
+    return bool(fetch_cached(tx, sql, (site, site.ljust(_ID_BYTES, b"\xff"))))
 
 
 def end(tx: Tx, changeset: bytes) -> None:

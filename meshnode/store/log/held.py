@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from meshnode.codec.digest import blake3_256
 from meshnode.limits import IGNORED_COLUMNS_PER_TABLE
 from meshnode.store.sqlite import stored_events
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.database import Tx, fetch_cached
 
 COUNT_SQL: Final = (
     f"SELECT site_no, table_no, count(*), sum({stored_events.SIZE_SQL})"  # noqa: S608  # constant SQL
@@ -40,10 +40,8 @@ def held_bytes(tx: Tx, site_no: int) -> int:
 
 
 def has_held(tx: Tx, site_no: int, table_no: int) -> bool:
-    row = tx.execute(
-        "SELECT 1 FROM meshnode_held WHERE site_no = ? AND table_no = ? AND events > 0", (site_no, table_no)
-    ).fetchone()
-    return row is not None
+    sql = "SELECT 1 FROM meshnode_held WHERE site_no = ? AND table_no = ? AND events > 0"
+    return bool(fetch_cached(tx, sql, (site_no, table_no)))
 
 
 def add_held(tx: Tx, amounts: Mapping[tuple[int, int], tuple[int, int]]) -> None:

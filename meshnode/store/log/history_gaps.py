@@ -13,7 +13,7 @@ from msgspec import DecodeError, msgpack
 from meshnode.model.hlc import Hlc
 from meshnode.model.schema_records import CHECKSUM_MASK, AuthorSum
 from meshnode.store.log import removed_ranges
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.database import Tx, fetch_cached
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.sqlite.u64 import from_sql, to_sql
 
@@ -165,7 +165,7 @@ def _checksum(high: int | None, low: int | None) -> int:
 
 def _read(tx: Tx, condition: str, *values: object) -> list[Gap]:
     sql = f"SELECT reason, until_ms, exact_from_ms, site, expected FROM meshnode_history_gaps WHERE {condition}"  # noqa: S608
-    return [Gap._make((*row, _decode(expected))) for *row, expected in tx.execute(sql, values).fetchall()]
+    return [Gap._make((*row, _decode(expected))) for *row, expected in fetch_cached(tx, sql, values)]
 
 
 def _decode(expected: bytes | None) -> tuple[AuthorSum, ...] | None:

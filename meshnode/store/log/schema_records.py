@@ -75,8 +75,7 @@ def definitions_of(tx: Queryable, schema: str, table: str) -> list[TableDefiniti
 
 def generation(tx: Queryable) -> int:
     """Return a number that changes whenever a record is stored."""
-    row = tx.execute("SELECT value FROM meshnode_meta WHERE name = ?", (_GENERATION,)).fetchone()
-    return int(row[0]) if row else 0
+    return int(meta.read(tx, _GENERATION) or 0)
 
 
 def raw_records(tx: Queryable) -> list[bytes]:

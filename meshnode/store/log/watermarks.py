@@ -12,7 +12,7 @@ from meshnode.limits import REJECTED_PER_GROUP
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.scope import WILDCARD
 from meshnode.store.log import held
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.database import Tx, fetch_cached
 from meshnode.store.sqlite.u64 import from_sql, to_sql
 from meshnode.wire.stream_state import GroupName
 
@@ -23,6 +23,7 @@ _PAIR: Final = struct.Struct(">QQ")
 _SELECT: Final = (
     "SELECT site_no, table_no, physical, logical, reached, rejected_low, rejected_high FROM meshnode_watermarks"
 )
+_LOAD: Final = f"{_SELECT} WHERE site_no = ? AND table_no = ?"
 
 HELD: Final = "held"  # the table does not exist on this node
 REJECTED: Final = "rejected"  # a rejected event is waiting to be resent
@@ -111,8 +112,8 @@ class Group(msgspec.Struct):
 
 
 def load(tx: Tx, site_no: int, table_no: int) -> Group | None:
-    row = tx.execute(f"{_SELECT} WHERE site_no = ? AND table_no = ?", (site_no, table_no)).fetchone()
-    return None if row is None else _group(row)
+    rows = fetch_cached(tx, _LOAD, (site_no, table_no))
+    return _group(rows[0]) if rows else None
 
 
 def read_all(tx: Tx) -> list[Group]:
@@ -121,21 +122,20 @@ def read_all(tx: Tx) -> list[Group]:
 
 
 def save(tx: Tx, groups: Iterable[Group]) -> None:
-    tx.executemany(
-        "INSERT OR REPLACE INTO meshnode_watermarks VALUES (?, ?, ?, ?, ?, ?, ?)",
-        [
-            (
-                each.site_no,
-                each.table_no,
-                to_sql(each.applied.physical),
-                to_sql(each.applied.logical),
-                _PAIR.pack(*each.reached),
-                each.rejected_low and _PAIR.pack(*each.rejected_low),
-                b"".join(_PAIR.pack(*hlc) for hlc in each.rejected_highest) or None,
-            )
-            for each in groups
-        ],
-    )
+    rows = [
+        (
+            each.site_no,
+            each.table_no,
+            to_sql(each.applied.physical),
+            to_sql(each.applied.logical),
+            _PAIR.pack(*each.reached),
+            each.rejected_low and _PAIR.pack(*each.rejected_low),
+            b"".join(_PAIR.pack(*hlc) for hlc in each.rejected_highest) or None,
+        )
+        for each in groups
+    ]
+    sql = "INSERT OR REPLACE INTO meshnode_watermarks VALUES (?, ?, ?, ?, ?, ?, ?)"
+    tx.write_through(sql, rows, _LOAD, {row[:2]: [row] for row in rows})
 
 
 def is_stalled(tx: Tx, group: Group) -> bool:

@@ -66,7 +66,6 @@ _DATABASE_MOVED: Final = 8 | 4 << 8  # SQLITE_READONLY_DBMOVED, which is not a p
 
 CHECKPOINT_PAGES: Final = 240  # for each MiB of the size limit; the rest is for the commit that crosses the threshold
 WAL_KEPT_BYTES: Final = 16 * MIB  # the highest size limit
-_DATABASE_PAGES_PER_MIB: Final = 1024  # the WAL may take a quarter of the database's size
 
 
 def is_encrypted(sqlite: ModuleType, path: Path) -> bool:
@@ -307,14 +306,13 @@ def _is_full(path: Path) -> bool:
         return False
 
 
-def wal_limit_mib(connection: Any) -> int:
-    """Return the WAL size limit that suits the database.
+def wal_limit_mib(database_bytes: int) -> int:
+    """Return the WAL size limit that suits the database: a quarter of its size.
 
     Each checkpoint costs two more fsyncs and rewrites the pages that every batch touches, so a large database gets a
     long WAL. In a small one, that WAL would take more space than the data.
     """
-    pages: int = connection.execute("PRAGMA page_count").fetchone()[0]
-    return min(pages // _DATABASE_PAGES_PER_MIB, WAL_KEPT_BYTES // MIB) or 1
+    return min(database_bytes // 4, WAL_KEPT_BYTES) // MIB or 1
 
 
 def set_wal_limit(connection: Any, mib: int) -> None:

@@ -22,6 +22,7 @@ from meshnode.store.sqlite.connection import (
     vacuum_on_disk,
     wal_limit_mib,
 )
+from meshnode.store.sqlite.query_cache import Parameters, QueryCache, Rows
 from meshnode.util.file_guard import FileGuard, LockFiles, no_locks
 
 Fault = Callable[[str], None]
@@ -81,12 +82,14 @@ class Tx:
         "files_touched",
         "log_touched",
         "manifest_touched",
+        "queries",
     )
 
-    def __init__(self, connection: Any, fault: Fault, cache: dict[str, Any] | None = None) -> None:
+    def __init__(self, connection: Any, fault: Fault, queries: QueryCache | None = None) -> None:
         self._connection = connection
         self._fault = fault
-        self.cache = {} if cache is None else cache  # a reader keeps it between snapshots, so entries may be outdated
+        self.queries = queries  # only write transactions have one
+        self.cache: dict[str, Any] = {}  # a reader keeps it between snapshots, so entries may be outdated
         self.adopted: frozenset[int] = frozenset()  # the tables that an adopted file shows
         self.blobs_touched = False  # whether the blobs to download or to serve may have changed
         self.files_touched = False  # whether an adopted file may have something new to show
@@ -95,7 +98,10 @@ class Tx:
 
     def execute(self, sql: str, parameters: Sequence[Any] = ()) -> Any:
         self._fault(sql)
-        return self._connection.execute(sql, parameters)
+        cursor = self._connection.execute(sql, parameters)
+        if self.queries is not None:
+            self.queries.executed(sql, cursor)
+        return cursor
 
     def fetch_all(self, sql: str, parameters: Sequence[Any] = ()) -> list[Any]:
         """Return a SELECT's rows. The module decodes text faster than `read_text`, which is needed only if it fails."""
@@ -109,9 +115,18 @@ class Tx:
             self._connection.text_factory = lenient
         return cast("list[Any]", self.execute(sql, parameters).fetchall())
 
-    def executemany(self, sql: str, rows: Iterable[Sequence[Any]]) -> Any:
+    def executemany(self, sql: str, rows: Iterable[Sequence[Any]], kept: str = "") -> Any:
         self._fault(sql)
-        return self._connection.executemany(sql, rows)
+        cursor = self._connection.executemany(sql, rows)
+        if self.queries is not None:
+            self.queries.executed(sql, cursor, kept)
+        return cursor
+
+    def write_through(self, sql: str, rows: Rows, query: str, changed: Mapping[Parameters, Rows]) -> None:
+        """Run `executemany`, and update a cached query in place. `changed` must have every result that changes."""
+        self.executemany(sql, rows, query)
+        if self.queries is not None:
+            self.queries.store(query, changed)
 
     def define(
         self, collations: Mapping[str, Callable[[str, str], int]], functions: Mapping[str, Callable[..., Any]]
@@ -168,8 +183,21 @@ class Tx:
             if self.active:  # some errors have already rolled back the whole transaction
                 self._connection.execute(f"ROLLBACK TO {name}")
                 self._connection.execute(f"RELEASE {name}")
+            if self.queries is not None:
+                self.queries.clear()
             raise
         self.execute(f"RELEASE {name}")
+
+
+def fetch_cached(tx: Queryable, query: str, parameters: Parameters = ()) -> Rows:
+    """Return the rows of a small query, from memory if the writer has read them before (`query_cache`)."""
+    cache = tx.queries if isinstance(tx, Tx) else None
+    rows = None if cache is None else cache.results(query).get(parameters)
+    if rows is None:
+        rows = tuple(tx.execute(query, parameters))
+        if cache is not None:
+            cache.store(query, {parameters: rows})
+    return rows
 
 
 class Database:
@@ -210,9 +238,10 @@ class Database:
             self._connection.execute("PRAGMA journal_mode = WAL")
             self._connection.execute("PRAGMA synchronous = FULL")
             self._connection.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
-            self._limit_wal()
             self._connection.execute("PRAGMA foreign_keys = OFF")  # profile §5: rows arrive in any order
+            self._queries = QueryCache(self._connection)
             self._guard = self._guard_files()
+            self._limit_wal()
         except sqlite.DatabaseError as error:
             raise unreadable_error(path, error, key) from error
 
@@ -232,7 +261,7 @@ class Database:
 
         Raises StoreError if the database or disk fails, and BusyError if another program holds the lock.
         """
-        tx = Tx(self._connection, self._fault)
+        tx = Tx(self._connection, self._fault, self._queries)
         try:
             self._begin(tx)
             begun = self._timing.now()
@@ -245,6 +274,7 @@ class Database:
             self._timing.committed(done - begun, self._timing.now() - done)
         except BaseException as error:
             _release_cursors(error)
+            self._queries.clear()
             if self._connection.in_transaction:
                 self._connection.execute("ROLLBACK")
             if isinstance(error, self.sqlite.Error):
@@ -262,6 +292,7 @@ class Database:
         for _ in range(_BEGIN_ATTEMPTS):
             tx.execute("BEGIN IMMEDIATE")
             if self._guard.lock_writer():
+                self._queries.begin()
                 return
             # Nothing was written. ROLLBACK would make SQLite treat its stale page cache as current.
             self._connection.execute("COMMIT")
@@ -269,7 +300,7 @@ class Database:
         raise BusyError(f"cannot keep the database {self.path} locked: stop copying its files, and try again")
 
     def _limit_wal(self) -> None:
-        if (mib := wal_limit_mib(self._connection)) != self._wal_mib:
+        if (mib := wal_limit_mib(self._guard.database_bytes)) != self._wal_mib:
             set_wal_limit(self._connection, mib)
             self._wal_mib = mib
 
@@ -326,6 +357,7 @@ class Database:
         overwrites them. On failure, raises StoreError and loses nothing.
         """
         self._check_files()
+        self._queries.clear()  # VACUUM changes the schema version
         try:
             self._fault("VACUUM")  # lets tests inject an error
             # An encrypted connection keeps temporary data in memory, where VACUUM's copy may not fit.

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import struct
+from collections.abc import Mapping
+from itertools import chain
 from typing import Any, Final
 
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.model.hlc import ZERO, Hlc, Stride
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.database import Queryable, Tx, fetch_cached
 
 MESH_ID: Final = "mesh_id"
 FOUNDER: Final = "founder"  # public key
@@ -29,11 +31,12 @@ VISIBILITY_RULES: Final = "visibility_rules"  # the version of the rules by whic
 PROJECTION: Final = "projection"  # in an attached app's database: identifies the source of the copy
 
 _PAIR: Final = struct.Struct(">QQ")
+_READ: Final = "SELECT value FROM meshnode_meta WHERE name = ?"
 
 
-def read(tx: Tx, name: str) -> Any:
-    row = tx.execute("SELECT value FROM meshnode_meta WHERE name = ?", (name,)).fetchone()
-    return row[0] if row else None
+def read(tx: Queryable, name: str) -> Any:
+    rows = fetch_cached(tx, _READ, (name,))
+    return rows[0][0] if rows else None
 
 
 def read_bytes(tx: Tx, name: str) -> bytes:
@@ -45,7 +48,13 @@ def read_bytes(tx: Tx, name: str) -> bytes:
 
 
 def write(tx: Tx, name: str, value: int | str | bytes) -> None:
-    tx.execute("INSERT OR REPLACE INTO meshnode_meta (name, value) VALUES (?, ?)", (name, value))
+    write_all(tx, {name: value})
+
+
+def write_all(tx: Tx, values: Mapping[str, int | str | bytes]) -> None:
+    sql = f"INSERT OR REPLACE INTO meshnode_meta (name, value) VALUES {', '.join(['(?, ?)'] * len(values))}"  # noqa: S608
+    changed = {(name,): [(value,)] for name, value in values.items()}
+    tx.write_through(sql, [tuple(chain.from_iterable(values.items()))], _READ, changed)
 
 
 def remove(tx: Tx, name: str) -> None:
@@ -77,8 +86,12 @@ def read_hlc(tx: Tx, name: str) -> Hlc | None:
     return Hlc(*_PAIR.unpack(value)) if isinstance(value, bytes) and len(value) == _PAIR.size else None
 
 
+def pack_hlc(hlc: Hlc) -> bytes:
+    return _PAIR.pack(*hlc)
+
+
 def write_hlc(tx: Tx, name: str, hlc: Hlc) -> None:
-    write(tx, name, _PAIR.pack(*hlc))
+    write(tx, name, pack_hlc(hlc))
 
 
 def read_stride(tx: Tx) -> Stride:

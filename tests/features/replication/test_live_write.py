@@ -1,0 +1,42 @@
+"""A write that reaches a connected peer takes few statements and commits."""
+
+import asyncio
+from functools import partial
+
+from support.nodes import PATIENCE_S, TABLE, add_notes
+
+from meshnode.testing import LocalMesh
+
+STATEMENTS = 50
+COMMITS = 3  # the write with its frame, the peer's copy with its ack, and the settling of that ack
+
+
+def trace(statements, engine):
+    engine.context.db._connection.set_trace_callback(statements.append)
+
+
+def is_settled(statements):
+    return "COMMIT" in statements[-1:] and any(each.startswith("DELETE FROM meshnode_staged") for each in statements)
+
+
+async def test_a_live_write_takes_few_statements_and_commits():
+    async with LocalMesh() as mesh, asyncio.timeout(PATIENCE_S):
+        sender, receiver = mesh
+        await add_notes(sender, receiver)
+        await sender.put(TABLE, {"id": "a"}, {"title": "first"})
+        await mesh.wait_synced()
+        changes = receiver.changes(since=await receiver.seq())
+        sent, received, writes = [], [], []
+        await sender.storage.write(partial(trace, sent))
+        await receiver.storage.write(partial(trace, received))
+        for number in range(10):
+            sent.clear()
+            received.clear()
+            arrival = asyncio.ensure_future(anext(changes))
+            await sender.put(TABLE, {"id": "a"}, {"title": str(number), "done": number})
+            assert (await arrival).columns["title"] == str(number)
+            await sender.storage.changed.until(partial(is_settled, sent))
+            writes.append(sent + received)
+    shortest = min(writes, key=len)  # the others may include periodic reports, or fill caches
+    assert len(shortest) <= STATEMENTS, "\n".join(shortest)
+    assert shortest.count("COMMIT") == COMMITS
