@@ -210,13 +210,11 @@ def _commit_batches(
     )
     if context.next_position > first_position:  # the peer has these events, so they need not be offered to it
         context.cache(PeerCaches)[job.stream.key].positions.add(first_position, context.next_position - 1)
-    # A peer's own events, which are the usual case, need neither of the next two steps.
-    is_direct = all(isinstance(each, VerifiedEvent) and each.event.site == job.stream.peer for each in checked)
-    if context.next_position > first_position and not is_direct:
-        # Relayed events are later offered to their own author, in case it has lost them in a restore.
-        relay_positions.record(job.tx, first_position, stream_of=job.stream.no)
-        # These may include our own events, lost in a restore. If we have overwritten one since, keep it as a conflict.
-        keep_hidden_values(context, job.tx, first_position)
+        if not all(isinstance(each, VerifiedEvent) and each.event.site == job.stream.peer for each in checked):
+            # Relayed events are later offered to their own author, in case it has lost them in a restore.
+            relay_positions.record(job.tx, first_position, stream_of=job.stream.no)
+            # They may include ours, lost in a restore. If we have overwritten one since, keep it as a conflict.
+            keep_hidden_values(context, job.tx, first_position)
     verdicts = iter(results)
     vector_clock: dict[bytes, int] = {}
     for frame, batch in zip(frames, batches, strict=True):

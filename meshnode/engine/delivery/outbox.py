@@ -114,11 +114,14 @@ def advance(
         all_frames = (*frames, *stager.frames)
         return AdvanceResult(outbound.settled_no, all_frames, more, claims, live.after, stager.seen_to, bool(delayed))
 
+    has_run = False
     try:
         with context.transaction() as tx:
-            return run(tx, room, live_room)
+            result, has_run = run(tx, room, live_room), True
+            return result
     except CorruptStateError:
-        if settled:  # the acks were rolled back too
+        # Settle the acks alone. After `run`, other jobs may have joined, and must not take this commit for their own.
+        if settled and not has_run:
             with context.transaction() as tx:
                 run(tx, 0, 0)
         raise

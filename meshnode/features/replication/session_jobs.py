@@ -12,6 +12,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from typing import TypeAlias
 
+from msgspec.structs import asdict
+
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerificationResult
 from meshnode.engine.delivery import inbox, outbox
@@ -36,17 +38,7 @@ def run_commit(
     context: Context, peer: bytes, job: Commit, checked: Mapping[int, Sequence[VerificationResult]] | None
 ) -> CommitResult | None:
     """Apply received frames. Return None, with nothing committed, if they do not continue the stored stream."""
-    return inbox.receive(
-        context,
-        peer,
-        PATH,
-        adopt=job.adopt,
-        epoch=job.epoch,
-        frames=job.frames,
-        scope=context.policy.scope,
-        checked=checked,
-        claims=job.claims,
-    )
+    return inbox.receive(context, peer, PATH, scope=context.policy.scope, checked=checked, **asdict(job))
 
 
 def run_outbound(context: Context, peer: bytes, offered: PeerFilter, job: OutboundJob) -> Reply:
@@ -56,23 +48,7 @@ def run_outbound(context: Context, peer: bytes, offered: PeerFilter, job: Outbou
     """
     match job:
         case Advance():
-            advanced = outbox.advance(
-                context,
-                peer,
-                PATH,
-                epoch=job.epoch,
-                settled=job.settled,
-                known_no=job.known_no,
-                room=job.room,
-                retry=job.retry,
-                watermarks=job.watermarks,
-                offered=offered,
-                batch=job.batch,
-                live_after=job.live_after,
-                live_room=job.live_room,
-                linked=job.linked,
-                offer_to=job.offer_to,
-            )
+            advanced = outbox.advance(context, peer, PATH, offered=offered, **asdict(job))
             return lambda session, now_ms: session.advanced(advanced, now_ms)
         case Resend():
             frames = outbox.resend(context, peer, PATH, epoch=job.epoch, from_no=job.from_no, offered=offered)

@@ -2,7 +2,7 @@
 
 Peer input is delivered to the link, closes the connection, or is ignored. Receiving and writing only change aioquic's
 state. The endpoint then calls `process`, which processes the events of all received datagrams and transmits once, so
-that acks and replies share packets.
+that acks and replies share packets. Only event frames are transmitted at once.
 
 ===========  =============  ==========================================================================
 state        condition      meaning
@@ -188,6 +188,7 @@ class Connection:
 
     def send_events(self, data: bytes) -> None:
         self._write(self._own_events, data)
+        self._driver.transmit()  # now, because the application may keep the event loop busy after its write
 
     def consumed(self, size: int) -> None:
         if self.quic.receive_window.consume(size):  # true once enough is freed to send a window update

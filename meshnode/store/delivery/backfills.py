@@ -5,7 +5,7 @@ A backfill can cover any number of events. It feeds the resend queue in bounded 
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -14,6 +14,7 @@ from meshnode.store.sqlite.database import Queryable, Tx, fetch_cached
 
 START: Final = b""
 _COLUMNS: Final = "no, schema, name, author, covering, own, passed, passed_others, last, place"
+_TYPES: Final = (int, str, str, bytes, int, int, int, int, int, bytes)
 
 
 class BackfillSelector(msgspec.Struct, frozen=True):
@@ -81,19 +82,9 @@ def finish(tx: Tx, no: int) -> None:
     tx.execute("DELETE FROM meshnode_backfills WHERE no = ?", (no,))
 
 
-def _read(stream: Stream, row: tuple[object, ...]) -> Backfill:
+def _read(stream: Stream, row: tuple[Any, ...]) -> Backfill:
     """Decode a row of `meshnode_backfills`. Raises CorruptStateError if a field has the wrong type."""
-    no, schema, name, author, covering, own, passed, passed_others, last, place = row
-    if not (
-        isinstance(no, int)
-        and isinstance(schema, str)
-        and isinstance(name, str)
-        and isinstance(author, bytes)
-        and isinstance(passed, int)
-        and isinstance(passed_others, int)
-        and isinstance(last, int)
-        and isinstance(place, bytes)
-    ):
+    if tuple(map(type, row)) != _TYPES:
         stream.unreadable("a pending backfill")
-    wanted = BackfillSelector(schema, name, author, bool(covering), bool(own))
-    return Backfill(no, wanted, passed, passed_others, last, place)
+    no, schema, name, author, covering, own, *progress = row
+    return Backfill(no, BackfillSelector(schema, name, author, bool(covering), bool(own)), *progress)

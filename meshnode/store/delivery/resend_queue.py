@@ -55,26 +55,21 @@ def due(tx: Tx, stream: Stream, kind: int, limit: int) -> list[int]:
 
 
 def lowest(tx: Queryable, stream: Stream, kind: int) -> int | None:
-    row = tx.execute(
-        "SELECT min(position) FROM meshnode_reoffers WHERE site_no = ? AND path = ? AND kind = ?", (*stream.key, kind)
-    ).fetchone()
-    return None if row[0] is None else int(row[0])
+    sql = "SELECT min(position) FROM meshnode_reoffers WHERE site_no = ? AND path = ? AND kind = ?"
+    ((position,),) = fetch_cached(tx, sql, (*stream.key, kind))
+    return None if position is None else int(position)
 
 
 def contains(tx: Queryable, stream: Stream, position: int, kind: int = EVENT) -> bool:
-    row = tx.execute(
-        "SELECT 1 FROM meshnode_reoffers WHERE site_no = ? AND path = ? AND kind = ? AND position = ?",
-        (*stream.key, kind, position),
-    ).fetchone()
-    return row is not None
+    sql = "SELECT 1 FROM meshnode_reoffers WHERE site_no = ? AND path = ? AND kind = ? AND position = ?"
+    return tx.execute(sql, (*stream.key, kind, position)).fetchone() is not None
 
 
 def count(tx: Queryable, stream: Stream) -> tuple[int, int]:
     """Return the queue's length and how many entries wait for the next cycle."""
-    row = tx.execute(
-        "SELECT count(*), coalesce(sum(waiting), 0) FROM meshnode_reoffers WHERE site_no = ? AND path = ?", stream.key
-    ).fetchone()
-    return int(row[0]), int(row[1])
+    sql = "SELECT count(*), coalesce(sum(waiting), 0) FROM meshnode_reoffers WHERE site_no = ? AND path = ?"
+    ((length, waiting),) = fetch_cached(tx, sql, stream.key)
+    return int(length), int(waiting)
 
 
 def pending_among(tx: Tx, positions: Sequence[int]) -> set[int]:

@@ -63,6 +63,14 @@ def read_text(data: bytes) -> str | UnreadableText:
         return UnreadableText(data)
 
 
+def open_connection(sqlite: ModuleType, target: str, key: bytes | None, **options: Any) -> Any:
+    """Open a connection with explicit transactions, for one thread at a time."""
+    connection = connect(sqlite, target, key, isolation_level=None, check_same_thread=False, **options)
+    connection.text_factory = read_text
+    connection.execute(f"PRAGMA busy_timeout = {BUSY_MS}")
+    return connection
+
+
 class Queryable(Protocol):
     """A transaction or connection that can run read queries."""
 
@@ -225,16 +233,7 @@ class Database:
         self._key = key
         self._fault = fault
         try:
-            self._connection = connect(
-                sqlite,
-                str(path),
-                key,
-                isolation_level=None,
-                cached_statements=STATEMENT_CACHE,
-                check_same_thread=False,
-            )
-            self._connection.text_factory = read_text
-            self._connection.execute(f"PRAGMA busy_timeout = {BUSY_MS}")
+            self._connection = open_connection(sqlite, str(path), key, cached_statements=STATEMENT_CACHE)
             self._connection.execute("PRAGMA journal_mode = WAL")
             self._connection.execute("PRAGMA synchronous = FULL")
             self._connection.execute(f"PRAGMA cache_size = -{CACHE_KIB}")

@@ -10,8 +10,8 @@ from typing import Any
 
 from meshnode.errors import NoRoomError, NotAllowedError, NotFoundError, StoreError
 from meshnode.model.collations import Collation, define_collations
-from meshnode.store.sqlite.connection import connect, copy_pages, map_sqlite_error, unreadable_error
-from meshnode.store.sqlite.database import BUSY_MS, Tx, no_fault, read_text
+from meshnode.store.sqlite.connection import copy_pages, map_sqlite_error, unreadable_error
+from meshnode.store.sqlite.database import Tx, no_fault, open_connection
 from meshnode.util.sqlite_uri import sqlite_uri
 
 STATEMENT_CACHE = 64
@@ -78,18 +78,9 @@ class Reader:
         self._path = path
         self._key = key
         try:
-            self._connection = connect(
-                sqlite,
-                sqlite_uri(path, "ro", immutable=immutable),
-                key,
-                uri=True,
-                isolation_level=None,
-                cached_statements=STATEMENT_CACHE,
-                check_same_thread=False,
-            )
-            self._connection.text_factory = read_text
+            uri = sqlite_uri(path, "ro", immutable=immutable)
+            self._connection = open_connection(sqlite, uri, key, uri=True, cached_statements=STATEMENT_CACHE)
             define_collations(self._connection, collations or {})
-            self._connection.execute(f"PRAGMA busy_timeout = {BUSY_MS}")
             self._connection.execute("PRAGMA query_only = ON")
         except sqlite.DatabaseError as error:
             raise unreadable_error(path, error, key) from error

@@ -40,3 +40,16 @@ async def test_a_live_write_takes_few_statements_and_commits():
     shortest = min(writes, key=len)  # the others may include periodic reports, or fill caches
     assert len(shortest) <= STATEMENTS, "\n".join(shortest)
     assert shortest.count("COMMIT") == COMMITS
+
+
+async def test_a_frame_leaves_before_the_caller_of_put_continues():
+    async with LocalMesh() as mesh:
+        sender, receiver = mesh
+        await add_notes(sender, receiver)
+        counts, sent = sender.storage.meter.endpoint, []
+        for _ in range(5):
+            await mesh.wait_synced()
+            before = counts.bytes_sent
+            await sender.put(TABLE, {"id": "a"}, {"title": "x" * 500})
+            sent.append(counts.bytes_sent - before)
+    assert max(sent) > 500  # a write that finds a periodic job running is staged after it
