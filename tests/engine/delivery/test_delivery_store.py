@@ -10,12 +10,15 @@ from support.pair import Node, mesh
 from support.records import site_key
 
 from meshnode.codec.cbor import decode_untrusted
+from meshnode.engine.core.context import commit_group
 from meshnode.engine.delivery import inbox, outbox
 from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.engine.delivery.session_setup import open_link, request_own_history
+from meshnode.errors import CorruptStateError
 from meshnode.limits import BATCH_BYTES, COUNTER_MAX, REQUESTS_PER_PEER, STORED_ACK_WINDOWS, WINDOW_FRAMES
 from meshnode.model.scope import Scope
 from meshnode.store.delivery import offers, outbound_stream
+from meshnode.store.sqlite.writer import Job
 from meshnode.sync.sender import Sender
 from meshnode.wire.frame_decoder import decode_events_untrusted
 from meshnode.wire.frames import Answered, BatchFrame, Records, Request, digest, encode_frame
@@ -84,6 +87,23 @@ def durable(node: Node) -> list[list[tuple[object, ...]]]:
 
 
 # --- Sending.
+
+
+def test_a_write_that_joins_a_failed_settlement_is_not_lost(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    node.write("n0", "x")
+    stream = opened(node)
+    first, *_ = frames_of(advance(node, stream.epoch))
+    save = node.context._save
+
+    def fail_once(_tx):
+        monkeypatch.setattr(node.context, "_save", save)
+        raise CorruptStateError("unreadable")
+
+    monkeypatch.setattr(node.context, "_save", fail_once)
+    write = Job(lambda: node.write("n1", "x"), joinable=True)
+    commit_group(node.context, Job(lambda: advance(node, stream.epoch, settles(first))), [write])
+    assert write.future.exception(0) is None
+    assert node.rows() == {"n0": "x", "n1": "x"}
 
 
 def test_jobs_of_another_epoch_change_nothing(node: Node) -> None:
