@@ -1,11 +1,11 @@
 """Ed25519 signatures with libsodium's rules: canonical S and no small-order points (profile §3).
 
-Keys are stored as COSE_Key (RFC 9052 §7). pycose is imported lazily: it is slow to load, and reading needs no key.
+Keys are stored as COSE_Key (RFC 9052 §7). pycose is slow to load, so it is imported only to write one.
 """
 
 from __future__ import annotations
 
-from typing import Any
+import re
 
 import nacl.bindings
 import nacl.exceptions
@@ -16,7 +16,8 @@ SEED_BYTES = 32
 PUBLIC_KEY_BYTES = 32
 SIGNATURE_BYTES = 64
 
-_COSE_KEY_BYTES = 1024  # far above the size of an Ed25519 key; rejects unrelated files early
+# The CBOR map {kty: OKP, crv: Ed25519, x: public key, d: seed}, as pycose encodes it.
+_PRIVATE_COSE_KEY = re.compile(rb"\xa4\x01\x01\x20\x06\x21\x58\x20(?P<x>.{32})\x23\x58\x20(?P<d>.{32})", re.DOTALL)
 
 
 def secret_key_from_seed(seed: bytes) -> tuple[bytes, bytes]:
@@ -53,23 +54,13 @@ def private_to_cose(seed: bytes) -> bytes:
     return _encode_cose(public_key, seed)
 
 
-def public_from_cose(data: bytes) -> bytes:
-    key = _decode_cose(data)
-    public_key: bytes = key.x
-    if len(public_key) != PUBLIC_KEY_BYTES:
-        raise CodecError("the COSE_Key holds no Ed25519 public key")
-    return public_key
-
-
 def private_from_cose(data: bytes) -> bytes:
-    """Return the seed from a COSE_Key. Raises CodecError if it does not match the public key."""
-    key = _decode_cose(data)
-    seed: bytes = key.d
-    if len(seed) != SEED_BYTES:
-        raise CodecError("the COSE_Key holds no Ed25519 private key")
-    if secret_key_from_seed(seed)[0] != key.x:
+    """Return the seed from a COSE_Key. Raises CodecError for any other encoding, or a public key that differs."""
+    if (key := _PRIVATE_COSE_KEY.fullmatch(data)) is None:
+        raise CodecError("not a private Ed25519 COSE_Key in meshnode's format")
+    if secret_key_from_seed(key["d"])[0] != key["x"]:
         raise CodecError("the COSE_Key's public and private keys do not match")
-    return seed
+    return key["d"]
 
 
 def _encode_cose(public_key: bytes, seed: bytes) -> bytes:
@@ -79,20 +70,3 @@ def _encode_cose(public_key: bytes, seed: bytes) -> bytes:
 
     encoded: bytes = OKPKey(crv=Ed25519, x=public_key, d=seed).encode()
     return encoded
-
-
-def _decode_cose(data: bytes) -> Any:
-    from pycose.keys.cosekey import CoseKey
-    from pycose.keys.curves import Ed25519
-    from pycose.keys.okp import OKPKey
-
-    if len(data) > _COSE_KEY_BYTES:
-        raise CodecError(f"a COSE_Key of {len(data)} bytes is too large to be a site key")
-    try:
-        key: Any = CoseKey.decode(data)
-    except Exception as error:  # pycose raises KeyError, TypeError, cbor2's errors and its own
-        raise CodecError(f"not a COSE_Key: {error}") from None
-    # Re-encoding the public (`x`) and private (`d`) parts rejects extra fields and other encodings.
-    if not isinstance(key, OKPKey) or key.crv is not Ed25519 or _encode_cose(key.x, key.d) != data:
-        raise CodecError("the COSE_Key is not an Ed25519 key in meshnode's format")
-    return key

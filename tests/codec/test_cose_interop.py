@@ -69,7 +69,7 @@ def test_we_verify_messages_signed_by_pycose(key: SiteKey, mesh_id: bytes, conte
 def test_cose_keys(seed: bytes) -> None:
     key = SiteKey.from_seed(seed)
     public, private = ed25519.public_to_cose(key.public_key), ed25519.private_to_cose(seed)
-    assert ed25519.public_from_cose(public) == ed25519.public_from_cose(private) == key.public_key
+    assert CoseKey.decode(public).x == CoseKey.decode(private).x == key.public_key
     assert ed25519.private_from_cose(private) == seed
     assert CoseKey.decode(private).d == seed
     for other in (
@@ -91,4 +91,4 @@ def test_cose_keys(seed: bytes) -> None:
 @given(st.binary(max_size=80))
 def test_arbitrary_bytes_yield_a_key_or_codec_error(data: bytes) -> None:
     with pytest.raises(CodecError):
-        ed25519.public_from_cose(data)
+        ed25519.private_from_cose(data)

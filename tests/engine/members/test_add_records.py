@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from pycose.keys.cosekey import CoseKey
 from support.mesh_context import START_MS, Device, TestTime
 from support.record_sets import record_sets
 from support.records import FOUNDER, MESH_ID, founding, parsed, retirement, role, sealed, site_key, vouch
@@ -16,7 +17,6 @@ from support.records import FOUNDER, MESH_ID, founding, parsed, retirement, role
 from meshnode import limits
 from meshnode.codec import cbor, cose
 from meshnode.codec.digest import blake3_256
-from meshnode.codec.ed25519 import public_from_cose
 from meshnode.engine.members.authority import issue_retirement, issue_role, issue_vouch
 from meshnode.engine.members.membership import (
     RecordsOutcome,
@@ -305,7 +305,7 @@ def test_the_keyring_rows_follow_the_membership(make: Callable[[], Device]) -> N
 
     def keyring() -> dict[bytes, tuple[bytes, str]]:
         rows = device.run(lambda tx: tx.execute("SELECT site, cose_key, name FROM meshnode_keyring").fetchall())
-        return {site: (public_from_cose(key), name) for site, key, name in rows}
+        return {site: (CoseKey.decode(key).x, name) for site, key, name in rows}
 
     assert keyring() == {
         FIRST.site: (FIRST.public_key, "first"),
