@@ -52,10 +52,17 @@ def load_config(path: Path) -> Config:
 
 
 def read_text(path: Path) -> str | None:
-    data = _read(path)
     try:
-        return None if data is None else decode_config(data)
-    except UnicodeDecodeError as error:
+        with open_file(path) as file:
+            data = file.read(CONFIG_BYTES + 1)
+        if len(data) > CONFIG_BYTES:
+            raise ConfigError(f"{path} is too large for a config file: it has more than {CONFIG_BYTES} bytes")
+        return decode_config(data)
+    except (FileNotFoundError, NotADirectoryError) as error:  # Windows raises the first for both
+        if isinstance(error, NotADirectoryError) or any(map(os.path.isfile, path.parents)):
+            raise ConfigError(f"{path.parent} is not a folder; choose a folder as the node's home") from error
+        return None
+    except (OSError, UnicodeDecodeError) as error:
         raise ConfigError(f"cannot read {path}: {reason_of(error)}") from error
 
 
@@ -115,18 +122,3 @@ def _write(path: Path, original: str | None, text: str) -> None:
             raise _ConcurrentEditError
 
     write_private(target, text.encode(), ready=check_unchanged)
-
-
-def _read(path: Path) -> bytes | None:
-    try:
-        with open_file(path) as file:
-            data = file.read(CONFIG_BYTES + 1)
-    except (FileNotFoundError, NotADirectoryError) as error:  # Windows raises the first for both
-        if isinstance(error, NotADirectoryError) or any(map(os.path.isfile, path.parents)):
-            raise ConfigError(f"{path.parent} is not a folder; choose a folder as the node's home") from error
-        return None
-    except OSError as error:
-        raise ConfigError(f"cannot read {path}: {reason_of(error)}") from error
-    if len(data) > CONFIG_BYTES:
-        raise ConfigError(f"{path} is too large for a config file: it has more than {CONFIG_BYTES} bytes")
-    return data

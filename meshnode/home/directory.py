@@ -11,7 +11,7 @@ import platform
 import socket
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from meshnode.errors import ConfigError, IdentityError, NotFoundError, UsageError, reason_of
 from meshnode.home.app_home import DATABASE, is_app_home
@@ -24,7 +24,6 @@ from meshnode.home.passphrase import Passphrase
 from meshnode.home.sqlcipher import sqlcipher
 from meshnode.limits import DEFAULT_PORT
 from meshnode.util.private_files import (
-    leftover_temp_files,
     make_folder_private,
     require_private_file,
     require_private_folder,
@@ -41,6 +40,11 @@ JOINING = b"joining\n"
 IMPORT = b"import\n"
 
 
+def _file(name: str, doc: str) -> Path:
+    """Return a property for the path of a file in the home."""
+    return cast(Path, property(lambda home: home.path / name, doc=doc))
+
+
 class Home:
     """The directory that holds a node's keys, settings and, by default, its database.
 
@@ -50,6 +54,20 @@ class Home:
     """
 
     __slots__ = ("config", "encrypt", "passphrase", "path")
+
+    config_path = _file("config.toml", "The settings file, `config.toml`.")
+    dashboard_port_path = _file("dashboard-port", "The dashboard's last port.")
+    incarnation_path = _file("incarnation", "The database's incarnation id, to detect a restore (profile §8).")
+    lock_path = _file("lock", "The lock held by a running node or by a command that writes.")
+    manifest_path = _file("manifest", "The state needed to rebuild a lost database.")
+    moved_path = _file("moved", "The marker file written when `identity export` moves this device elsewhere.")
+    port_path = _file("port", "The chosen UDP port, if the settings specify none.")
+    recovery_key_path = _file("recovery.key", "The recovery key, to be moved off the device (profile §9).")
+    renewed_key_path = _file("site.key.new", "The file with the new site key during `identity renew`.")
+    site_key_path = _file("site.key", "The site key: a COSE_Key, or encrypted PKCS#8 if it has a passphrase.")
+    socket_path = _file("control.sock", "The control socket of a running node.")
+    token_path = _file(TOKEN_FILE, "A running node's control port and token, on systems without Unix sockets.")
+    unfinished_path = _file("unfinished", "The marker file that exists while the home is being initialized.")
 
     def __init__(
         self,
@@ -87,66 +105,11 @@ class Home:
             ) from error
 
     @property
-    def unfinished_path(self) -> Path:
-        """The marker file that exists while the home is being initialized."""
-        return self.path / "unfinished"
-
-    @property
-    def site_key_path(self) -> Path:
-        """The site key file: a COSE_Key, or encrypted PKCS#8 if it has a passphrase."""
-        return self.path / "site.key"
-
-    @property
-    def recovery_key_path(self) -> Path:
-        """The recovery key file, which the owner should move off the device (profile §9)."""
-        return self.path / "recovery.key"
-
-    @property
-    def config_path(self) -> Path:
-        """The settings file, `config.toml`."""
-        return self.path / "config.toml"
-
-    @property
-    def port_path(self) -> Path:
-        """The file that stores the chosen UDP port if the settings specify none."""
-        return self.path / "port"
-
-    @property
-    def dashboard_port_path(self) -> Path:
-        """The file that stores the dashboard's last port."""
-        return self.path / "dashboard-port"
-
-    @property
-    def incarnation_path(self) -> Path:
-        """The file with a copy of the database's incarnation id, used to detect a restore (profile §8)."""
-        return self.path / "incarnation"
-
-    @property
-    def manifest_path(self) -> Path:
-        """The file with the state needed to rebuild a lost database."""
-        return self.path / "manifest"
-
-    @property
     def database_path(self) -> Path:
         """The SQLite file: the `database` setting relative to the home, or `meshnode.db`."""
         if not self.config.database:
             return self.path / DATABASE
         return (self.path / Path(self.config.database).expanduser()).absolute()
-
-    @property
-    def socket_path(self) -> Path:
-        """The control socket of a running node."""
-        return self.path / "control.sock"
-
-    @property
-    def token_path(self) -> Path:
-        """The file with a running node's control port and token, on systems without Unix sockets."""
-        return self.path / TOKEN_FILE
-
-    @property
-    def lock_path(self) -> Path:
-        """The lock file held by a running node or by a command that writes."""
-        return self.path / "lock"
 
     def prepare(self) -> None:
         """Create the folder with mode 0700. An existing one that holds at most a config file gets that mode too."""
@@ -235,20 +198,15 @@ class Home:
 
     def sweep(self) -> None:
         """Remove temporary files left by a killed process, which may contain keys. The caller must hold the lock."""
-        paths = (self.site_key_path, self.recovery_key_path, self.renewed_key_path, self.config_path, self.moved_path)
-        for path in (*paths, self.unfinished_path, self.incarnation_path, self.port_path, self.manifest_path):
-            for temporary in leftover_temp_files(path):
+        stems = {f".{path.name}" for path in state_files(self)}
+        for temporary in self.path.glob(".*.[0-9]*"):  # as `write_private` names them
+            if temporary.stem in stems:
                 temporary.unlink(missing_ok=True)
 
     def finish(self) -> None:
         """Mark the initialization as complete."""
         self.unfinished_path.unlink()
         sync_folder(self.path)
-
-    @property
-    def moved_path(self) -> Path:
-        """The marker file written when `identity export` moves this device elsewhere."""
-        return self.path / "moved"
 
     @property
     def port(self) -> int:
@@ -264,11 +222,6 @@ class Home:
         """Store the chosen port, unless the settings specify one."""
         if not self.config.port:
             write_private(self.port_path, f"{port}\n".encode())
-
-    @property
-    def renewed_key_path(self) -> Path:
-        """The file with the new site key during `identity renew`."""
-        return self.path / "site.key.new"
 
     def renewed_key(self) -> SiteKey:
         """Read the new site key of a renewal in progress."""
@@ -310,6 +263,13 @@ class Home:
             with suppress(ConfigError):  # the file may be read-only on purpose
                 if not load_config(self.config_path).name:
                     self.change_setting("name", config.name)
+
+
+def state_files(home: Home) -> list[Path]:
+    """Return the files that can make up a device, apart from its database. The site key comes first."""
+    keys = [home.site_key_path, home.renewed_key_path, home.recovery_key_path]
+    markers = [home.moved_path, home.unfinished_path, home.incarnation_path]
+    return [*keys, home.config_path, home.port_path, home.manifest_path, *markers]
 
 
 def choose_port(home: Home) -> int:

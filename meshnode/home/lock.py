@@ -80,10 +80,7 @@ def try_lock(path: Path, command: str, *, control: bool = False) -> HomeLock | N
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     except OSError as error:
         raise ConfigError(f"cannot open the lock {path}: {reason_of(error)}") from error
-    try:
-        _lock_descriptor(descriptor)
-    except OSError:
-        os.close(descriptor)
+    if not _lock_or_close(descriptor):
         return None
     with suppress(OSError):
         path.with_name(TOKEN_FILE).unlink()  # left by a killed holder, whose port another program may have now
@@ -100,13 +97,9 @@ def is_free(path: Path) -> bool:
         descriptor = os.open(path, os.O_RDWR)
     except OSError:
         return False
-    try:
-        _lock_descriptor(descriptor)
-    except OSError:
-        os.close(descriptor)
-        return False
-    _unlock_and_close(descriptor)
-    return True
+    if was_free := _lock_or_close(descriptor):
+        _unlock_and_close(descriptor)
+    return was_free
 
 
 def holder_of(path: Path) -> Holder | None:
@@ -157,7 +150,7 @@ def _is_alive(pid: int) -> bool:
 async def acquire_lock_or(
     path: Path,
     command: str,
-    instead: Callable[[], Awaitable[T | None]],
+    instead: Callable[[], Awaitable[T | None]] | None,
     *,
     wait_s: float = LOCK_WAIT_S,
     control: bool = False,
@@ -170,8 +163,7 @@ async def acquire_lock_or(
     loop = asyncio.get_running_loop()
     started = loop.time()
     while True:
-        found = await instead()
-        if found is not None:
+        if instead is not None and (found := await instead()) is not None:
             return found
         lock = try_lock(path, command, control=control)
         if lock is not None:
@@ -186,13 +178,7 @@ async def acquire_lock_or(
 
 async def acquire_lock(path: Path, command: str, *, wait_s: float = LOCK_WAIT_S, control: bool = False) -> HomeLock:
     """Wait for the lock. Raises BusyError naming its holder after `wait_s`."""
-
-    async def nothing() -> None:
-        return None
-
-    lock: HomeLock | None = await acquire_lock_or(path, command, nothing, wait_s=wait_s, control=control)
-    assert lock is not None
-    return lock
+    return await acquire_lock_or(path, command, None, wait_s=wait_s, control=control)
 
 
 def busy_text(path: Path) -> str:
@@ -208,14 +194,19 @@ def unreachable_text(path: Path, holder: Holder) -> str:
     )
 
 
-def _lock_descriptor(descriptor: int) -> None:
-    if sys.platform == "win32":
-        # Other processes cannot read locked bytes, so lock one beyond the text that names the holder.
-        os.lseek(descriptor, _WINDOWS_OFFSET, os.SEEK_SET)
-        msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
-        os.lseek(descriptor, 0, os.SEEK_SET)
-    else:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+def _lock_or_close(descriptor: int) -> bool:
+    try:
+        if sys.platform == "win32":
+            # Other processes cannot read locked bytes, so lock one beyond the text that names the holder.
+            os.lseek(descriptor, _WINDOWS_OFFSET, os.SEEK_SET)
+            msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
+            os.lseek(descriptor, 0, os.SEEK_SET)
+        else:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError:
+        os.close(descriptor)
+        return False
+    return True
 
 
 def _unlock_and_close(descriptor: int) -> None:

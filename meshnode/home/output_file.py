@@ -8,7 +8,7 @@ from pathlib import Path
 
 from meshnode.errors import UsageError, reason_of
 from meshnode.home.database_file import adopted_paths
-from meshnode.home.directory import Home
+from meshnode.home.directory import Home, state_files
 from meshnode.util.disk_sync import replace_file, sync_to_disk
 from meshnode.util.file_guard import SUFFIXES, is_open_database
 from meshnode.util.private_files import sync_folder
@@ -72,20 +72,6 @@ class OutputFile:
 
     def _write_error(self, error: OSError) -> UsageError:
         return UsageError(f"cannot write {self.path}: {reason_of(error)}")
-
-
-def state_files(home: Home) -> list[Path]:
-    """Return the files that can make up a device, apart from its database. The site key comes first."""
-    keys = [home.site_key_path, home.renewed_key_path, home.recovery_key_path]
-    return [
-        *keys,
-        home.config_path,
-        home.port_path,
-        home.manifest_path,
-        home.moved_path,
-        home.unfinished_path,
-        home.incarnation_path,
-    ]
 
 
 def database_files(database: Path) -> list[Path]:

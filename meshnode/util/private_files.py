@@ -61,11 +61,6 @@ def write_private(path: Path, data: bytes, *, ready: Callable[[], None] = lambda
         raise
 
 
-def leftover_temp_files(path: Path) -> list[Path]:
-    """Return the temporary files that a killed `write_private` left behind."""
-    return list(path.parent.glob(f".{path.name}.[0-9]*"))
-
-
 def open_file(path: Path) -> BinaryIO:
     """Open a regular file for reading. Anything else raises OSError, since a pipe could block forever."""
     try:

@@ -147,6 +147,8 @@ def describe_class(cls):
             yield f"#### `{cls.__name__}.{name}`"
             if is_derived(function):
                 yield f"The blocking form of [`Node.{name}`](#node{name})."
+            elif function.__qualname__.startswith("_file."):  # a file of the home
+                yield from (fenced("python", f"@property\ndef {name}(self) -> Path"), prose(member.__doc__))
             else:
                 yield from describe_function(function)
 
@@ -164,7 +166,9 @@ def fields(cls):
     source = inspect.getsource(cls)
     lines = source.splitlines()
     for node in ast.parse(source).body[0].body:
-        if isinstance(node, ast.AnnAssign | ast.Assign) and not re.match(r"_|\w+ = blocking", ast.unparse(node)):
+        if isinstance(node, ast.AnnAssign | ast.Assign) and not re.match(
+            r"_|\w+ = (blocking|_file)", ast.unparse(node)
+        ):
             yield textwrap.dedent("\n".join(lines[node.lineno - 1 : node.end_lineno]))
 
 

@@ -19,9 +19,9 @@ from meshnode.features.integrity.database_rebuild import pending_replacements
 from meshnode.home.app_home import DATABASE
 from meshnode.home.config_file import change_settings
 from meshnode.home.database_file import DatabaseFile, adopted_paths
-from meshnode.home.directory import Home
+from meshnode.home.directory import Home, state_files
 from meshnode.home.lock import busy_text, try_lock
-from meshnode.home.output_file import database_files, state_files
+from meshnode.home.output_file import database_files
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.store.tables import application_files
 from meshnode.util.disk_sync import replace_file, sync_to_disk

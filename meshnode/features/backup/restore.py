@@ -29,8 +29,7 @@ from meshnode.features.backup.unpack import NOT_IN_ARCHIVE, unpack, unpacked_pat
 from meshnode.home.app_home import DATABASE, default_home
 from meshnode.home.config import Config
 from meshnode.home.database_file import DatabaseFile, database_of, open_input, read_application_files
-from meshnode.home.directory import INCARNATION_BYTES, Home
-from meshnode.home.output_file import state_files
+from meshnode.home.directory import INCARNATION_BYTES, Home, state_files
 from meshnode.home.ownership import Content, content_of
 from meshnode.home.passphrase import Passphrase, Unseal
 from meshnode.home.temp_folders import scratch_folder

@@ -30,7 +30,8 @@ from meshnode.features.whole_files.follower import Follower
 from meshnode.features.whole_files.state import Defect, FileState, Reading
 from meshnode.features.whole_files.versions import Graph
 from meshnode.home.database_file import is_encrypted
-from meshnode.home.output_file import database_files, state_files
+from meshnode.home.directory import state_files
+from meshnode.home.output_file import database_files
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.formatting import quoted
 from meshnode.runtime.runtime import Runtime

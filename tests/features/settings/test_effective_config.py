@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 from itertools import pairwise
+from pathlib import Path
+from unittest.mock import patch
 
 import msgspec
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from meshnode.features.settings.effective_config import EffectiveConfig, config_digest
 from meshnode.home.config import Config
 from meshnode.home.config_toml import parse_config_text
-from meshnode.util.file_watch import Debouncer
+from meshnode.util import file_watch
 
 FILE = parse_config_text("name = 'desk'\nport = 1\nscope = ['main.a']\n")
 
@@ -50,28 +54,31 @@ def test_digest_depends_on_values_not_formatting() -> None:
     assert len(config_digest(Config())) == 64
 
 
+def reported_polls(looks, refused=()) -> list[int]:
+    """Return the polls at which `watch_file` reports a file that has these stamps. The `refused` reports fail."""
+    polls, reported = [], []
+
+    def stamp_of(_path):
+        polls.append(looks[len(polls)])  # the IndexError after the last one ends the watch
+        return polls[-1]
+
+    async def settled():
+        reported.append(len(polls) - 1)
+        return reported[-1] not in refused
+
+    with patch.object(file_watch, "stamp_of", stamp_of), pytest.raises(IndexError):
+        asyncio.run(file_watch.watch_file(Path(), settled, look_s=0))
+    return reported
+
+
 def test_file_is_read_once_it_stops_changing() -> None:
-    debouncer = Debouncer()
-    looks = ["a", "a", "a", "b", "c", "c", "c", "a", "a"]
-    assert [debouncer.should_report(each) for each in looks] == [
-        False,
-        True,
-        False,
-        False,
-        False,
-        True,
-        False,
-        False,
-        True,
-    ]
-    debouncer.report_again()
-    assert (debouncer.should_report("a"), debouncer.should_report("a")) == (True, False)
+    assert reported_polls("aaabcccaaaa") == [1, 5, 8]
+    assert reported_polls("aaabcccaaaa", refused=[8]) == [1, 5, 8, 9]
 
 
 @given(st.lists(st.sampled_from("abc"), max_size=30))
 def test_every_stable_state_is_eventually_read(looks: list[str]) -> None:
-    debouncer = Debouncer()
-    told = [each for each in looks if debouncer.should_report(each)]
+    told = [looks[poll] for poll in reported_polls(looks)]
     assert all(one != other for one, other in pairwise(told))
     if looks[-2:-1] == looks[-1:]:
         assert told[-1:] == looks[-1:]
