@@ -80,7 +80,10 @@ def parse_value(text: str | bytes) -> Any:
 def validate_value(value: Any) -> Any:
     """Return a valid column value (profile §4) unchanged and an attachment as its text, or raise UsageError."""
     if isinstance(value, str):
-        _check_text(value)
+        try:
+            value.encode("utf-8")
+        except UnicodeEncodeError as error:
+            raise UsageError("text is not valid Unicode: it contains invalid UTF-8 or a lone surrogate") from error
         return value
     if isinstance(value, int):
         if not INTEGER_LOW <= value <= INTEGER_HIGH:
@@ -116,13 +119,6 @@ def validate_values(values: Mapping[str, Any]) -> dict[str, Any]:
         except UsageError as error:
             raise UsageError(f"column {name!r}: {error}") from error
     return checked
-
-
-def _check_text(value: str) -> None:
-    try:
-        value.encode("utf-8")
-    except UnicodeEncodeError as error:
-        raise UsageError("text is not valid Unicode: it contains invalid UTF-8 or a lone surrogate") from error
 
 
 def _encode_byte_strings(value: Any) -> Any:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
+from collections.abc import Callable
 from typing import Any, Final
 
 from meshnode.api.column_values import affinity, parse_column_value, take_key
@@ -37,17 +38,30 @@ class Converter:
         self._options = options
         self._columns = {column.name: (column, affinity(column.type)) for column in (*table.key, *table.columns)}
         self._key_names = [column.name for column in table.key]
+        # By affinity: a test for text that is certain to convert to a valid value, and the conversion.
+        simple: dict[str, tuple[Callable[[str], object], type]] = dict.fromkeys(("text", "any"), (str.isascii, str))
+        if not options.mixed_types:
+            simple["integer"] = SIMPLE_INTEGER.fullmatch, int
+        if not options.mixed_types and options.decimal != ",":
+            simple["real"] = SIMPLE_REAL.fullmatch, float
+        self._simple = {name: simple.get(kind) for name, (_, kind) in self._columns.items()}
 
-    def convert(self, row: RawRow) -> RowChange:
-        """Return the change that a row stands for. Raises UsageError if it is invalid."""
+    def convert(self, row: RawRow) -> tuple[RowChange, int]:
+        """Return the change that a row stands for, and its size. Raises UsageError if it is invalid."""
         for name in self._key_names:  # only a typed row can mean an empty string as a key
             if not row.typed and (row.values[name] is None or is_blank(row.values[name])):
                 raise UsageError(f"the key column {name!r} is empty")
-        values = validate_values({name: self._value(name, raw, typed=row.typed) for name, raw in row.values.items()})
-        if values_size(values) > IMPORTED_ROW_BYTES:
+        values, others, null = {}, {}, self._options.null
+        for name, raw in row.values.items():
+            if type(raw) is str and (simple := self._simple[name]) and simple[0](raw) and raw.strip() not in null:
+                values[name] = simple[1](raw)
+            else:
+                values[name] = others[name] = self._value(name, raw, typed=row.typed)
+        if others:
+            validate_values(others)
+        if (size := values_size(values)) > IMPORTED_ROW_BYTES:
             raise UsageError(f"the row is larger than the limit of {IMPORTED_ROW_BYTES} bytes")
-        key = take_key(self._table, values)
-        return RowChange(key=key, columns=values)
+        return RowChange(key=take_key(self._table, values), columns=values), size
 
     def _value(self, name: str, raw: Any, *, typed: bool) -> Any:
         column, kind = self._columns[name]
@@ -76,11 +90,6 @@ class Converter:
 
     def _parse(self, text: str, column: ColumnView, kind: str) -> Any:
         """Convert text for a column whose affinity, `kind`, is not text. Blank text is null. Raises UsageError."""
-        # Fast paths for the most common numbers.
-        if kind == "integer" and SIMPLE_INTEGER.fullmatch(text):
-            return int(text)
-        if kind == "real" and self._options.decimal != "," and SIMPLE_REAL.fullmatch(text):
-            return float(text)
         bare = text.strip()
         if not bare:
             return None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import marshal
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
@@ -11,7 +12,7 @@ from typing import BinaryIO, Final
 import msgspec
 
 from meshnode.api.column_values import affinity
-from meshnode.api.interface import ROWS_PER_IMPORT, values_size
+from meshnode.api.interface import ROWS_PER_IMPORT
 from meshnode.api.views.common import ColumnView, RowChange, TableView, Values
 from meshnode.api.views.table_files import ImportOptions, ImportProblem, TableImport
 from meshnode.errors import UsageError
@@ -20,13 +21,15 @@ from meshnode.features.table_files.cells import Converter, TypeInference, holds_
 from meshnode.features.table_files.columns import ColumnMatcher
 from meshnode.features.table_files.records import BadRow, RawRow, UnreadableError
 from meshnode.features.table_files.source import Source
-from meshnode.limits import EVENT_BYTES
+from meshnode.limits import EVENT_BYTES, MIB
 from meshnode.model.formatting import key_text
 
 PROBLEMS_LISTED: Final = 1000  # further bad rows are only counted
 DUPLICATES_LISTED: Final = 10
 BATCH_CHARACTERS: Final = 4 * EVENT_BYTES  # text and blob size per batch, to keep requests small
 ROWS_PER_STEP: Final = 5000  # between progress reports
+KEPT_BYTES: Final = 32 * MIB  # the check keeps the converted rows of a file up to this size; a larger one is read again
+_ROW_OVERHEAD: Final = 100
 
 RowBatch = list[tuple[int, RowChange]]
 """Rows with their line numbers."""
@@ -86,6 +89,7 @@ class CheckedFile:
         self._source = Source(file, name, options, report.warn)
         self._options = options
         self._report = report
+        self._kept: list[bytes] = []
         self.is_new = table is None
         key = [ColumnView(name=column) for column in dict.fromkeys(options.key)]
         self.table = table or TableView(table=report.table, key=key, columns=[])
@@ -94,7 +98,7 @@ class CheckedFile:
         """Report bad rows and duplicate keys, and infer a new table's types. Yield the row count as progress."""
         if self.is_new:
             yield from self._infer()
-        report, converter, valid = self._report, Converter(self.table, self._options), 0
+        report, converter, valid, room = self._report, Converter(self.table, self._options), 0, KEPT_BYTES
         rows = self._source.rows(ColumnMatcher(self.table, self._options))
         keeps_strings = self._options.mixed_types  # JSON strings are then not parsed, so have no decimal mark
         # Semicolons suggest a locale that writes a decimal comma.
@@ -103,13 +107,17 @@ class CheckedFile:
             for report.checked, row in enumerate(rows, 1):
                 if isinstance(row, RawRow) and self._options.decimal is None and not (row.typed and keeps_strings):
                     decimals.add(row)
-                change = _converted(row, converter)
-                if isinstance(change, BadRow):
-                    report.refuse(change)
+                converted = _converted(row, converter)
+                if isinstance(converted, BadRow):
+                    report.refuse(converted)
                 else:
-                    valid += 1
+                    (change, size), valid = converted, valid + 1
                     if (first_line := seen.add(change.key, row.line)) is not None:
                         report.duplicate(row.line, key_text(change.key), first_line)
+                    if (room := room - size - _ROW_OVERHEAD) >= 0:
+                        self._kept.append(marshal.dumps((row.line, change.key, change.columns, size)))
+                    else:
+                        self._kept.clear()
                 if report.checked % ROWS_PER_STEP == 0:
                     yield report.checked
         decimals.finish()  # raises if a number's decimal mark is still ambiguous
@@ -117,23 +125,27 @@ class CheckedFile:
 
     def batches(self) -> Iterator[RowBatch]:
         """Yield the valid rows. Call `check` first."""
-        converter = Converter(self.table, self._options)
         batch: RowBatch = []
-        characters, count, valid, line = 0, 0, 0, 1
-        for row in self._source.rows(ColumnMatcher(self.table, self._options)):
-            count, line, change = count + 1, row.line, _converted(row, converter)
-            if isinstance(change, BadRow):
-                continue
-            size = values_size(change.key) + values_size(change.columns)
+        characters = 0
+        for line, key, columns, size in map(marshal.loads, self._kept) if self._kept else self._read_again():
             if len(batch) == ROWS_PER_IMPORT or (batch and characters + size > BATCH_CHARACTERS):
                 yield batch
                 batch, characters = [], 0
-            batch.append((line, change))
-            characters, valid = characters + size, valid + 1
-        if (count, valid) != (self._report.checked, self._report.total):
-            raise UnreadableError(line, "the file changed during the import: import it again")
+            batch.append((line, RowChange(key=key, columns=columns)))
+            characters += size
         if batch:
             yield batch
+
+    def _read_again(self) -> Iterator[tuple[int, Values, Values, int]]:
+        """Yield the line, key, columns and size of each valid row."""
+        converter, count, valid, line = Converter(self.table, self._options), 0, 0, 1
+        for row in self._source.rows(ColumnMatcher(self.table, self._options)):
+            count, line, converted = count + 1, row.line, _converted(row, converter)
+            if not isinstance(converted, BadRow):
+                (change, size), valid = converted, valid + 1
+                yield line, change.key, change.columns, size
+        if (count, valid) != (self._report.checked, self._report.total):
+            raise UnreadableError(line, "the file changed during the import: import it again")
 
     def _infer(self) -> Iterator[int]:
         """Read the whole file to choose the columns and types of a new table, yielding the row count as progress."""
@@ -148,7 +160,7 @@ class CheckedFile:
         self.table = inference.table(columns)
 
 
-def _converted(row: RawRow | BadRow, converter: Converter) -> RowChange | BadRow:
+def _converted(row: RawRow | BadRow, converter: Converter) -> tuple[RowChange, int] | BadRow:
     try:
         return row if isinstance(row, BadRow) else converter.convert(row)
     except UsageError as error:

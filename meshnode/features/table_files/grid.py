@@ -30,6 +30,7 @@ _NOTE_TEXT: Final = re.compile(r"[*†‡※©¹²³]|[(\[]?\w[)\]] |# |\D{1,40}
 _NOTE_LABEL: Final = re.compile(
     r"(data |foot)?(sources?|notes?|quelle|fuente|fonte|出典|資料|来源|注) ?([:：]|$)", re.I
 )
+_ANY_LABEL: Final = re.compile(f"{TOTALS_LABEL.pattern}|{_NOTE_LABEL.pattern}", re.I)
 _NOTE_CHARACTERS: Final = 32_767  # Excel's limit for a cell; a possible footer is held in memory
 _EXPORTED_NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]{0,18})(?P<real>(\.[0-9]+)?(e[+-][0-9]+)?)")
 
@@ -77,13 +78,15 @@ class Grid:
                 if self._is_header(record):
                     self._warn(record.line, "a repeated header was skipped")
                     continue
-                if has_rows and self._belongs_to_footer(footer, record, filled, after_blank=after_blank):
+                # Nearly every record has several cells and no label, which rules out all kinds of footer.
+                in_doubt = has_rows and (len(filled) == 1 or self._shape or _ANY_LABEL.match(str(filled[0])))
+                if in_doubt and self._belongs_to_footer(footer, record, filled, after_blank=after_blank):
                     footer.append(record)
                     if record.line == blank_line + 1:
                         self._after_blank.add(record.line)
                     continue
                 # Too little evidence for a footer: import the row, but warn if no ordinary row follows.
-                could_be_note = has_rows and (
+                could_be_note = in_doubt and (
                     self._is_note(record, filled, set_apart=True)
                     or (possible_note_line and len(filled) == 1)
                     or (not labels_are_data and _has_label(record))
@@ -93,9 +96,10 @@ class Grid:
                 possible_note_line = (possible_note_line or (footer or [record])[0].line) if could_be_note else None
             if self._shape is not None and isinstance(record, FileRecord):
                 self._shape.learn([*footer, record])
-            yield from map(self._row, footer)
-            footer.clear()
-            self._after_blank.clear()
+            if footer:
+                yield from map(self._row, footer)
+                footer.clear()
+                self._after_blank.clear()
             after_blank, has_rows = False, True
             yield self._row(record) if isinstance(record, FileRecord) else record
         if possible_note_line and self._options.footer != "keep":
@@ -185,8 +189,11 @@ class Grid:
             cells = cells + [""] * (width - len(cells))
         if quoted := self._exported_quoting(record):
             values = {column.name: self._exported(cells[at], column, quoted, at) for at, column in self._named}
-        else:
-            values = {column.name: self._plain(cells[at], record) for at, column in self._named}
+            return RawRow(record.line, values)
+        values = {}
+        for at, column in self._named:
+            cell = cells[at]
+            values[column.name] = self._marked(cell, record) if isinstance(cell, str) and cell[:1] == MARK else cell
         return RawRow(record.line, values)
 
     def _fits(self, cells: list[Any]) -> bool:
@@ -220,9 +227,9 @@ class Grid:
             return float(cell) if number["real"] else int(cell)
         return cell or None
 
-    def _plain(self, cell: Any, record: FileRecord) -> Any:
-        """Read a cell from another program. `--unescape` turns `'=A1`, which guards against formulas, into `=A1`."""
-        if isinstance(cell, str) and cell.startswith(MARK) and FORMULA.match(cell.lstrip(MARK)):
+    def _marked(self, cell: str, record: FileRecord) -> str:
+        """Read another program's marked cell. `--unescape` turns `'=A1`, a guard against formulas, into `=A1`."""
+        if FORMULA.match(cell.lstrip(MARK)):
             if self._options.unescape:
                 return cell[1:]
             self._warn(record.line, "an apostrophe before formula-like text was kept: pass --unescape to remove it")

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from meshnode.api.views.common import ColumnView, TableView
 from meshnode.api.views.table_files import ImportOptions
-from meshnode.features.table_files import text_input
+from meshnode.features.table_files import checked_file, text_input
 from meshnode.features.table_files.checked_file import CheckedFile, TableImportBuilder
 from meshnode.features.table_files.records import UnreadableError
 
@@ -341,3 +341,28 @@ def test_several_fitting_worksheets_need_a_choice():
     assert values(data, "xlsx", sheet="two") == [{"id": "b"}]
     with pytest.raises(UnreadableError, match="cannot read the workbook"):
         read(data[:200], "xlsx")
+
+
+MIXED = "id,title,n,x,raw\na, é ,1,2,00ff\nb,,-0,1.50,\n,no key,1,1,\nc,'=1,1e3,(3),\na,t,007,1e-3,\n".encode()
+
+
+@pytest.mark.parametrize("kept_bytes", [0, 200])
+def test_a_file_too_large_to_keep_gives_the_same_rows(monkeypatch, kept_bytes):
+    kept = check(MIXED, "file.csv")
+    monkeypatch.setattr(checked_file, "KEPT_BYTES", kept_bytes)
+    assert repr(check(MIXED, "file.csv")) == repr(kept)
+    assert len(kept[0]) > 2
+
+
+def test_only_the_rows_that_were_checked_are_written(monkeypatch):
+    def check_and_shorten():
+        content = io.BytesIO(b"id,n\na,1\nb,2\n")
+        file = CheckedFile(content, "file.csv", TABLE, ImportOptions(), TableImportBuilder("notes"))
+        list(file.check())
+        content.truncate(9)
+        return [row.key["id"] for batch in file.batches() for _, row in batch]
+
+    assert check_and_shorten() == ["a", "b"]
+    monkeypatch.setattr(checked_file, "KEPT_BYTES", 0)
+    with pytest.raises(UnreadableError, match="changed during the import"):
+        check_and_shorten()
