@@ -41,11 +41,25 @@ def check_store(tx: Tx, sqlite: ModuleType, key_of: KeyLookup) -> Findings:
     findings = Findings()
     with _reporting_damage(sqlite, findings), closing(RowEvents(tx, sqlite)) as applied:
         check_file(tx, sqlite, findings)
-        check_log(tx, findings, key_of, applied)
+        watermarks = WatermarkChecker(tx, findings)
+        is_purged = not gaps.pending_purges(tx)
+        tables = dict(_table_checkers(tx, sqlite, findings, watermarks, applied)) if is_purged else {}
+
+        def on_applied(table_no: int, event: Event, position: int) -> None:
+            matches = table_no in tables and not findings.needs_rebuild and tables[table_no].matches_row(event)
+            applied.add(table_no, event.key_bytes, position, matches_row=matches)
+
+        check_log(tx, findings, key_of, on_applied)
+        applied.flush()
         check_held(tx, findings)
         check_conflicts(tx, findings)
         check_blobs(tx, findings)
-        _check_tables(tx, sqlite, findings, applied)
+        for table in tables.values():
+            table.check()
+        if is_purged:
+            watermarks.check()
+        else:
+            findings.add_difference("", "membership", "revoked events are not fully purged yet: run the node")
     return findings
 
 
@@ -73,12 +87,10 @@ def _reporting_damage(sqlite: ModuleType, findings: Findings) -> Iterator[None]:
             raise
 
 
-def _check_tables(tx: Tx, sqlite: ModuleType, findings: Findings, applied: RowEvents) -> None:
-    """Check the rows of each table that has no unfinished rewrite, and then the watermarks."""
-    if gaps.pending_purges(tx):
-        findings.add_difference("", "membership", "revoked events are not fully purged yet: run the node")
-        return
-    watermarks = WatermarkChecker(tx, findings)
+def _table_checkers(
+    tx: Tx, sqlite: ModuleType, findings: Findings, watermarks: WatermarkChecker, applied: RowEvents
+) -> Iterator[tuple[int, _TableChecker]]:
+    """Yield the number and checker of each table that has no unfinished rewrite, and report the other tables."""
     for entry, table in queries.registered_tables(tx):
         if not isinstance(table, ReplicatedTable):
             findings.add_difference(entry.text, "table", table)  # the reason why it cannot be opened
@@ -89,8 +101,7 @@ def _check_tables(tx: Tx, sqlite: ModuleType, findings: Findings, applied: RowEv
             findings.add_difference(entry.text, "table", "some SQL writes are not signed yet: run the node")
         else:
             findings.tables += 1
-            _TableChecker(tx, sqlite, entry, table, findings, watermarks, applied).check()
-    watermarks.check()
+            yield table.no, _TableChecker(tx, sqlite, entry, table, findings, watermarks, applied)
 
 
 class _TableChecker:
@@ -114,6 +125,20 @@ class _TableChecker:
         self._evicted = removed_ranges.any_of(tx, [removed_ranges.EVICTED])  # no horizon shows it after `rehydrate`
         self._rows_in_sql = 0  # SQL rows that have a row state; any others were inserted with plain SQL
         self._rows_with_events = 0  # stored rows whose events were found
+
+    def matches_row(self, event: Event) -> bool:
+        """Return whether an event writes a whole row, and the row's state and values are what it alone would give.
+
+        Most rows have only that event, which `check` then need not read again.
+        """
+        if not event.columns or len(event.columns) < len(self._table.columns) or event.referring:
+            return False
+        merged = RowMerge(None)
+        merged.upsert(event.rank, self._table.accepted(event.columns))
+        if not self._counts(event) or self._stored_state(event.key_bytes) != (merged.state.pack(),):
+            return False
+        sql_row = self._shadow.find(self._tx, event.key or {})
+        return sql_row is not None and not self._shadow.differences(merged.values, sql_row)
 
     def check(self) -> None:
         """Check each row state against its events, then look for events and SQL rows that have no row state."""
@@ -141,18 +166,21 @@ class _TableChecker:
 
     def _check_has_clocks(self, key_bytes: bytes) -> None:
         """Report a row that has events in the log but no row state, unless it was erased with `forget`."""
-        sql = "SELECT 1 FROM meshnode_rows WHERE table_no = ? AND key = ?"
-        if self._tx.execute(sql, (self._table.no, key_bytes)).fetchone() or self._is_forgotten(key_bytes):
+        if self._stored_state(key_bytes) or self._is_forgotten(key_bytes):
             return
         if events := sum(1 for _ in self._events(key_bytes)):
             self._report_row(key_bytes, f"it has {pluralize(events, 'event')} and no clocks")
 
+    def _stored_state(self, key_bytes: bytes) -> object:
+        sql = "SELECT state FROM meshnode_rows WHERE table_no = ? AND key = ?"
+        return self._tx.execute(sql, (self._table.no, key_bytes)).fetchone()
+
     def _events(self, key_bytes: bytes) -> Iterator[Event]:
-        """Yield a row's applied events from the horizon on."""
-        for event in self._applied.of_row(self._table.no, key_bytes):
-            # `takes` rejects an event with a former primary key, or for a row that only another device may write.
-            if event.hlc >= self._entry.horizon and self._table.takes(event):
-                yield event
+        return filter(self._counts, self._applied.of_row(self._table.no, key_bytes))
+
+    def _counts(self, event: Event) -> bool:
+        """Return whether an event is replayed: not below the horizon, for a former key or for another device's row."""
+        return event.hlc >= self._entry.horizon and self._table.takes(event)
 
     def _replay(self, key_bytes: bytes, start: RowState | None, ranks: set[Rank]) -> tuple[RowMerge, set[Rank]]:
         """Merge a row's events into the state `start`. Also return those of `ranks` whose event is not in the log."""
@@ -167,6 +195,10 @@ class _TableChecker:
         return replayed, absent
 
     def _check_row(self, key_bytes: bytes, packed: bytes, withheld_reason: str | None) -> None:
+        if self._applied.is_settled(self._table.no, key_bytes) and not self._is_forgotten(key_bytes):
+            self._rows_in_sql += 1
+            self._rows_with_events += 1
+            return
         key: Any = cbor.decode_untrusted(key_bytes)
         if key.keys() != self._table.key_names:
             return  # written under an earlier primary key

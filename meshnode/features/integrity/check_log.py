@@ -32,6 +32,7 @@ from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.store.sqlite.u64 import from_sql
 
 KeyLookup: TypeAlias = Callable[[bytes], bytes | None]
+_Part: TypeAlias = tuple[int, int, int]  # a range of log positions, a site and a table
 
 _BATCH_BYTES: Final = 32 * KIB
 _UNINDEXED: Final = "the index by row lacks the event"
@@ -50,20 +51,24 @@ class UncheckedLogRow(NamedTuple):
     data: bytes
 
 
-def check_log(tx: Tx, findings: Findings, key_of: KeyLookup, applied: RowEvents) -> None:
-    """Check that each row matches its event, and that the clock and next position are ahead of the log."""
+def check_log(tx: Tx, findings: Findings, key_of: KeyLookup, on_applied: Callable[[int, Event, int], None]) -> None:
+    """Check that each row matches its event, and that the clock and next position are ahead of the log.
+
+    `on_applied` gets the table number, event and position of each readable event that was applied.
+    """
     mesh_id, sites = meta.read_bytes(tx, meta.MESH_ID), SiteNumbers()
     table_names = {
         no: (schema, name) for no, schema, name in tx.execute("SELECT no, schema, name FROM meshnode_tables")
     }
     newest_hlc, last_position = Hlc(0, 0), 0
     rewound_at = meta.read_counter(tx, meta.REWOUND_AT)
-    counts = _Counts()
+    events, unresolved = Counter[_Part](), Counter[_Part]()
     for (position, site_no, physical, logical, prefix, table_no, state, data), opened in _verified_rows(
         tx, mesh_id, key_of
     ):
         findings.events += 1
-        counts.add(position, site_no, table_no, state)
+        events[part := (position >> event_counts.CHUNK_BITS, site_no, table_no)] += 1
+        unresolved[part] += state == event_log.UNRESOLVED
         if position > last_position + 1:
             _check_gap(tx, findings, last_position, position)
         last_position = position
@@ -73,7 +78,7 @@ def check_log(tx: Tx, findings: Findings, key_of: KeyLookup, applied: RowEvents)
         # An event that failed may still be sound, if its signer is no longer known.
         event, fault = _check_labels(row, opened) if isinstance(opened, Event) else check_log_row(row, mesh_id, key_of)
         if state == event_log.APPLIED and (readable := event or _parse_unverified(row.data)):
-            applied.add(table_no, readable.key_bytes, position)
+            on_applied(table_no, readable, position)
         if event and not fault and not row_hashes.has(tx, row_hashes.entry(position, table_no, event.key_bytes, hlc)):
             fault = _UNINDEXED
         # Events from before a clock recovery may be ahead of the clock, which was set back on purpose.
@@ -84,8 +89,7 @@ def check_log(tx: Tx, findings: Findings, key_of: KeyLookup, applied: RowEvents)
             # Labels and index entries can be rebuilt from the event. A damaged event must be fetched from a peer.
             is_intact = fault in (_MISLABELLED, _UNINDEXED)
             append_bounded(findings.repairable.mislabelled if is_intact else findings.repairable.damaged, position)
-    applied.flush()
-    counts.check(tx, findings)
+    _check_counts(tx, findings, events, unresolved)
     _check_log_end(tx, findings, newest_hlc, last_position)
 
 
@@ -159,27 +163,15 @@ def _check_gap(tx: Tx, findings: Findings, before: int, position: int) -> None:
         append_bounded(findings.repairable.gaps, (first, last))
 
 
-class _Counts:
-    """Recomputes the counters of `store.log.event_counts`."""
-
-    def __init__(self) -> None:
-        self._events: Counter[tuple[int, int, int]] = Counter()
-        self._unresolved: Counter[tuple[int, int, int]] = Counter()
-
-    def add(self, position: int, site_no: int, table_no: int, state: int) -> None:
-        part = position >> event_counts.CHUNK_BITS, site_no, table_no
-        self._events[part] += 1
-        self._unresolved[part] += state == event_log.UNRESOLVED
-
-    def check(self, tx: Tx, findings: Findings) -> None:
-        stored = event_counts.read_all(tx)
-        recounted = {part: (events, self._unresolved[part]) for part, events in self._events.items()}
-        wrong = [part for part in recounted.keys() | stored.keys() if recounted.get(part) != stored.get(part)]
-        if wrong:
-            findings.repairable.log_counts_wrong = True
-            recorded = sum(events for events, _ in stored.values())
-            what = f"{findings.events} events found, {recorded} recorded; wrong counters: {len(wrong)}"
-            findings.add_difference("", "counters of the log", what)
+def _check_counts(tx: Tx, findings: Findings, events: Counter[_Part], unresolved: Counter[_Part]) -> None:
+    """Compare the counters of `store.log.event_counts` with the recounted ones."""
+    stored = event_counts.read_all(tx)
+    recounted = {part: (count, unresolved[part]) for part, count in events.items()}
+    if wrong := [part for part in recounted.keys() | stored.keys() if recounted.get(part) != stored.get(part)]:
+        findings.repairable.log_counts_wrong = True
+        recorded = sum(count for count, _ in stored.values())
+        what = f"{findings.events} events found, {recorded} recorded; wrong counters: {len(wrong)}"
+        findings.add_difference("", "counters of the log", what)
 
 
 def _parse_unverified(data: bytes) -> Event | None:
@@ -211,26 +203,31 @@ class RowEvents:
 
     def __init__(self, tx: Tx, sqlite: ModuleType) -> None:
         self._tx = tx
-        self._added: list[tuple[int, bytes, int]] = []
+        self._added: list[tuple[int, bytes, int, bool]] = []
         self._index = sqlite.connect(":memory:")
         self._index.execute("PRAGMA temp_store = FILE")
         self._index.execute(f"PRAGMA temp.cache_size = -{CACHE_KIB}")
         self._index.execute(
-            "CREATE TEMP TABLE events (table_no, digest, position, PRIMARY KEY (table_no, digest, position))"
-            " WITHOUT ROWID"
+            "CREATE TEMP TABLE events (table_no, digest, position, matches_row,"
+            " PRIMARY KEY (table_no, digest, position)) WITHOUT ROWID"
         )
         self._salt: bytes = self._index.execute("SELECT randomblob(16)").fetchone()[0]
 
-    def add(self, table_no: int, key_bytes: bytes, position: int) -> None:
+    def add(self, table_no: int, key_bytes: bytes, position: int, *, matches_row: bool) -> None:
         """Index an event that was parsed without errors. Call `flush` after the last one."""
-        self._added.append((table_no, self._digest(key_bytes), position))
+        self._added.append((table_no, self._digest(key_bytes), position, matches_row))
         if len(self._added) == _BATCH:
             self.flush()
 
     def flush(self) -> None:
         """Make the added events visible."""
-        self._index.executemany("INSERT OR IGNORE INTO events VALUES (?, ?, ?)", self._added)
+        self._index.executemany("INSERT OR IGNORE INTO events VALUES (?, ?, ?, ?)", self._added)
         self._added.clear()
+
+    def is_settled(self, table_no: int, key_bytes: bytes) -> bool:
+        """Return whether a row has only one event, and was found to match it."""
+        sql = "SELECT matches_row FROM events WHERE table_no = ? AND digest = ? LIMIT 2"
+        return bool(self._index.execute(sql, (table_no, self._digest(key_bytes))).fetchall() == [(True,)])
 
     def of_row(self, table_no: int, key_bytes: bytes) -> Iterator[Event]:
         """Yield a row's events in log order."""

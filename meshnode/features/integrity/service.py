@@ -27,13 +27,13 @@ class IntegrityService:
     async def check(self, *, repair: bool = False, invite: str | None = None) -> CheckReport:
         """Check, or repair in place. Only a rebuild would use the `invite`."""
         if repair:
-            return await self.repair_in_place(_no_connections)
+            return await self.repair_in_place()
         return view_of(await self._find())
 
-    async def repair_in_place(self, reconnect: Callable[[], Awaitable[None]]) -> CheckReport:
+    async def repair_in_place(self, reconnect: Callable[[], Awaitable[None]] | None = None) -> CheckReport:
         """Check, repair in place, and check again. Raises DamagedError if the file must be rebuilt instead.
 
-        `reconnect` reopens the peer connections, which is needed after streams were reset or events were lost.
+        `reconnect` reopens a running node's peer connections, after streams were reset or events were lost.
         """
         from meshnode.features.integrity.repair import RepairJob  # loads the engine
         from meshnode.features.integrity.salvage_log import restore_own_events
@@ -57,7 +57,7 @@ class IntegrityService:
                 await storage.write(lambda engine, keys=keys: restore_own_events(engine.context, keys))  # type: ignore[misc]
             for no in sorted(damage.files):
                 await storage.transact(lambda _, tx, no=no: adopted_files.request_reconciliation(tx, no))  # type: ignore[misc]
-            if damage.streams or damage.gaps or damage.damaged:
+            if reconnect is not None and (damage.streams or damage.gaps or damage.damaged):
                 await reconnect()
             findings = await self._flush_and_find()
         await self._runtime.peers.ask()  # for the lost events
@@ -85,10 +85,6 @@ class IntegrityService:
             return findings
 
         return await runtime.storage.read_isolated(find)
-
-
-async def _no_connections() -> None:
-    """Do nothing, because a stopped node has no connections to reopen."""
 
 
 def view_of(found: Findings, before: Findings | None = None) -> CheckReport:

@@ -134,6 +134,42 @@ def test_all_differences_are_counted_and_the_first_are_listed(tmp_path: Path) ->
     assert (found.count, len(found.differences)) == (DIFFERENCES_NAMED + 5, DIFFERENCES_NAMED)
 
 
+@pytest.mark.parametrize(
+    ("tampering", "what"),
+    [
+        ("UPDATE t SET b = 'other'", "column 'b' holds 'other'"),
+        ("DELETE FROM t", "missing from the SQL table"),
+        ("DELETE FROM meshnode_rows", "no clocks"),
+        ("UPDATE meshnode_rows SET state = x'92c090'", "its clocks do not match"),
+        ("INSERT INTO t (id) VALUES (2)", "no event in the log"),
+    ],
+)
+def test_a_row_with_one_whole_event_is_compared_without_a_second_read(tmp_path, monkeypatch, tampering, what) -> None:
+    bench = Bench(tmp_path)
+    bench.engine.register_table(PLAIN)
+    bench.deliver([bench.event(2, 1, {"id": 1}, {"a": 1, "b": "x", "c": b"c"})])
+    with monkeypatch.context() as patched:
+        patched.delattr(check_log, "reparse_event")
+        assert (checked(bench).rows, checked(bench).differences) == (1, [])
+    bench.sql(tampering)
+    assert what in checked(bench).differences[0].what
+
+
+@pytest.mark.parametrize("later", [{"a": 2}, None])
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_row_that_matches_one_event_and_ignores_a_later_one_is_reported(tmp_path, later, order) -> None:
+    (tmp_path / "first").mkdir()
+    first, bench = Bench(tmp_path / "first"), Bench(tmp_path)
+    events = [bench.event(2, 1, {"id": 1}, {"a": 1, "b": "x", "c": b"c"}), bench.event(3, 2, {"id": 1}, later)]
+    for each, delivered in ((first, events[:1]), (bench, events[::order])):
+        each.engine.register_table(PLAIN)
+        each.deliver(delivered)
+    state = first.read(lambda tx: tx.execute("SELECT state FROM meshnode_rows").fetchone()[0])
+    bench.sql(f"UPDATE meshnode_rows SET state = x'{state.hex()}'")
+    bench.sql("REPLACE INTO t (id, a, b, c) VALUES (1, 1, 'x', x'63')")
+    assert "its clocks do not match" in checked(bench).differences[0].what
+
+
 def test_the_index_by_row_is_written_in_batches(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(check_log, "_BATCH", 2)
     assert (checked(bench).differences, checked(bench).rows) == ([], 3)
