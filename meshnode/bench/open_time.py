@@ -1,4 +1,4 @@
-"""A program that opens an embedded node, and prints the wall time, the CPU time and the CPU time of the import."""
+"""A program that opens an embedded node and reads, and prints its wall time, CPU time and CPU time for the import."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ def _measure(home: str, listen: str, port: str) -> None:
     from meshnode.node.blocking import BlockingNode
 
     import_cpu_s = time.process_time() - cpu
-    with BlockingNode.open(home, listen=listen, port=int(port), mdns_enabled=False):
+    with BlockingNode.open(home, listen=listen, port=int(port), mdns_enabled=False) as node:
+        node.tables()
         print(time.perf_counter() - wall, time.process_time() - cpu, import_cpu_s)
 
 

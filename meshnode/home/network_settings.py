@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 import msgspec
 
+from meshnode import __version__
 from meshnode.home.config import Config
 from meshnode.model.site import SiteKey
 from meshnode.net.host.addresses import Address
+
+SOFTWARE: Final = f"meshnode/{__version__}"
 
 DialFilter: TypeAlias = Callable[[Address], bool]
 """Returns whether an address may be dialed. `meshnode.testing` uses this to partition a mesh."""

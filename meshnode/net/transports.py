@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
@@ -42,8 +43,8 @@ class Transports:
         self.hyperswarm: HyperswarmEndpoint | None = None
         self._identity = identity
 
-    async def listen_quic(self, host: str, port: int) -> None:
-        self.quic = await Endpoint.listen(host, port, self._identity, self.authenticator)
+    async def listen_quic(self, sock: socket.socket) -> None:
+        self.quic = await Endpoint.listen(sock, self._identity, self.authenticator)
 
     async def listen_iroh(self, options: IrohOptions) -> None:
         from meshnode.net.iroh.endpoint import IrohEndpoint  # needs the extra

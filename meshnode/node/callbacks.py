@@ -99,7 +99,7 @@ class Subscription(Generic[T]):
             self.error = error
             await self._dispatch(self._loop, lambda error=error: self._failed(error))  # type: ignore[misc]
         except Exception as error:  # as from a `misfit` handler
-            _report(error, "a subscription")
+            report_error(error, "a subscription")
         finally:
             with suppress(AttributeError):  # only generators have `aclose`
                 await items.aclose()  # type: ignore[attr-defined]
@@ -125,7 +125,7 @@ class Subscription(Generic[T]):
                 log_event(logger, logging.WARNING, LogEvent.FAULT, work="delivering a callback", trace=True)
                 self._cancelled = True
                 return
-            _report(error, "an application callback")  # `deliver` has run it at once
+            report_error(error, "an application callback")  # `deliver` has run it at once
         await done.wait()
 
 
@@ -153,15 +153,15 @@ def subscribe_on_loop(
 
 def _report_end(error: MeshError) -> None:
     if not isinstance(error, ClosedError):  # closing the node is the usual way for a subscription to end
-        _report(error, f"a subscription ended: {error}")
+        report_error(error, f"a subscription ended: {error}")
 
 
 def _report_failed(future: Future[object]) -> None:
     if not future.cancelled() and (error := future.exception()) is not None:
-        _report(error, "an application callback")
+        report_error(error, "an application callback")
 
 
-def _report(error: BaseException, work: str) -> None:
+def report_error(error: BaseException, work: str) -> None:
     """Log an error or, if no handler would get it, treat it as an uncaught exception, which Python prints."""
     log_event(logger, logging.ERROR, LogEvent.FAULT, work=work, trace=error)
     if not (logger.isEnabledFor(logging.ERROR) and _has_handler(logger)):

@@ -20,38 +20,39 @@ from meshnode.api.views.common import IDENTITY_CHOICE_HINT, CheckReport
 from meshnode.api.views.replication import SyncStatus
 from meshnode.engine.core import ancestry_periods
 from meshnode.errors import CloseCode, ClosedError, UsageError
-from meshnode.features.backup.backup import backup
 from meshnode.features.identity.renewal import finish_renewal
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
-from meshnode.features.pairing.invite_listener import InviteListener
-from meshnode.features.reconcile.coordinator import ComparisonCoordinator
-from meshnode.features.replication.network import Network
+from meshnode.features.replication.listeners import BoundPort, bind_port
 from meshnode.features.retention.history_limit import limit_history
 from meshnode.features.retention.maintenance import follow_purges, follow_requests, run_maintenance
 from meshnode.features.settings.service import store_policy
-from meshnode.features.status.overview import SOFTWARE
 from meshnode.home import location
 from meshnode.home.app_home import app_home, default_home
 from meshnode.home.config import Config, require_enabled
 from meshnode.home.directory import Home
 from meshnode.home.lock import EMBEDDED, LOCK_WAIT_S, HomeLock, acquire_lock, holder_of
 from meshnode.home.move_marker import check_not_moved
-from meshnode.home.network_settings import NetworkSettings
+from meshnode.home.network_settings import SOFTWARE, NetworkSettings
 from meshnode.model.site import SiteKey
-from meshnode.node.callbacks import ErrorCallback, Subscription, subscribe_on_loop
+from meshnode.model.transports import TRANSPORT_QUIC
+from meshnode.node.callbacks import ErrorCallback, Subscription, report_error, subscribe_on_loop
 from meshnode.node.control_socket import serve_control
 from meshnode.node.local import LocalNode, open_storage
+from meshnode.node.network_loading import is_network_loaded, load_network
 from meshnode.node.open_options import OpenOptions, Settings, use_database
+from meshnode.node.services import EVERYDAY
 from meshnode.runtime.bootstrap import create_mesh
+from meshnode.runtime.peers import Offline
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import store_own_name
-from meshnode.runtime.storage import wall_ms
+from meshnode.runtime.storage import CLOSED_MESSAGE, wall_ms
 from meshnode.store.sqlite.meta import may_publish
 from meshnode.util.paths import database_path, path_of
 from meshnode.util.tasks import cancel_and_wait, run_in_thread_shielded
 
 if TYPE_CHECKING:
     from meshnode.features.folder.service import FolderSync
+    from meshnode.features.replication.network import Network
     from meshnode.node.database.database import Database
 
 
@@ -79,7 +80,6 @@ class Node(LocalNode):
         if not isinstance(home, Home):
             home = Home(default_home() if home is None else path_of(home, "home"))
         super().__init__(home, None, running=True)
-        self._services.preload()  # import them now, so that a first use does not stall the running node
         self._mesh = self._services.mesh
         self._options = wanted or OpenOptions(config)
         self._entered = False
@@ -87,6 +87,7 @@ class Node(LocalNode):
         self._lock_timeout_s = patience_s
         self._lock = lock
         self._tasks: list[asyncio.Task[None]] = []
+        self._connecting: asyncio.Task[None] | None = None
         self._folder: FolderSync | None = None
         self._repairing = asyncio.Lock()
         self._servers = AsyncExitStack()
@@ -117,8 +118,8 @@ class Node(LocalNode):
         `control` serves the control socket, so that `meshnode` commands, the dashboard and attached apps can use the
         node while it runs. Only the same user can connect.
 
-        `freeze` calls `gc.freeze()` when the first node of the process has started. Otherwise each full garbage
-        collection scans all loaded code, which pauses every thread for 40 ms or more under load.
+        `freeze` calls `gc.freeze()` as the first node of the process starts. Otherwise each full garbage collection
+        scans all loaded code, which pauses every thread for 40 ms or more under load.
 
         Entering raises BusyError if the home stays locked for `patience_s` seconds, ConfigError for invalid settings,
         InviteError or PairingError if joining fails, and StoreError or TransportError if the database or the UDP port
@@ -128,13 +129,17 @@ class Node(LocalNode):
             if home is not None:
                 raise UsageError("pass either `home` or `app`, not both")
             home = app_home(app)
-        wanted = OpenOptions(None, settings, database_path(database), invite, control)
+        wanted = OpenOptions(None, settings, database_path(database), invite, control, background=True)
         return cls(home, patience_s=patience_s, freeze=freeze, wanted=wanted.validated())
 
     async def __aenter__(self) -> Self:
         if self._entered:
             raise ClosedError("a Node can be entered only once: call Node.open() again")
         self._entered, self._runtime.loop = True, asyncio.get_running_loop()
+        self._freeze = self._freeze and not gc.get_freeze_count()  # a later node would freeze earlier nodes' garbage
+        if not is_network_loaded():
+            await self._services.load("definitions", "live_config", "tables", "write_backs")
+        self._services.build(["tables"])  # a write that waited for it could be overtaken
         if self._options.invite and not self.home.founded:  # the home has no mesh yet
             await self._join()
         await asyncio.to_thread(self.home.prepare)
@@ -149,7 +154,7 @@ class Node(LocalNode):
         except BaseException:
             await self._shutdown()
             raise
-        if self._freeze and not gc.get_freeze_count():  # a second freeze would keep earlier nodes' garbage
+        if self._freeze:
             gc.freeze()
         return self
 
@@ -240,10 +245,13 @@ class Node(LocalNode):
     ) -> BackupView:
         """Write a verified backup as `meshnode.backup` does. `progress` is called on a worker thread."""
         self.refuse_ended()
-        home = self.home
-        return await run_in_thread_shielded(
-            lambda: backup(file, home, passphrase=passphrase, force=force, progress=progress)
-        )
+
+        def write() -> BackupView:
+            from meshnode.features.backup.backup import backup  # slow to load
+
+            return backup(file, self.home, passphrase=passphrase, force=force, progress=progress)
+
+        return await run_in_thread_shielded(write)
 
     async def watch_settings(self) -> None:
         """Reload `config.toml` whenever it is saved, until cancelled. An open node already does this."""
@@ -255,6 +263,7 @@ class Node(LocalNode):
 
     async def _join(self) -> None:
         """Make a new home a member of the invite's mesh. Of this run's overrides, pairing needs only the network's."""
+        await self._load_network()
         from meshnode.features.pairing.invite_join import join  # needed only for the first start
 
         config = self._options.settings_of(self.home) or self.home.config
@@ -335,11 +344,11 @@ class Node(LocalNode):
         self._services.definitions.attach()  # from now on, definitions are exchanged within transactions
         await self._services.definitions.update()
         if online:
-            await self._connect()
+            await (self._connect_in_background() if self._may_defer_network() else self._connect())
         self._start_tasks()
-        if self._network is not None and not self._mesh.settings.publishing:  # profile §8.8
+        if online and not self._mesh.settings.publishing:  # profile §8.8
             text = f"the database may be a copy, so this node is not sending changes: {IDENTITY_CHOICE_HINT}"
-            await self._network.record_notice("incarnation", None, text)
+            await self.storage.transact(lambda context, tx: context.record_notice(tx, "incarnation", None, text))
 
     def _start_tasks(self) -> None:
         runtime, storage = self._runtime, self.storage
@@ -389,6 +398,7 @@ class Node(LocalNode):
 
     async def _stop(self) -> None:
         """Stop the background tasks and the network, and close the database if startup got as far as opening it."""
+        await self._services.network_ready.wait()
         await cancel_and_wait(*self._tasks)
         await self._disconnect()
         if self._runtime.opened_storage is not None:
@@ -436,16 +446,59 @@ class Node(LocalNode):
                 await self._disconnect()
                 await self._connect()
 
-    async def _connect(self) -> None:
+    def _may_defer_network(self) -> bool:
+        """Return whether to start the network after `open` has returned, which saves the wait for its imports."""
+        config = self._mesh.config
+        # iroh reports its errors only as it starts, and even a short run must make its round of the sync folder.
+        is_plain = set(config.transports) == {TRANSPORT_QUIC} and not config.sync_folder
+        return self._options.background and is_plain and not is_network_loaded()
+
+    async def _connect_in_background(self) -> None:
+        """Bind the port, so that `open` reports an unusable one, and leave the rest of `_connect` to a task."""
+        port = bind_port(self._mesh.settings)
+
+        async def connect() -> None:
+            try:
+                await self._connect(port)
+                if self._freeze:
+                    gc.freeze()  # the code that was just loaded
+            except Exception as error:  # the node stays offline, and `set_online` can try again
+                port.socket.close()
+                if not self._runtime.closed:
+                    report_error(error, "starting the network")
+            finally:
+                self._services.network_ready.set()
+                self._mesh.lock.release()
+
+        await self._mesh.lock.acquire()
+        self._services.network_ready.clear()
+        self._connecting = asyncio.create_task(connect(), name="meshnode-connect")
+
+    async def _load_network(self) -> None:
+        """Import the network's code on a thread. Raises ClosedError if the node is closed meanwhile."""
+        if not is_network_loaded():
+            await asyncio.to_thread(load_network, self._runtime.closing.is_set)
+            if self._runtime.closed:
+                raise ClosedError(CLOSED_MESSAGE)
+
+    async def _connect(self, port: BoundPort | None = None) -> None:
         """Start the network, after checking again whether this node may send changes."""
+        await self._load_network()
+        self._services.build(EVERYDAY)
         self._mesh.settings = replace(self._mesh.settings, publishing=await self._may_publish())
-        network = create_network(self._mesh.settings, self._runtime)
-        await network.start()
+        # A peer can connect before `start` returns, and its session must already hear of local writes.
+        self._runtime.peers = network = create_network(self._mesh.settings, self._runtime)
+        try:
+            await network.start(port)
+        except BaseException:
+            self._runtime.peers = Offline()
+            raise
         self._mesh.attach(network)
 
     async def _disconnect(self) -> None:
-        """Stop nearby pairing and, unless the node is already offline, close its peer connections."""
-        await self._services.pairing.stop_nearby("the node stopped")
+        """Stop nearby pairing and close the peer connections, unless the node is already offline."""
+        if self._network is not None:
+            await self._services.pairing.stop_nearby("the node stopped")
         if (network := self._mesh.detach()) is not None:
             await network.stop(CloseCode.SHUTTING_DOWN, "shutting down")
 
@@ -461,6 +514,10 @@ class Node(LocalNode):
 
 def create_network(settings: NetworkSettings, runtime: Runtime) -> Network:
     """Return a network that is ready to start, with the features that use its connections registered."""
+    from meshnode.features.pairing.invite_listener import InviteListener  # `load_network` has imported these
+    from meshnode.features.reconcile.coordinator import ComparisonCoordinator
+    from meshnode.features.replication.network import Network
+
     storage = runtime.storage
     return Network(
         settings, storage, pairing=InviteListener(settings, storage), comparisons=ComparisonCoordinator(runtime)

@@ -58,6 +58,7 @@ class OpenOptions(msgspec.Struct, frozen=True):
     invite: str = ""
     control: bool = False  # serve the control socket
     may_dial: DialFilter | None = None
+    background: bool = False  # entering may return while the network is starting
 
     def validated(self) -> OpenOptions:
         """Return these options. Raises ConfigError for an unknown setting or an invalid value."""

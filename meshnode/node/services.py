@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, aclosing, nullcontext
 from functools import cached_property, partial
 from importlib import import_module
@@ -14,6 +14,7 @@ from meshnode.api.operation import Operation
 from meshnode.features.adoption.shown_changes import ShownChanges
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.tables.transaction_scope import TransactionScope
+from meshnode.home.network_settings import SOFTWARE
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.tables import adopted_files, whole_files
 
@@ -53,21 +54,16 @@ if TYPE_CHECKING:
     from meshnode.features.tables.service import TableService
     from meshnode.features.whole_files.service import FileRouter, WholeFileService
 
-OCCASIONAL: Final = {
-    "adoption": "meshnode.features.adoption.service",
-    "bundles": "meshnode.features.bundles.service",
-    "conflicts": "meshnode.features.conflicts.service",
-    "doctor": "meshnode.features.doctor.service",
-    "files": "meshnode.features.whole_files.service",
-    "history_queries": "meshnode.features.history.queries",
-    "integrity": "meshnode.features.integrity.service",
-    "joining": "meshnode.features.joining.service",
-    "reverts": "meshnode.features.history.service",
-    "table_export": "meshnode.features.table_files.export_service",
-    "table_import": "meshnode.features.table_files.import_service",
-    "whole_files": "meshnode.features.whole_files.service",
-}
-"""The modules of the large services that most runs of a node never use."""
+OCCASIONAL: Final = frozenset(
+    {"adoption", "bundles", "conflicts", "doctor", "files", "history_queries", "integrity", "joining", "reverts"}
+    | {"table_export", "table_import", "whole_files"}
+)
+"""The large services that most runs of a node never use."""
+
+EVERYDAY: Final = sorted({operation.service for operation in OPERATIONS} - OCCASIONAL)
+
+LOCAL: Final = frozenset({"change_feed", "conflict_queries", "history_queries", "table_queries", "tables"})
+"""The services whose operations need not wait for the network to start."""
 
 
 class Services:
@@ -82,6 +78,8 @@ class Services:
         runtime.finish_merges = lambda: self.write_backs.finish()  # the lambda defers building the service
         self._loading = asyncio.Lock()  # keeps calls in order
         self._adoption_built = asyncio.Event()
+        self.network_ready = asyncio.Event()  # clear while the network starts in the background
+        self.network_ready.set()
         self.mesh = Mesh(runtime)
         self.transactions = TransactionScope()
         self.change_feed = ShownChanges(runtime)
@@ -91,12 +89,16 @@ class Services:
         return getattr(getattr(self, operation.service), operation.name)
 
     def loading_handler(self, operation: Operation) -> Any:
-        """Return an operation's method, wrapped so that the first use of its service imports it on a thread."""
-        if self._is_built(operation.service):
+        """Return an operation's method, wrapped if it must wait for the network or for the import of its service."""
+        is_ready = operation.service in LOCAL or self.network_ready.is_set()
+        if is_ready and self._is_built(operation.service):
             return self.handler(operation)
 
         async def load() -> Any:
             self._runtime.check_open()
+            if not is_ready:
+                await self.network_ready.wait()
+                self._runtime.check_open()
             await self.load(operation.service)
             return self.handler(operation)
 
@@ -110,17 +112,15 @@ class Services:
 
         return stream if operation.streams else call
 
-    def preload(self) -> None:
-        """Build the everyday services now, so that their imports do not stall a running node later."""
-        for operation in OPERATIONS:
-            if operation.service not in OCCASIONAL:
-                self.handler(operation)  # looking up the method builds its service
+    def build(self, services: Iterable[str]) -> None:
+        for service in services:
+            getattr(self, service)
 
-    async def load(self, service: str) -> None:
-        """Import an occasional service on a thread, so that building it does not stall the event loop."""
-        if not self._is_built(service):
+    async def load(self, *services: str) -> None:
+        """Import services on a thread, so that building them does not stall the event loop."""
+        if not all(map(self._is_built, services)):
             async with self._loading:
-                await asyncio.to_thread(import_module, OCCASIONAL[service])
+                await asyncio.to_thread(lambda: [import_module(name) for name in modules_of(services)])
 
     async def start_adoption(self) -> None:
         """Start the services of the files that are adopted."""
@@ -232,7 +232,6 @@ class Services:
     @cached_property
     def bundles(self) -> BundleService:
         from meshnode.features.bundles.service import BundleService
-        from meshnode.features.status.overview import SOFTWARE
 
         return BundleService(self._runtime, self.mesh, SOFTWARE, self.definitions.update)
 
@@ -375,3 +374,15 @@ class Services:
         from meshnode.features.doctor.service import DoctorService
 
         return DoctorService(self._runtime, self.config, self._node)
+
+
+def modules_of(services: Iterable[str]) -> Iterator[str]:
+    """Yield the modules that building these services imports, including those of the services that they are given.
+
+    The names are read from the code of the properties, so that there is no second list to keep current.
+    """
+    for service in services:
+        if isinstance(builder := vars(Services).get(service), cached_property):
+            names = builder.func.__code__.co_names
+            yield from (name for name in names if name.startswith("meshnode."))
+            yield from modules_of(name for name in names if name != service)

@@ -75,14 +75,14 @@ def test_node_imports_occasional_services_on_first_use_and_off_its_loop(tmp_path
     loaded_by(f"""
 import asyncio, sys
 from meshnode import Node
-from meshnode.node.services import OCCASIONAL
+from meshnode.node.services import OCCASIONAL, modules_of
 
 async def main():
     async with Node.open({str(tmp_path / "n")!r}, listen="127.0.0.1", port={free_port()}, mdns_enabled=False) as node:
         await node.add_table("notes", dict(id="TEXT"), dict(title="TEXT"))
         await node.put("notes", dict(id="a"), dict(title="x"))
         await node.status()
-        assert not sys.modules.keys() & OCCASIONAL.values()
+        assert not sys.modules.keys() & [next(modules_of([service])) for service in OCCASIONAL]
         for service in OCCASIONAL:
             await node._services.load(service)
             loaded = set(sys.modules)

@@ -66,10 +66,10 @@ from meshnode.api.views.settings import ConfigReceipt, ConfigView, PolicyName, P
 from meshnode.errors import NotFoundError, PairingError, UsageError
 from meshnode.features.settings.effective_config import EffectiveConfig, config_digest
 from meshnode.features.settings.service import config_view, receipt_of
-from meshnode.features.status.overview import SOFTWARE
 from meshnode.home.config import Config, with_settings
 from meshnode.home.config_file import FileChange
 from meshnode.home.config_toml import ParsedConfig, parse_config
+from meshnode.home.network_settings import SOFTWARE
 
 SITE = "83561adb398fd87f8e7ed8331bff2fcb"
 PEER = PeerView(site="1eed29b1654fbca94617004d7969dfc4", short="1eed29b1", name="nas", role="member", behind=3)

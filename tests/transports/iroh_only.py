@@ -28,6 +28,7 @@ from meshnode.net.iroh import library
 from meshnode.net.transport import network_change
 from meshnode.net.transport.config import ALPN_SYNC, IrohOptions
 from meshnode.net.transport.interface import CloseInfo, Route
+from meshnode.net.udp.datagram_socket import bind
 from meshnode.util.private_files import write_private
 
 assert TRANSPORT == "iroh"
@@ -37,7 +38,7 @@ assert TRANSPORT == "iroh"
 async def on_both_transports():
     async with station(ALICE) as alice, station(CAROL) as carol:
         for each in (alice, carol):
-            await each.endpoint.transports.listen_quic("127.0.0.1", 0)
+            await each.endpoint.transports.listen_quic(bind("127.0.0.1", 0))
         there = carol.endpoint.transports
 
         def dial(route):

@@ -19,9 +19,9 @@ from meshnode.control.client import ControlClient
 from meshnode.errors import BusyError, MeshError
 from meshnode.features.doctor.checks import CHECKS, ProgressCallback, select_checks
 from meshnode.features.doctor.software import evaluate_program
-from meshnode.features.status.overview import SOFTWARE
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
+from meshnode.home.network_settings import SOFTWARE
 from meshnode.model.formatting import pluralize
 from meshnode.node.offline_doctor import diagnose_offline
 

@@ -12,7 +12,7 @@ from meshnode.api.views.doctor import FAIL, DoctorView, FindingView, worst
 from meshnode.errors import DamagedError, MeshError, UsageError
 from meshnode.features.doctor import database, home, mesh, network, ports, rows, software
 from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext, failed, warned
-from meshnode.features.status.overview import SOFTWARE
+from meshnode.home.network_settings import SOFTWARE
 from meshnode.model.formatting import did_you_mean, quoted
 from meshnode.util.log_events import LogEvent, log_event
 

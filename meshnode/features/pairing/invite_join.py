@@ -36,6 +36,7 @@ from meshnode.net.transport.happy_eyeballs import race
 from meshnode.net.transport.interface import Route
 from meshnode.net.transport.link import Link
 from meshnode.net.transports import Transports
+from meshnode.net.udp.datagram_socket import bind
 from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, check_name, initialize_joined_home, join_view
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.tasks import ChangeNotifier, run_in_thread_shielded
@@ -189,7 +190,7 @@ class InviterSearch:
     async def running(self) -> AsyncIterator[None]:
         try:
             if self._uses_quic:
-                await self._transports.listen_quic("", 0)
+                await self._transports.listen_quic(bind("", 0))
             if self._uses_iroh:  # under a temporary id, so that no stale path to the device's own id remains
                 await self._transports.listen_iroh(iroh_options(self._config, secrets.token_bytes(SEED_BYTES)))
             async with self._discovery.running(enabled=self._config.mdns_enabled and self._uses_quic):

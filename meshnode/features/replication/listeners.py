@@ -4,39 +4,43 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import socket
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from meshnode.errors import TransportError
-from meshnode.features.discovery.iroh_directory import IrohDirectory
 from meshnode.home.iroh_settings import iroh_options
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.model.iroh_address import IrohAddress, iroh_secret
 from meshnode.model.transports import TRANSPORT_IROH, TRANSPORT_QUIC
-from meshnode.net.transports import Transports
+from meshnode.net.udp.datagram_socket import bind
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # a node binds its port before it loads QUIC
+    from meshnode.features.discovery.iroh_directory import IrohDirectory
     from meshnode.net.iroh.endpoint import IrohEndpoint
+    from meshnode.net.transports import Transports
 
 ADDRESS_POLL_S = 1.0
 
 
-async def listen(transports: Transports, settings: NetworkSettings, iroh_port: int) -> str:
-    """Start the enabled transports, or raise with none started. Return a notice if the QUIC port was taken.
+class BoundPort(NamedTuple):
+    socket: socket.socket
+    notice: str = ""  # why this is not the configured port
+
+
+async def listen(transports: Transports, settings: NetworkSettings, iroh_port: int, bound: BoundPort | None) -> str:
+    """Start the enabled transports, QUIC on `bound` if given. Return a notice if the QUIC port was taken.
 
     `iroh_port` is the port that iroh used last. It is used again if QUIC has the configured one.
     """
     config, notice = settings.config, ""
-    try:
-        if TRANSPORT_QUIC in config.transports:
-            notice = await _listen_quic(transports, settings)
-        if TRANSPORT_IROH in config.transports:
-            # Without relays, members can only dial the port that they last learned.
-            port = config.port if transports.quic is None else iroh_port
-            await transports.listen_iroh(iroh_options(config, iroh_secret(settings.key, settings.mesh_id), port))
-    except BaseException:
-        await transports.close()
-        raise
+    if TRANSPORT_QUIC in config.transports:
+        sock, notice = bound or bind_port(settings)
+        await transports.listen_quic(sock)
+    if TRANSPORT_IROH in config.transports:
+        # Without relays, members can only dial the port that they last learned.
+        port = config.port if transports.quic is None else iroh_port
+        await transports.listen_iroh(iroh_options(config, iroh_secret(settings.key, settings.mesh_id), port))
     return notice
 
 
@@ -59,20 +63,15 @@ async def follow_address(endpoint: IrohEndpoint, directory: IrohDirectory) -> No
         publish_address(endpoint, directory)
 
 
-async def _listen_quic(transports: Transports, settings: NetworkSettings) -> str:
-    """Bind the configured port, or any port if it is in use. Return a notice in that case, and otherwise "".
-
-    Peers learn the port from announcements and dials.
-    """
+def bind_port(settings: NetworkSettings) -> BoundPort:
+    """Bind the configured port, or any port if it is in use. Peers learn the port from announcements and dials."""
     # Both forms mean all interfaces, IPv4 included.
     host = "" if settings.config.listen == "::" else settings.config.listen
     try:
-        await transports.listen_quic(host, settings.config.port)
+        return BoundPort(bind(host, settings.config.port))
     except TransportError as error:
         cause = error.__cause__
         is_port_taken = isinstance(cause, OSError) and cause.errno == errno.EADDRINUSE
         if settings.port_asked or not is_port_taken:  # a port that the caller chose is never replaced
             raise
-        await transports.listen_quic(host, 0)
-        return f"{error}: listening on another port until the next start"
-    return ""
+        return BoundPort(bind(host, 0), f"{error}: listening on another port until the next start")

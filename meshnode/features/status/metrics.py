@@ -22,7 +22,7 @@ from meshnode.errors import CorruptStateError
 from meshnode.features.conflicts.conflict_queries import count_open
 from meshnode.features.mismatches.report import find_mismatches
 from meshnode.features.replication.peer_status import MeshSnapshot, peer_views
-from meshnode.features.status.overview import SOFTWARE
+from meshnode.home.network_settings import SOFTWARE
 from meshnode.model.counters import Labels
 from meshnode.model.site import short_text
 from meshnode.model.tokens import is_internal

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Final
-
-from meshnode import __version__
 from meshnode.api.views.common import ConflictCounts, PeerView, Status
 from meshnode.features.adoption.available import available_databases
 from meshnode.features.blobs.wanted import blobs_view
@@ -25,14 +22,13 @@ from meshnode.features.status.summary import with_peer_states
 from meshnode.features.whole_files import status as whole_status
 from meshnode.home.directory import Home
 from meshnode.home.move_marker import moved_text, read_move_marker
+from meshnode.home.network_settings import SOFTWARE
 from meshnode.model.site import mesh_tag, short_text, site_text
 from meshnode.runtime import row_queries
 from meshnode.store.log import event_counts
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.meta import may_publish
 from meshnode.store.tables import queries
-
-SOFTWARE: Final = f"meshnode/{__version__}"
 
 
 def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, encrypted: bool) -> Status:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import errno
+import socket
 from collections.abc import Callable, Sequence
 
 from meshnode.errors import CloseCode, TransportError
@@ -21,7 +21,7 @@ from meshnode.net.transport.counters import EndpointCounts
 from meshnode.net.transport.happy_eyeballs import STAGGER_S, race
 from meshnode.net.transport.interface import Route
 from meshnode.net.transport.link import Link
-from meshnode.net.udp.datagram_socket import Address, Datagram, DatagramSocket, address_text, open_socket, resolve
+from meshnode.net.udp.datagram_socket import Address, Datagram, DatagramSocket, address_text, bind, resolve
 
 
 class Endpoint(Multiplexer):
@@ -57,17 +57,12 @@ class Endpoint(Multiplexer):
             on_notice=on_notice,
             counts=counts,
         )
-        return await cls.listen(host, port, identity, authenticator)
+        return await cls.listen(bind(host, port), identity, authenticator)
 
     @classmethod
-    async def listen(cls, host: str, port: int, identity: EndpointIdentity, authenticator: Authenticator) -> Endpoint:
-        """Bind and start listening. An empty `host` means all interfaces, and `port` 0 means any free port."""
+    async def listen(cls, sock: socket.socket, identity: EndpointIdentity, authenticator: Authenticator) -> Endpoint:
+        """Start listening on a socket from `bind`."""
         endpoint = cls(identity, authenticator)
-        try:
-            sock = open_socket(host, port)
-        except OSError as error:
-            where = f"UDP port {port}" if error.errno == errno.EADDRINUSE else f"the address {host or '::'}"
-            raise TransportError(f"{where} cannot be used: {error.strerror or error}") from error
         endpoint._socket = DatagramSocket(sock, endpoint._received_untrusted)
         endpoint._probe_mtu = endpoint._socket.unfragmented
         await endpoint._socket.start()

@@ -13,8 +13,6 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 
-from aioquic.asyncio.fragmentation import prevent_fragmentation
-
 from meshnode.errors import TransportError
 from meshnode.limits import ANSWERED_ADDRESSES, HANDSHAKE_S
 from meshnode.net.host.addresses import Address as HostAddress
@@ -44,6 +42,15 @@ _UNSUPPORTED = frozenset({errno.EIO, errno.ENOPROTOOPT, errno.EOPNOTSUPP})  # un
 _NO_ROUTE = frozenset({errno.ENETUNREACH, errno.EHOSTUNREACH})  # says nothing about GSO; a dial is a burst too
 _FAILURES = 8  # consecutive other errors after which GSO is disabled
 _TRUNCATED = getattr(socket, "MSG_TRUNC", 0x20) | getattr(socket, "MSG_CTRUNC", 0x08)
+
+
+def bind(host: str, port: int) -> socket.socket:
+    """Call `open_socket`, where `port` 0 means any free port. Raises TransportError."""
+    try:
+        return open_socket(host, port)
+    except OSError as error:
+        where = f"UDP port {port}" if error.errno == errno.EADDRINUSE else f"the address {host or '::'}"
+        raise TransportError(f"{where} cannot be used: {error.strerror or error}") from error
 
 
 def open_socket(host: str, port: int) -> socket.socket:
@@ -115,6 +122,8 @@ class DatagramSocket:
     """Reads datagrams in batches. Sending never blocks, since QUIC retransmits lost data."""
 
     def __init__(self, sock: socket.socket, on_datagrams: Callable[[list[Datagram]], None]) -> None:
+        from aioquic.asyncio.fragmentation import prevent_fragmentation  # binding a port must not load aioquic
+
         self._sock = sock
         self._on_datagrams = on_datagrams
         self._stop_reading: Callable[[], object] = lambda: None

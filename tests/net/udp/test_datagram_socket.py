@@ -79,7 +79,7 @@ async def test_both_families_on_one_socket_for_dialing_and_accepting(host: str) 
 async def test_replies_are_sent_from_the_dialed_address(bound: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """To a peer at 127.0.0.1 the kernel would answer from 127.0.0.1, whichever address the peer spoke to."""
     if bound:
-        monkeypatch.setattr("meshnode.net.quic.endpoint.open_socket", lambda host, port: plain_ipv4())
+        monkeypatch.setattr("meshnode.net.udp.datagram_socket.open_socket", lambda host, port: plain_ipv4())
     here = Station({ALICE.site, CAROL.site})
     carol = await everywhere(here)
     try:

@@ -22,6 +22,7 @@ from meshnode.features.adoption.file.access import Timing
 from meshnode.home.database_file import DatabaseFile
 from meshnode.limits import CAPTURE_RETRY_S, KIB
 from meshnode.net.host.adapters import Selection
+from meshnode.node.network_loading import load_network
 from meshnode.runtime.storage import environment
 from meshnode.runtime.verifier_pool import VerifierPool
 from meshnode.util.file_watch import DatabaseWatch
@@ -29,6 +30,8 @@ from sim.apps import loop as loops
 from sim.apps import udp
 from sim.apps.plan import Plan
 from sim.chance import Chance
+
+load_network()  # otherwise the first run of a process would differ from the others
 
 PAYLOAD_BYTES = 6 * KIB
 """Larger values travel as blobs. The real limit is a mebibyte, and sending those would take most of a run's time."""
@@ -95,7 +98,7 @@ class Sandbox:
             "meshnode.runtime.verifier_pool.ThreadPoolExecutor": executor,
             "meshnode.store.sqlite.writer.ThreadPoolExecutor": executor,
             "meshnode.runtime.storage._verifiers": lambda: VerifierPool(lambda: None, self.loop.time, cores=1),
-            "meshnode.net.quic.endpoint.open_socket": self.network.bind,
+            "meshnode.net.udp.datagram_socket.open_socket": self.network.bind,
             "meshnode.net.quic.endpoint.DatagramSocket": partial(udp.Socket, self.network),
             "meshnode.runtime.bootstrap.choose_port": lambda home: home.config.port,
             "meshnode.features.discovery.peer_discovery.select_interfaces": lambda _config: Selection(()),
