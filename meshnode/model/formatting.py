@@ -87,7 +87,7 @@ def span(ms: float) -> str:
     """Format a duration in the largest unit that fits: `5 min`."""
     for unit, length in TIME_UNITS:
         if (count := int(ms // length)) > 0:
-            return pluralize(count, unit) if unit == "day" else f"{count} {unit}"
+            return f"{count} {'days' if unit == 'day' and count > 1 else unit}"
     return "0 s"
 
 

@@ -139,7 +139,7 @@ def _node_problems(status: Status) -> Iterator[Problem]:
     elif not status.running:
         yield Problem("not running", "The node is not running: start it with `meshnode up`.")
     elif not status.online:
-        yield Problem("offline", "This node was set offline.")
+        yield Problem("offline", "This device was set offline.")
 
 
 def _data_problems(status: Status) -> Iterator[Problem]:
@@ -161,7 +161,7 @@ def _data_problems(status: Status) -> Iterator[Problem]:
         if not mismatch.fix_elsewhere and mismatch.table not in not_adopted:
             yield Problem(states.TABLES_DIFFER, f"Mismatch in {mismatch.message}.")
     for name in sorted({group.name or group.site[:8] for group in status.lagging if group.reason == "rejected"}):
-        yield Problem("changes rejected", f"Changes from {name} were rejected: see `meshnode doctor held`.")
+        yield Problem("changes rejected", f"Changes from {name} were rejected: see `meshnode doctor`.")
     if status.blobs.missing and status.blobs.problem:
         yield Problem("download stalled", f"{download_text(status)}: {status.blobs.problem}.")
 

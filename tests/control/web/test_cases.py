@@ -6,6 +6,7 @@ from support.cases import LAP, notice
 from support.memory_node import SITE
 
 from meshnode.api.views.common import Status
+from meshnode.control.web.display.messages import format_message
 from meshnode.control.web.display.notice_help import KINDS, help_for_notice
 from meshnode.control.web.display.pagination import paginate
 from meshnode.control.web.pages.notices import line_of
@@ -22,9 +23,6 @@ def test_pagination_links_pages_and_clamps_invalid_numbers() -> None:
     assert paginate([], 10, "/x", {}).text == ""
 
 
-_JOINED = ("If you do not know it, retire it: see ", "Devices", "/members", ".")
-
-
 def test_notice_links_to_its_device_and_table() -> None:
     status = Status(
         running=True, site=SITE, short=SITE[:8], name="desk", mesh_tag="", home="/x", database="", role="member",
@@ -33,7 +31,11 @@ def test_notice_links_to_its_device_and_table() -> None:
     line = line_of(notice(1, "withheld", table="notes & more"), status, {"notes & more"})
     assert (line.member, line.rows) == (f"/members?device={LAP.site}", "/tables/rows?table=notes+%26+more")
     line = line_of(notice(1, "joined", site="ef" * 16, table="gone"), status)
-    assert (line.name, line.member, line.rows, line.kind.see) == ("efefefef", "", "", _JOINED)
+    assert (line.name, line.member, line.rows) == ("efefefef", "", "")
+    assert (
+        format_message(line.kind.todo)
+        == 'If you do not know it, retire it: see the <a href="/members">Devices</a> page.'
+    )
 
 
 def test_every_notice_kind_has_help() -> None:

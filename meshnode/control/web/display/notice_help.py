@@ -1,8 +1,7 @@
-"""A title and advice for each kind of notice (profile §6)."""
+"""A title and advice for each kind of notice (profile §6). `messages.py` turns a command into a link to its page."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
@@ -15,23 +14,7 @@ class NoticeHelp:
     title: str
     todo: str = ""
 
-    @property
-    def see(self) -> tuple[str, str, str, str]:
-        """`todo` split around the page that it names: (text before, page title, URL, text after)."""
-        named = _SEE.search(self.todo)
-        if named is None:
-            return self.todo, "", "", ""
-        return self.todo[: named.start()], named[1], _URLS[named[1]], self.todo[named.end() :]
 
-
-_URLS: Final = {
-    "Devices": "/members",
-    "Tables": "/tables",
-    "Conflicts": "/conflicts",
-    "Doctor": "/doctor",
-    "All settings": "/settings/all",
-}
-_SEE: Final = re.compile(rf"\b({'|'.join(_URLS)})\b")
 _UPDATE: Final = "If this continues, install the same meshnode version on both devices."
 _NO_ACTION: Final = "No action is needed."
 
@@ -46,7 +29,9 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     ),
     "clock-recovered": NoticeHelp("Future-dated changes were reissued", _NO_ACTION),
     "voided": NoticeHelp("A change that its author has since reissued was ignored", _NO_ACTION),
-    "quota": NoticeHelp("A device sent too many changes for missing tables", "Add the missing tables: see Tables."),
+    "quota": NoticeHelp(
+        "A device sent too many changes for missing tables", "Add the missing tables: see `meshnode table list`."
+    ),
     "hlc-reuse": NoticeHelp(
         "A device wrote two changes with the same timestamp",
         "Its home was copied, or restored from a backup: run `meshnode identity resume` on the copy to keep, and "
@@ -54,30 +39,34 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     ),
     "malformed": NoticeHelp("A malformed change was received", _UPDATE),
     "unknown-signer": NoticeHelp(
-        "Changes from an unknown device", "If it should be in the mesh, invite it: see Devices."
+        "Changes from an unknown device", "If it should be in the mesh, invite it: see `meshnode members`."
     ),
     "bad-signature": NoticeHelp(
         "Changes with an invalid signature", "Check that device: the changes differ from what was signed."
     ),
-    "retired-signer": NoticeHelp("A retired device kept writing", "Its new writes were rejected. See Devices."),
+    "retired-signer": NoticeHelp(
+        "A retired device kept writing", "Its new writes were rejected. See `meshnode members`."
+    ),
     "late-below-cutoff": NoticeHelp("Changes arrived from before a device's retirement", _NO_ACTION),
     "retired-claim": NoticeHelp(
-        "A device claims to be retired", "If that is correct, retire it here too: see Devices."
+        "A device claims to be retired", "If that is correct, retire it here too: see `meshnode members`."
     ),
     "own-retirement": NoticeHelp("This device is retired", "Its rows are kept. To sync again, join as a new device."),
-    "role": NoticeHelp("A read-only device wrote data", "To allow writes, give it the member role: see Devices."),
-    "scope": NoticeHelp("Rows excluded by this device's policy", "Review `scope` under All settings."),
+    "role": NoticeHelp(
+        "A read-only device wrote data", "To allow writes, give it the member role: see `meshnode members`."
+    ),
+    "scope": NoticeHelp("Rows excluded by this device's policy", "Review `scope` with `meshnode config show`."),
     "reserved-name": NoticeHelp("A table has a reserved name", "Rename it on the device that writes to it."),
     "empty-key": NoticeHelp("A row without a key", "Write it with a key."),
     "wrong-origin": NoticeHelp(
         "A device wrote a row of another origin", "The write was dropped. If you do not trust the device, retire it."
     ),
     "unresolved-key": NoticeHelp(
-        "A row has an incompatible key", "Compare the table's primary key on both devices: see Tables."
+        "A row has an incompatible key", "Compare the table's primary key on both devices: see `meshnode table list`."
     ),
     "forgotten": NoticeHelp("Writes to a forgotten row", _NO_ACTION),
     "schema-drift": NoticeHelp(
-        "Other devices write columns that are missing here", "Add the columns here: see Tables."
+        "Other devices write columns that are missing here", "Add the columns here: see `meshnode table list`."
     ),
     "schema-limit": NoticeHelp("A table definition exceeds a limit", "Add the table on each device that needs it."),
     "renumbered": NoticeHelp(
@@ -95,7 +84,9 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
         "Local rows refer to a key that is gone",
         "In the application, give them the new key or delete them.",
     ),
-    "table-unusable": NoticeHelp("A table cannot sync", "See Tables for the reason, then alter the table in SQLite."),
+    "table-unusable": NoticeHelp(
+        "A table cannot sync", "See `meshnode table list` for the reason, then alter the table in SQLite."
+    ),
     "withheld": NoticeHelp(
         "Rows violate a table's constraints", "Relax the CHECK, NOT NULL or trigger that rejects them."
     ),
@@ -119,24 +110,30 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     ),
     "evicted-unconfirmed": NoticeHelp("A device may lack evicted changes"),
     "resurrected": NoticeHelp("A deleted row exists again", "Delete it again if you do not want it."),
-    "joined": NoticeHelp("A device joined", "If you do not know it, retire it: see Devices."),
+    "joined": NoticeHelp("A device joined", "If you do not know it, retire it: see `meshnode members`."),
     "pairing-refused": NoticeHelp("A join attempt was refused", "If it was you, create a new invite."),
     "twin": NoticeHelp("Another device is using this device's key", "Stop one of them and rejoin it as a new device."),
     "incarnation": NoticeHelp("This home was copied or restored", "See `meshnode identity --help` to resume syncing."),
     "rolled-back": NoticeHelp("A database was rolled back", "No action is needed: the missing data was requested."),
-    "port-taken": NoticeHelp("The UDP port is taken", "Stop the program using it, or set `port` under All settings."),
+    "port-taken": NoticeHelp(
+        "The UDP port is taken", "Stop the program using it, or set `port` with `meshnode config show`."
+    ),
     "config-refused": NoticeHelp("The configuration is invalid", "Run `meshnode config check` to find the line."),
-    "discovery": NoticeHelp("Discovery is degraded", "See the mdns check on the Doctor page."),
+    "discovery": NoticeHelp("Discovery is degraded", "See the mdns check with `meshnode doctor`."),
     "announcement-ignored": NoticeHelp("An announcement was ignored", _UPDATE),
     "unreadable-state": NoticeHelp("Stored state cannot be read", "Run `meshnode check --repair`."),
     "request-limit": NoticeHelp("A device sent too many requests", _UPDATE),
     "frontier-full": NoticeHelp(
         "The device limit was reached",
-        "A node can connect to at most 255 other devices over its lifetime. Retiring a device does not free its "
+        "A device can connect to at most 255 other devices over its lifetime. Retiring a device does not free its "
         "slot. To add more devices, create a new mesh.",
     ),
-    "conflicts-dropped": NoticeHelp("Too many conflicts; some were dropped", "Resolve the open ones: see Conflicts."),
-    "unsigned": NoticeHelp("Local changes are not syncing yet", "They sync once this device may write: see Devices."),
+    "conflicts-dropped": NoticeHelp(
+        "Too many conflicts; some were dropped", "Resolve the open ones: see `meshnode conflicts`."
+    ),
+    "unsigned": NoticeHelp(
+        "Local changes are not syncing yet", "They sync once this device may write: see `meshnode members`."
+    ),
     "unsyncable": NoticeHelp("Some rows cannot sync", "Fix the reported problem in the application's database."),
     "possible-ledger": NoticeHelp("A synced table may list migrations", "If it does, keep it local on every device."),
     "unwatched": NoticeHelp("Change capture on an adopted table was interrupted", _NO_ACTION),
@@ -144,17 +141,22 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     "too-many-peers": NoticeHelp(
         "The connection limit was reached", "Raise `max_links` if this device has enough memory."
     ),
-    "handshakes": NoticeHelp("Many handshakes failed", "To find the device, see the links check on the Doctor page."),
-    "handshake-failed": NoticeHelp("A handshake failed", "See the links check on the Doctor page."),
+    "handshakes": NoticeHelp(
+        "Many handshakes failed", "To find the device, see the links check with `meshnode doctor`."
+    ),
+    "handshake-failed": NoticeHelp("A handshake failed", "See the links check with `meshnode doctor`."),
     "taking-back": NoticeHelp("Revoked writes are being reverted", "Rows may show revoked values until this finishes."),
     "revoked-edit-merged": NoticeHelp(
         "A merged value may still hold a revoked edit", "Check the named rows, and correct them by hand."
     ),
     "taken-back": NoticeHelp("Revoked writes were reverted", _NO_ACTION),
     "retired": NoticeHelp(
-        "A retired device was refused", "Retirement is permanent. It can rejoin as a new device: see Devices."
+        "A retired device was refused",
+        "Retirement is permanent. It can rejoin as a new device: see `meshnode members`.",
     ),
-    "not-a-member": NoticeHelp("An unknown device was refused", "If it should be in the mesh, invite it: see Devices."),
+    "not-a-member": NoticeHelp(
+        "An unknown device was refused", "If it should be in the mesh, invite it: see `meshnode members`."
+    ),
     "not-authenticated": NoticeHelp("A device failed to authenticate", _UPDATE),
     "protocol-error": NoticeHelp("A device violated the protocol", _UPDATE),
     "version": NoticeHelp("A device uses a different protocol version", "Install the same version on both."),

@@ -146,6 +146,11 @@ def parse_local_time(text: str, now_ms: int) -> int:
     return parse_time(text, now_ms)
 
 
+def parse_number(text: str) -> int | None:
+    """Return the number that a form or URL gives in digits, or None. 18 digits always fit SQLite's integers."""
+    return int(text) if re.fullmatch("[0-9]{1,18}", text) else None
+
+
 def typed_path(text: str, example: str = "~/notes/notes.db") -> str:
     """Return a path from a form. A relative one is refused, because the user cannot see what it is relative to."""
     # File managers put quotes around a copied path.

@@ -10,7 +10,7 @@ from starlette.responses import RedirectResponse, Response
 
 from meshnode.api.views.events import VERDICTS, EventPage, EventQuery, EventView
 from meshnode.control.web.display.roster import SiteLabels
-from meshnode.control.web.display.texts import shown
+from meshnode.control.web.display.texts import parse_number, shown
 from meshnode.control.web.display.values import DisplayValue, address, display_value, key_token
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import ADVANCED, Context, Fragment, Page, Query, Web
@@ -39,11 +39,9 @@ def _active_filters(query: Query) -> dict[str, str]:
 def _position(query: Query, name: str) -> int | None:
     """Return a query parameter as a log position, or None if it is absent. 18 digits always fit SQLite's integers."""
     text = query.get(name, "")
-    if not text:
-        return None
-    if not (text.isascii() and text.isdigit() and len(text) < 19):
+    if (position := parse_number(text)) is None and text:
         raise UsageError(f"{name} must be a log position, got {shown(text, 40)!r}")
-    return int(text)
+    return position
 
 
 async def _read(web: Web, query: Query) -> EventPage:

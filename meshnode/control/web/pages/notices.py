@@ -16,7 +16,7 @@ from meshnode.api.views.common import NoticeView, Status
 from meshnode.control.web.display import values
 from meshnode.control.web.display.notice_help import NoticeHelp, help_for_notice
 from meshnode.control.web.display.pagination import paginate
-from meshnode.control.web.display.texts import shown
+from meshnode.control.web.display.texts import parse_number, shown
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import ADVANCED, Context, Form, Fragment, Page, Query, Web, changed_response
 from meshnode.errors import UsageError
@@ -89,18 +89,15 @@ def _choices(kinds: Counter[str], chosen: str | None, *, everything: bool) -> li
 
 
 async def _acknowledge(web: Web, request: Request, form: Form) -> Response:
-    number = form.get("id", "")
-    # 18 digits always fit SQLite's integers.
-    if not (number.isascii() and number.isdigit() and len(number) < 19):
+    if (number := parse_number(form.get("id", ""))) is None:
         raise UsageError("the notice id must be a number")
-    await web.operations.acknowledge([int(number)])
+    await web.operations.acknowledge([number])
     return _respond(web, request, f"Notice {number} acknowledged. It will reappear if it recurs.")
 
 
 async def _acknowledge_all(web: Web, request: Request, form: Form) -> Response:
     """Acknowledge the notices on all pages, except those raised since the page was rendered."""
-    until = form.get("until_ms", "")
-    until_ms = int(until) if until.isascii() and until.isdigit() and len(until) < 19 else 0
+    until_ms = parse_number(form.get("until_ms", "")) or 0
     notices = await web.operations.notices(kind=form.get("kind") or None)
     seen = [each.id for each in notices if each.last_ms <= until_ms]
     done = (await web.operations.acknowledge(seen)).acknowledged if seen else 0

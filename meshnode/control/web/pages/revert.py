@@ -12,7 +12,7 @@ from starlette.responses import Response
 
 from meshnode.api.views.history import RevertReport
 from meshnode.control.web.display.roster import SiteLabels
-from meshnode.control.web.display.texts import parse_local_time, shown
+from meshnode.control.web.display.texts import parse_local_time, parse_number, shown
 from meshnode.control.web.display.values import address, display_changes, display_value, key_of, key_token
 from meshnode.control.web.page_context import OVERVIEW, Context, Form, Page, Query, Web, action_response
 from meshnode.control.web.pages.rows import table_named
@@ -88,10 +88,9 @@ def _back(fields: Query) -> str:
 
 def _number(form: Form, name: str) -> int:
     """Return a number that the preview put into the confirmation form. Raises UsageError if it is missing."""
-    text = form.get(name, "")
-    if not (text.isascii() and text.isdigit() and len(text) <= 18):
+    if (number := parse_number(form.get(name, ""))) is None:
         raise UsageError("preview the revert before confirming it")
-    return int(text)
+    return number
 
 
 PAGE: Final = Page("revert", "Revert", "", path="/tables/revert", context=_table_preview, under=OVERVIEW)
