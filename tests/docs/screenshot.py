@@ -44,13 +44,14 @@ def capture(target: Path) -> None:
             execute(folder / f"{name}.db", SCHEMA)
             peer.adopt_file(folder / f"{name}.db", schema="cookbook", existing="replace")
             desk.do(desk.node.wait_synced(name))
-        peer.close()  # show one device as offline
         # Follow the manual's advice, so that the page shows a healthy mesh.
         (folder / "desk" / "recovery.key").rename(folder / "recovery.key")
         desk.do(desk.node.set_role("nas", "authority"))
         browser = stack.enter_context(chromium(stack.enter_context(sync_playwright())))
         with visiting(browser, desk, viewport={"width": 1280, "height": 470}) as (page, _):
             page.wait_for_timeout(5000)  # peers report their watermarks after a few idle seconds
+            peer.close()  # show one device as offline, before dialing it fails
+            page.wait_for_timeout(2000)
             page.screenshot(path=target / "dashboard.png")
 
             lap = peers["lap"]
