@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterable, Iterator, Mapping
-from functools import lru_cache
+from collections.abc import Collection, Iterator, Mapping
+from functools import lru_cache, partial
 from typing import Any, Final, NoReturn, TypeAlias
 
 import cbor2
@@ -104,15 +104,17 @@ def dump(value: Value, *, floats: bool) -> bytes:
         raise CodecError(f"cannot encode the value: {str(error)[:_MAX_ERROR_CHARACTERS]}") from None
 
 
-def dump_flat(keys: Iterable[bytes], values: Collection[Scalar]) -> bytes:
-    """Encode a map of scalars from sorted, pre-encoded keys. Much faster than `dump` if it contains a float."""
-    pieces = [head(0xA0, len(values))]
+dump_scalar: Final = partial(cbor2.dumps, canonical=True)
+"""Encodes a validated number, boolean, byte string or null."""
+
+
+def text(value: str) -> bytes:
+    """Encode a text string, about twice as fast as `dump`."""
     try:
-        for key, value in zip(keys, values):  # noqa: B905  # strict=True costs as much as encoding a column
-            pieces += key, cbor2.dumps(value, canonical=True)
-    except (cbor2.CBOREncodeError, ValueError) as error:
-        raise CodecError(f"cannot encode the value: {str(error)[:_MAX_ERROR_CHARACTERS]}") from None
-    return b"".join(pieces)
+        data = value.encode()
+    except UnicodeEncodeError:
+        raise CodecError("cannot encode text that contains a lone surrogate") from None
+    return head(0x60, len(data)) + data
 
 
 def array(items: Collection[bytes]) -> bytes:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
-from typing import Any, Final, NamedTuple, TypeAlias, cast
+from typing import Any, Final, TypeAlias, cast
 
 import msgspec
 
@@ -53,9 +53,9 @@ _FIELDS: Final = (
 _OPENING: Final = cbor.head(0xA0, len(_FIELDS)) + cbor.encode(_FIELDS[0])
 _ROW_KEY: Final = cbor.encode(_FIELDS[1])
 _NULL: Final = cbor.encode(None)
-_PLAIN: Final = frozenset({str, type(None), bool, bytes})
-_TEXT: Final = frozenset({str})
+_PLAIN: Final = frozenset({type(None), bool, bytes})
 _SIZED: Final = frozenset({str, bytes})
+_MAPS: Final = (dict, Mapping)  # the first is faster to test for
 _NO_COLUMNS: Final[tuple[str, ...]] = ()
 _LAYOUT_CACHE_SIZE: Final = 128  # at most 100 KiB each, so a peer that invents names cannot exhaust memory
 _INT_MIN: Final = -(2**63)
@@ -99,6 +99,8 @@ class Event(msgspec.Struct, frozen=True, gc=False):
 
 
 class Draft(msgspec.Struct, frozen=True, gc=False):
+    """An event before it is signed: its payload, then the fields of `Event` from `schema` on."""
+
     payload: bytes
     schema: str
     table: str
@@ -110,15 +112,7 @@ class Draft(msgspec.Struct, frozen=True, gc=False):
     ancestry: bytes | None
 
     def to_event(self, site: bytes, data: bytes) -> Event:
-        content = (self.schema, self.table, self.key, self.key_bytes, self.columns, self.hlc, self.referring)
-        return Event(site, blake3_256(data), data, *content, self.ancestry)
-
-
-class _Layout(NamedTuple):
-    """The column names of a key or payload in deterministic order, as text and encoded."""
-
-    names: tuple[str, ...]
-    items: tuple[bytes, ...]
+        return Event(site, blake3_256(data), data, *msgspec.structs.astuple(self)[1:])
 
 
 def is_reserved(schema: str, table: str) -> bool:
@@ -148,9 +142,9 @@ def parse_event_untrusted(envelope: cose.Envelope, data: bytes) -> Event:
         columns, key, operation, table, logical, schema, physical = value.values()
         if operation != (DELETE if columns is None else UPSERT):
             raise MalformedError("operation must be upsert with a payload map, or delete with null")
-        key_bytes = _encode_key(key)
-        # Encoding it again also validates every field.
-        if _encode(schema, table, key_bytes, columns, physical, logical) != envelope.payload:
+        # Encoding it again also validates every field, and the order of the columns.
+        key_bytes = _encode_key(key)[1]
+        if _encode(schema, table, key_bytes, _encode_columns(columns)[1], physical, logical) != envelope.payload:
             raise MalformedError("the payload is not deterministic CBOR")
     except CodecError as error:
         raise MalformedError(str(error)) from None
@@ -184,7 +178,7 @@ def _take_ancestry(columns: dict[str, Any] | None) -> bytes | None:
 def encode_key(key: Mapping[str, KeyValue]) -> bytes:
     """Return a row key as events encode it. Raises UsageError if it violates the profile."""
     try:
-        return _encode_key(_ordered(key))
+        return _encode_key(key)[1]
     except (MalformedError, CodecError) as error:
         raise UsageError(str(error)) from None
 
@@ -193,7 +187,7 @@ def key_bytes_untrusted(data: bytes) -> bytes:
     """Return an event's encoded row key without validating the rest, which is faster. Raises MalformedError."""
     try:
         payload: Any = cbor.load_untrusted(split_event_untrusted(data).payload)
-        return _encode_key(payload["row_key"])
+        return _encode_key(payload["row_key"])[1]
     except (CodecError, KeyError, TypeError) as error:
         raise MalformedError(f"an event has no readable row key: {error}") from None
 
@@ -305,16 +299,14 @@ def _large_value_candidates(columns: Mapping[str, Any]) -> list[tuple[int, str]]
 
     Raises UsageError for a value that is too large even for that.
     """
-    sizes = [
-        (len(content_of(value)), name)
-        for name, value in columns.items()
-        if type(value) in _SIZED and len(value) >= _SMALLEST_MOVED
-    ]
-    for size, name in sizes:
-        if size > VALUE_BYTES:
-            raise UsageError(
-                f"column {name!r}: a value of {size} bytes exceeds the limit of {VALUE_BYTES}; use an attachment"
-            )
+    sizes = []
+    for name, value in columns.items():
+        if type(value) in _SIZED and len(value) >= _SMALLEST_MOVED:
+            if (size := len(content_of(value))) > VALUE_BYTES:
+                raise UsageError(
+                    f"column {name!r}: a value of {size} bytes exceeds the limit of {VALUE_BYTES}; use an attachment"
+                )
+            sizes.append((size, name))
     return sorted(sizes)
 
 
@@ -323,13 +315,13 @@ def _draft(
 ) -> Draft:
     """Encode a write without moving any value to a blob. The draft's cells are those that a peer will parse."""
     try:
-        ordered_key = None if row_key is None else _ordered(row_key)
-        ordered = None if columns is None else _ordered(columns)
-        # A cell that already refers to a blob is sent under a suffixed column name, so the cells are sorted again.
-        if ordered and any(map(reference_in, ordered.values())):
-            ordered = _ordered(encode_references(ordered))
-        key_bytes = _encode_key(ordered_key)
-        payload = _encode(schema, table, key_bytes, ordered, *hlc)
+        key, key_bytes = _encode_key(row_key)
+        # A cell that already refers to a blob is sent under a suffixed column name.
+        if columns and any(map(reference_in, columns.values())):
+            names, _ = _encode_columns(dict.fromkeys(columns))  # checked and sorted
+            columns = encode_references({name: columns[name] for name in names or ()})
+        ordered, cells = _encode_columns(columns)
+        payload = _encode(schema, table, key_bytes, cells, hlc[0], hlc[1])
     except (MalformedError, CodecError) as error:
         raise UsageError(str(error)) from None
     referring = _NO_COLUMNS  # the columns that refer to blobs
@@ -337,29 +329,20 @@ def _draft(
     # Decode the references again, so that the author applies the same cells as its peers.
     if ordered and _REFERENCE_BYTES in payload:
         ordered, referring = decode_references_untrusted(ordered)
-    return Draft(payload, schema, table, ordered_key, key_bytes, ordered, hlc, referring, ancestry)
+    return Draft(payload, schema, table, key, key_bytes, ordered, hlc, referring, ancestry)
 
 
-def _ordered(given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a copy with the keys in deterministic order."""
-    if not _TEXT.issuperset(map(type, given)):  # an object that merely equals a str must not hit the layout cache
-        raise MalformedError(f"a column name must be text of 1 to {NAME_BYTES} bytes")
-    if not 1 < len(given) <= PAYLOAD_COLUMNS:  # the encoder rejects too many columns
-        return dict(given)
-    return {name: given[name] for name in _layout(*given).names}
-
-
-def _encode(schema: Any, table: Any, key_bytes: bytes, columns: Any, physical: Any, logical: Any) -> bytes:
-    """Encode an event payload, a delete if `columns` is None. Raises MalformedError if it violates the profile."""
+def _encode(schema: Any, table: Any, key_bytes: bytes, cells: bytes, physical: Any, logical: Any) -> bytes:
+    """Encode an event payload, a delete if `cells` is null. Raises MalformedError if it violates the profile."""
     if type(schema) is not str or type(table) is not str:
         raise MalformedError(f"table_schema and table_name must be text of 1 to {NAME_BYTES} bytes")
     if type(physical) is not int or not 0 <= physical <= U64_MAX:
         raise MalformedError("hlc_physical_ms must be an unsigned 64-bit integer")
     if type(logical) is not int or not 0 <= logical <= U64_MAX:
         raise MalformedError("hlc_logical must be an unsigned 64-bit integer")
-    before_logical, before_physical = _encode_constant_parts(schema, table, DELETE if columns is None else UPSERT)
-    rest = before_logical + cbor.head(0, logical) + before_physical + cbor.head(0, physical)
-    return b"".join((_OPENING, _encode_columns(columns), _ROW_KEY, key_bytes, rest))
+    before_logical, before_physical = _encode_constant_parts(schema, table, DELETE if cells == _NULL else UPSERT)
+    clock = cbor.head(0, logical) + before_physical + cbor.head(0, physical)
+    return b"".join((_OPENING, cells, _ROW_KEY, key_bytes, before_logical, clock))
 
 
 @lru_cache(maxsize=_LAYOUT_CACHE_SIZE)
@@ -372,13 +355,12 @@ def _encode_constant_parts(schema: str, table: str, operation: str) -> tuple[byt
     return b"".join(map(cbor.encode, before)), b"".join(map(cbor.encode, after))
 
 
-@lru_cache(maxsize=_LAYOUT_CACHE_SIZE)
-def _layout(*names: Any) -> _Layout:
+@lru_cache(maxsize=_LAYOUT_CACHE_SIZE, typed=True)  # an object that merely equals a str must miss the cache
+def _layout(*names: Any) -> tuple[tuple[str, bytes], ...]:
     """Validate, sort and encode column names. Cached, because events repeat the same few columns."""
     for name in names:
         _check_name(name, "a column name")
-    ordered = tuple(sorted(names, key=cbor.text_order))
-    return _Layout(ordered, tuple(map(cbor.encode, ordered)))
+    return tuple((name, cbor.encode(name)) for name in sorted(names, key=cbor.text_order))
 
 
 def _check_name(name: Any, what: str) -> None:
@@ -393,42 +375,40 @@ def _check_name(name: Any, what: str) -> None:
             raise MalformedError(f"{what} must be text of 1 to {NAME_BYTES} bytes")
 
 
-def _encode_key(key: Any) -> bytes:
-    """Encode a row key, rejecting value types that SQLite would treat as equal to others (profile §4)."""
+def _encode_key(key: Any) -> tuple[dict[str, KeyValue] | None, bytes]:
+    """Return a row key in deterministic order, and encoded. Rejects types that SQLite treats as equal (profile §4)."""
     if key is None:
-        return _NULL
-    if type(key) is not dict or len(key) > KEY_COLUMNS:
+        return None, _NULL
+    if not isinstance(key, _MAPS) or len(key) > KEY_COLUMNS:
         raise MalformedError(f"row_key must be null or a map of at most {KEY_COLUMNS} columns")
-    if _layout(*key).names != tuple(key):
-        raise MalformedError("row_key is not in deterministic order")
-    for name, value in key.items():
-        kind = type(value)
-        if kind is int:
-            if not _INT_MIN <= value <= _INT_MAX:
-                raise MalformedError(f"key column {name!r}: an integer must be in the signed 64-bit range")
-        elif kind is not str and kind is not bytes:
-            raise MalformedError(f"key column {name!r}: a key must be an integer, text or a byte string")
-    return cbor.dump(key, floats=False)
+    return _encode_map(key, is_key=True)
 
 
-def _encode_columns(columns: Any) -> bytes:
-    """Validate and encode an event's cells. Floats take a slower encoder, to get their deterministic form."""
+def _encode_columns(columns: Any) -> tuple[dict[str, Cell] | None, bytes]:
+    """Return an event's cells in deterministic order, and encoded."""
     if columns is None:
-        return _NULL
-    if type(columns) is not dict or len(columns) > PAYLOAD_COLUMNS:
+        return None, _NULL
+    if not isinstance(columns, _MAPS) or len(columns) > PAYLOAD_COLUMNS:
         raise MalformedError(f"a payload must be null or a map of at most {PAYLOAD_COLUMNS} columns")
-    layout, floats = _layout(*columns), False
-    if layout.names != tuple(columns):
-        raise MalformedError("the payload is not in deterministic order")
-    for name, value in columns.items():
+    return _encode_map(columns, is_key=False)
+
+
+def _encode_map(given: Mapping[str, Any], *, is_key: bool) -> tuple[dict[str, Any], bytes]:
+    """Sort, validate and encode the values of a key or payload in one pass."""
+    ordered, pieces = {}, [cbor.head(0xA0, len(given))]
+    for name, encoded_name in _layout(*given):
+        value = ordered[name] = given[name]
         kind = type(value)
-        if kind in _PLAIN:
+        if kind is str:
+            pieces += encoded_name, cbor.text(value)
             continue
         if kind is int:
             if not _INT_MIN <= value <= _INT_MAX:
-                raise MalformedError(f"column {name!r}: an integer must be in the signed 64-bit range")
-        elif kind is float and math.isfinite(value):
-            floats = True
-        else:
+                what = "key column" if is_key else "column"
+                raise MalformedError(f"{what} {name!r}: an integer must be in the signed 64-bit range")
+        elif is_key and kind is not bytes:
+            raise MalformedError(f"key column {name!r}: a key must be an integer, text or a byte string")
+        elif not (math.isfinite(value) if kind is float else kind in _PLAIN):
             raise MalformedError(f"column {name!r}: a value must be null, bool, integer, finite float, text or bytes")
-    return cbor.dump_flat(layout.items, columns.values()) if floats else cbor.dump(columns, floats=False)
+        pieces += encoded_name, cbor.dump_scalar(value)
+    return ordered, b"".join(pieces)
