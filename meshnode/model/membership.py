@@ -141,6 +141,12 @@ class Membership(msgspec.Struct, frozen=True):
             return "role"
         return None
 
+    def is_settled(self, site: bytes, hlc: Hlc) -> bool:
+        """Return whether `site` is an active member that has no voids, and whose role does not change from `hlc` on."""
+        member = self.by_site.get(site)
+        is_active = member is not None and member.cutoff is None and site not in self.voids
+        return is_active and all(start < hlc for start in self.by_site[site].role_starts)
+
     def is_revoked(self, clock: bytes) -> bool:
         """Return whether the write with this rank or clock is dropped for good. A voided one is signed again."""
         is_marker = clock in (PREVIOUS_WRITE, UNKNOWN_WRITE)

@@ -142,9 +142,12 @@ class IngestBatch:
         return ValidationResult(Verdict.DROPPED, refused.reason)
 
     def _validate_group(self, events: Sequence[Event]) -> list[ValidationResult]:
-        """Validate one author's events in one table, and apply each run of accepted events together."""
+        """Validate one author's events in one table, at once or else singly, and apply the accepted ones in runs."""
         signer = self._validator.signer(events[0].site)
         target = self._validator.target(events[0])
+        if self._validator.retain_run(events, signer, target):
+            self._apply(events, signer, target)
+            return [APPLIED] * len(events)
         results: list[ValidationResult] = []
         applied: list[Event] = []
         for event in events:
@@ -205,9 +208,8 @@ class IngestBatch:
         table_no = self._context.tables.number(self._tx, target.entry)
         if table_no in self._tx.adopted or state == event_log.HELD:  # a missing table may be about to be adopted
             self._tx.files_touched = True  # an adopted file may have something new to show
-        self._log += [
-            (self._context.counters.allocate_position(), signer.no, table_no, state, event) for event in events
-        ]
+        allocate = self._context.counters.allocate_position
+        self._log += [(allocate(), signer.no, table_no, state, event) for event in events]
 
     def _hold(self, event: Event, signer: Signer, target: Target) -> None:
         """Log an event whose table is missing, and charge it to its author's quota."""

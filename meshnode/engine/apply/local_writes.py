@@ -21,6 +21,7 @@ from meshnode.codec import cbor
 from meshnode.engine.apply.ancestry_writer import AncestryWriter
 from meshnode.engine.apply.commit import IngestBatch
 from meshnode.engine.apply.local_changes import API_VIEW, LocalChange, View
+from meshnode.engine.apply.validation import APPLIED
 from meshnode.engine.core.ancestry_periods import by_own_range
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerifiedEvent
@@ -36,7 +37,7 @@ from meshnode.model.origin_keys import ORIGIN, may_sign
 from meshnode.model.scope import Scope
 from meshnode.model.site import site_text
 from meshnode.model.tokens import is_internal, plain_name
-from meshnode.model.verdict import ValidationResult, Verdict
+from meshnode.model.verdict import ValidationResult
 from meshnode.store.blobs import content, large_values
 from meshnode.store.blobs import settings as blob_settings
 from meshnode.store.sqlite.database import Tx
@@ -77,7 +78,8 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, c
     if changeset or len(timed) > len(changes):
         drafts = list(_draft_changeset(context, timed, store))
     else:
-        drafts = [_draft(change, context.tick(now_ms), store) for _, change in timed]
+        clocks = context.ticks(now_ms, len(timed))
+        drafts = [_draft(change, hlc, store) for (_, change), hlc in zip(timed, clocks, strict=True)]
     events = sign_drafts(key, context.mesh_id, drafts)
     for event in events:
         if event.referring:
@@ -91,14 +93,15 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, c
 def _check_applied(batch: IngestBatch, events: Sequence[Event], results: Sequence[ValidationResult]) -> None:
     """Raise if ingest has dropped one of these local events, or a table has refused one of their rows."""
     for event, result in zip(events, results, strict=True):
+        if result is APPLIED:
+            continue
         if result.reason == "forgotten":
             raise UsageError(
                 f"row {key_text(event.key)} of table {plain_name(event.table)!r} is forgotten on this device: run "
                 "`meshnode forget … --undo` first"
             )
-        if result.verdict is not Verdict.APPLIED:
-            why = _DROP_MESSAGES.get(result.reason or "", result.text())
-            raise MembershipError(f"this device may not write to {plain_name(event.table)!r}: {why}")
+        why = _DROP_MESSAGES.get(result.reason or "", result.text())
+        raise MembershipError(f"this device may not write to {plain_name(event.table)!r}: {why}")
     for entry, row in batch.rows.withheld:
         # A row that already had a reason to be withheld is not this write's fault.
         if row.reason_before is None:
@@ -142,7 +145,7 @@ def write_captured(context: Context, tx: Tx, changes: Iterable[tuple[int, LocalC
         batch = IngestBatch(context, tx, author_stream=True, scope=Scope(), peer=None, captured=True)
         results = batch.run([VerifiedEvent(event, context.generation) for event in page])
         for event, result in zip(page, results, strict=True):
-            if result.verdict is not Verdict.APPLIED:
+            if result is not APPLIED:
                 raise MembershipError(f"this device may not write to {plain_name(event.table)!r}: {result.text()}")
         count += len(page)
     return count

@@ -6,7 +6,8 @@ Checks run in a fixed order, starting at `retired-signer`, and the first match w
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from operator import lt
 from typing import Final
 
 from meshnode.codec import cbor
@@ -115,6 +116,28 @@ class EventValidator:
             return HELD if self._may_hold(event, signer, target) else REJECTED_QUOTA
         # A key resolves if it has exactly the table's key columns, with values that they store unchanged.
         return APPLIED if target.destination.resolves(key) else UNRESOLVED_KEY
+
+    def retain_run(self, events: Sequence[Event], signer: Signer, target: Target) -> bool:
+        """Track one author's events in one table, if all are applied and need no notice. Return whether they are.
+
+        If the clocks rise, and the author's permissions do not change among them, the first event's verdict holds for
+        the others. Only the skew limit and their keys remain to be checked.
+        """
+        clocks, table = [event.hlc for event in events], target.destination
+        if not (
+            (signer.newest is None or signer.newest < clocks[0])  # so none is a duplicate
+            and all(map(lt, clocks, clocks[1:]))
+            and not beyond_skew(clocks[-1].physical, self.now_ms)
+            and self._membership.is_settled(signer.site, clocks[0])
+            and table is not None
+            and not (table.has_origin or target.entry.forgotten)
+            and self.judge(events[0], signer, target) is APPLIED
+            and all(event.key and table.resolves(event.key) for event in events)
+        ):
+            return False
+        signer.newest = clocks[-1]
+        signer.appended.update({event.hlc: (event.event_id,) for event in events})
+        return True
 
     def retain(self, event: Event, signer: Signer) -> bool:
         """Track an event that this batch appends. Return whether another event has the same clock (profile §4)."""

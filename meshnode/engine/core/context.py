@@ -29,7 +29,7 @@ from meshnode.engine.core.writer_state import (
     SchemaState,
     Snapshot,
 )
-from meshnode.model.hlc import Hlc, tick
+from meshnode.model.hlc import U64_MAX, Hlc, tick
 from meshnode.model.membership import Membership
 from meshnode.model.site import SiteKey
 from meshnode.store.blobs import references, waiting_rows
@@ -293,6 +293,14 @@ class Context:
     def tick(self, now_ms: int) -> Hlc:
         self.clock = self.next_hlc(now_ms)
         return self.clock
+
+    def ticks(self, now_ms: int, count: int) -> list[Hlc]:
+        """Return the readings of `count` calls of `tick`. Usually they only count up from the first."""
+        physical, first = self.next_hlc(now_ms)  # a void that spares this counter spares the higher ones
+        if not count or self.counters.stride.step or first + count > U64_MAX:
+            return [self.tick(now_ms) for _ in range(count)]
+        self.clock = Hlc(physical, first + count - 1)
+        return [Hlc(physical, logical) for logical in range(first, first + count)]
 
 
 class _SumsCache(Cache):
