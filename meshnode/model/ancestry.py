@@ -9,6 +9,7 @@ Most events include just their author's earlier writes. That is the default and 
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import lru_cache
@@ -33,7 +34,14 @@ _AUTHOR_BYTES: Final = 8  # of the site id; a forged collision could do no more 
 _AUTHOR_HEAD: Final = cbor.head(0x40, _AUTHOR_BYTES)
 _PAIR_HEAD: Final = cbor.head(0x80, 2)
 _NULL: Final = cbor.encode(None)
+_LAST_CLOCK: Final = cbor.encode([U64_MAX, U64_MAX])
 _CACHED_BYTES: Final = 256
+# A *simple* cell has one claim, with one range. An author that overwrites a peer's rows writes a run of such cells,
+# which differ only in the clock that ends them. The groups are the start of the cell and the two parts of that clock.
+_UINT: Final = rb"[\x00-\x17]|\x18.|\x19..|\x1a.{4}|\x1b.{8}"
+_SIMPLE: Final = re.compile(
+    rb"(\x00\x81\x83\xf6\x82(?:%b){2}\x81\x82\x48.{8}\x82\x82(?:%b){2})\x82(%b)(%b)" % ((_UINT,) * 4), re.DOTALL
+)
 _Unsigned: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
 _Clock: TypeAlias = tuple[_Unsigned, _Unsigned]
 _Author: TypeAlias = Annotated[bytes, msgspec.Meta(min_length=_AUTHOR_BYTES, max_length=_AUTHOR_BYTES)]
@@ -111,6 +119,8 @@ class Ranges(msgspec.Struct, frozen=True, gc=False):
 
     def until(self, last: Reading, site: bytes = b"") -> Ranges:
         """Return the set without the writes above a reading: those of one site, or by default of all."""
+        if site and site[:_AUTHOR_BYTES] not in self.bounds:
+            return self
         bounds = {}
         for author, author_bounds in self.bounds.items():
             # The empty default `site` matches every author.
@@ -183,6 +193,8 @@ _NO_CLAIMS: Final[Claims] = {None: Claim(reading(Hlc(U64_MAX, U64_MAX)))}
 
 def encode(claims: Claims, *, is_annotation: bool = False) -> bytes:
     """Return the ancestry cell. Past the limits it leaves out the oldest ranges, which can only add conflicts."""
+    if len(claims) == 1 and not is_annotation and (simple := _encode_simple(claims[None])):
+        return simple
     ranges_per_author = ANCESTRY_RANGES
     named_columns = sorted(each for each in claims if each is not None) if len(claims) > 1 else ()
     while True:
@@ -196,6 +208,21 @@ def encode(claims: Claims, *, is_annotation: bool = False) -> bytes:
         if len(cell) <= ANCESTRY_BYTES or not ranges_per_author:
             return cell
         ranges_per_author //= 2
+
+
+def _encode_simple(claim: Claim) -> bytes | None:
+    """Return the simple cell for a claim that has one range and nothing else, or None for any other."""
+    if len(claim.others.bounds) != 1 or claim != Claim(claim.own_after, claim.others):
+        return None
+    ((author, bounds),) = claim.others.bounds.items()
+    return _simple_start(claim.own_after, author, bounds[0]) + _encode_clock(bounds[1]) if len(bounds) == 2 else None
+
+
+@lru_cache(maxsize=64)
+def _simple_start(own_after: Reading, author: bytes, after: Reading) -> bytes:
+    """Return a simple cell without the clock that ends it."""
+    group = cbor.array((_NULL, *_encode_claim(Claim(own_after, Ranges({author: (after, 0)})), 1)))
+    return (b"\0" + cbor.array([group])).removesuffix(_encode_clock(0))
 
 
 def _encode_claim(claim: Claim, count: int) -> tuple[bytes, ...]:
@@ -234,8 +261,19 @@ def decode_untrusted(cell: bytes) -> Claims:
     """Return the claims in an ancestry cell. An invalid one includes nothing."""
     if len(cell) > ANCESTRY_BYTES:
         return _NO_CLAIMS
+    if simple := _SIMPLE.fullmatch(cell):
+        return _decode_simple(*simple.groups())
     # Caching only short cells bounds the cache's memory.
     return _decode(cell) if len(cell) > _CACHED_BYTES else _decode_cached(cell)
+
+
+def _decode_simple(start: bytes, physical: bytes, logical: bytes) -> Claims:
+    """Decode a simple cell from the groups of `_SIMPLE`. Its start is decoded once for the whole run."""
+    claim = _decode_cached(start + _LAST_CLOCK)[None]
+    ((author, (after, _)),) = claim.others.bounds.items()
+    # A CBOR integer below 24 is its own head.
+    last = int.from_bytes(physical[1:] or physical) << 64 | int.from_bytes(logical[1:] or logical)
+    return {None: Claim(claim.own_after, Ranges({author: (after, last)}))} if after <= last else _NO_CLAIMS
 
 
 def _decode(cell: bytes) -> Claims:
