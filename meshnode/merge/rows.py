@@ -13,7 +13,11 @@ from typing import Any, Final
 import msgspec
 
 from meshnode.model.event import Cell
-from meshnode.model.hlc import Rank
+from meshnode.model.hlc import RANK_BYTES, Rank
+
+ONE_WRITE: Final = bytes.fromhex("92 c0 91 92 c4 40")
+"""How the packed state of a row starts if one upsert wrote all of it. Its rank and the column names follow."""
+AFTER_ONE_RANK: Final = len(ONE_WRITE) + RANK_BYTES
 
 _LOWEST: Final = b""
 _NO_COLUMNS: Final = frozenset[str]()

@@ -56,34 +56,23 @@ def _logged(tx: Tx, position: int, site_no: int, table_no: int, stored: bytes) -
     return Logged(position, site_no, table_no, load(tx, stored))
 
 
-def _row(position: int, site_no: int, table_no: int, state: int, event: Event) -> tuple[int | bytes, ...]:
-    physical, logical = event.hlc
-    return (
-        position,
-        site_no,
-        to_sql(physical),
-        to_sql(logical),
-        id_prefix(event.event_id),
-        table_no,
-        state,
-        pack(event.data),
-    )
-
-
 def append(tx: Tx, events: Sequence[NewEvent]) -> int:
     """Append a batch of applied or held events. Return the number of large ones."""
-    bulk.insert(tx, "INSERT INTO meshnode_log", [_row(*each) for each in events])
+    rows, entries, large = [], [], []
+    for position, site_no, table_no, state, event in events:
+        entry = _, row_hash, physical, logical, _ = row_hashes.entry(position, table_no, event.key_bytes, event.hlc)
+        entries.append(entry)
+        rows.append(
+            (position, site_no, physical, logical, id_prefix(event.event_id), table_no, state, pack(event.data))
+        )
+        if len(event.data) > large_events.LARGE_BYTES:
+            large.append((position, row_hash, len(event.data)))
+    bulk.insert(tx, "INSERT INTO meshnode_log", rows)
     event_counts.add(tx, [each[:3] for each in events])
-    entries = [row_hashes.entry(at, table_no, event.key_bytes, event.hlc) for at, _, table_no, _, event in events]
     row_hashes.add(tx, entries)
     for position, site_no, table_no, _, event in events:
         if event.referring:
             references.add(tx, position, site_no, table_no, event)
-    large = [
-        (position, row_hashes.row_hash(table_no, event.key_bytes), len(event.data))
-        for position, _, table_no, _, event in events
-        if len(event.data) > large_events.LARGE_BYTES
-    ]
     if large:
         large_events.add(tx, large)
     return len(large)

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError
-from meshnode.merge.rows import clock_groups
+from meshnode.merge.rows import AFTER_ONE_RANK, ONE_WRITE, clock_groups
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
@@ -34,7 +34,7 @@ class Checksums(msgspec.Struct, array_like=True):
         """Add packed row states, or take them out again. Raises msgspec.DecodeError or TypeError if one is damaged."""
         by_columns: dict[tuple[str, ...], int] = defaultdict(int)
         # A state groups its columns by the rank of the winning event. A rank ends with the event's id.
-        for _, groups in clock_groups(states):
+        for _, groups in clock_groups(_folded(states)):
             for at, (rank, names) in enumerate(groups):
                 event_id = int.from_bytes(rank[-_ID_BYTES:])
                 by_columns[tuple(names)] ^= event_id
@@ -43,6 +43,18 @@ class Checksums(msgspec.Struct, array_like=True):
         for columns, checksum in by_columns.items():
             for name in columns:
                 self.columns[name] = self.columns.get(name, 0) ^ checksum
+
+
+def _folded(states: Sequence[bytes]) -> list[bytes]:
+    """Replace the states that differ only in their one rank by a single state with the XOR of those ranks."""
+    start, others = len(ONE_WRITE), []
+    by_names: dict[bytes, int] = defaultdict(int)
+    for state in states:
+        if state[:start] == ONE_WRITE:
+            by_names[state[AFTER_ONE_RANK:]] ^= int.from_bytes(state[start:AFTER_ONE_RANK])
+        else:
+            others.append(state)
+    return [*others, *(ONE_WRITE + ranks.to_bytes(AFTER_ONE_RANK - start) + names for names, ranks in by_names.items())]
 
 
 _decode = msgspec.msgpack.Decoder(Checksums).decode

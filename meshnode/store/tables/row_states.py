@@ -9,7 +9,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError
-from meshnode.merge.rows import RowState, clock_groups
+from meshnode.merge.rows import AFTER_ONE_RANK, ONE_WRITE, RowState, clock_groups
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import pending_rows, row_checksums
 from meshnode.store.tables.withholding import Cause
@@ -22,8 +22,6 @@ _DELETED_BYTES: Final = len(RowState(bytes(64)).pack())
 # A packed state is the MessagePack array [tombstone or nil, groups], and a deleted row has no groups.
 _RESURRECTED: Final = f"state >= x'92c4' AND length(state) > {_DELETED_BYTES} AND reason IS NULL"
 _RESURRECTED_INDEX: Final = "meshnode_rows_resurrected"
-_ONE_WRITE: Final = bytes.fromhex("92 c0 91 92 c4 40")  # no tombstone, and one group, up to its rank
-_AFTER_ONE_RANK: Final = len(_ONE_WRITE) + 64
 _NAMES: Final = itemgetter(1)  # of a group
 
 
@@ -70,7 +68,7 @@ def count_live(tx: Tx, table_no: int) -> int:
 def irregular(states: Sequence[bytes], columns: frozenset[str]) -> list[int]:
     """Return the indexes of the packed states that have a tombstone, or lack one of these columns."""
     # Rows that were written once differ only in that rank, so one of them stands for all with the same columns.
-    shapes = [each[_AFTER_ONE_RANK:] if each.startswith(_ONE_WRITE) else each for each in states]
+    shapes = [each[AFTER_ONE_RANK:] if each.startswith(ONE_WRITE) else each for each in states]
     examples = dict(zip(shapes, states, strict=True))
     try:
         decoded = zip(examples, clock_groups(list(examples.values())), strict=True)
