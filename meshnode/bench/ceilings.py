@@ -1,7 +1,8 @@
 """Ceilings: the raw speed of libsodium, BLAKE3, SQLite and the disk on the benchmark's workload.
 
-A machine's speed drifts, so a scenario's *baseline* is sampled in turn with it. That is the median of many short
-samples: a mean would count the time in which another process had the core, and flatter every ratio.
+A shared core can lose a third of its speed for seconds at a time, so a scenario's *baseline* is sampled in turn with
+it, and holds only for that scenario. It is the median of many short samples: a mean would count the time in which
+another process had the core, and flatter every ratio.
 """
 
 from __future__ import annotations
