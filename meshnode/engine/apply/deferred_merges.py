@@ -65,7 +65,7 @@ def index_old_events(context: Context, tx: Tx) -> None:
     for position, site_no, table_no, state, event in event_log.with_references(tx):
         references.add(tx, position, site_no, table_no, event)
         if state == event_log.APPLIED:
-            waiting_rows.add(tx, table_no, event.key_bytes, [event.rank])
+            waiting_rows.add(tx, [(table_no, event.key_bytes, event.rank)])
     # That release counted the reference cells as unknown columns.
     tx.execute("DELETE FROM meshnode_ignored WHERE column_name GLOB ?", (f"*{REFERENCE_SUFFIX}",))
     meta.remove(tx, _UNINDEXED)

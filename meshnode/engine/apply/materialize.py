@@ -103,7 +103,7 @@ class Materializer:
         """
         self._positions = {event.event_id: position for position, _, _, _, event in logged}
         if self._has_references or waiting_rows.exist(self._tx) or (not self._local and changesets.exist(self._tx)):
-            gate = MergeGate(self._context, self._tx, local=self._local, is_state=is_state)
+            gate = MergeGate(self._context, self._tx, self._positions, local=self._local, is_state=is_state)
             for _, destination, events in self._tables.values():
                 gate.add(destination, events)
             self._write_admitted(gate.admit(completed or {}))
@@ -114,7 +114,7 @@ class Materializer:
 
     def write_released(self, now_ms: int) -> bool:
         """Merge the events that need not wait any longer. Return whether rows with large values remain to be merged."""
-        gate = MergeGate(self._context, self._tx)
+        gate = MergeGate(self._context, self._tx, self._positions)
         gate.add_all_waiting()
         self._write_admitted(gate.admit({}))
         self._finish(now_ms)
@@ -300,17 +300,12 @@ class Materializer:
             cleared = _cleared(op, write, destination)
             # A row that returns may lack values whose events were evicted.
             partial = bool(write.lost) or (op in _FULL_ROW and _may_be_partial(entry, write.merge.state))
-            if not old.keys() <= values.keys():  # keep the old values of only the changed columns
+            if old and not old.keys() <= values.keys():  # keep the old values of only the changed columns
                 old = {name: value for name, value in old.items() if name in values or name in cleared}
         # If one logged event has exactly these values, refer to it instead of storing them twice.
         position = self._positions.get(event.event_id) if event and changes.is_effect_of(values, event) else None
-        if position is None:
-            physical, logical, site = split_clock(newest)
-        else:
-            values = {}
-            physical = 0
-            logical = 0
-            site = b""
+        physical, logical, site = split_clock(newest) if position is None else (0, 0, b"")
+        values = values if position is None else {}
         change = RowEffect(op, write.key_bytes, values, cleared, site, physical, logical, partial, old=old)
         self._changes.append(changes.row(self._context.counters.allocate_change(), destination.no, change, position))
 
@@ -358,6 +353,8 @@ def _key_text(write: MergedRow) -> str:
 def _operation(write: MergedRow) -> str | None:
     """Return the change that a reader of the table would observe, or None if there is none."""
     merge = write.merge
+    if merge.values and merge.tombstone_before is None and write.reason is None and write.reason_before is None:
+        return changes.UPSERT
     if not merge.state.exists:
         return changes.DELETE if write.shown else None
     if write.reason is not None:  # withheld now

@@ -36,7 +36,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.pending_rows import RowId
-from meshnode.store.tables.value_lookup import lookup_event
+from meshnode.store.tables.value_lookup import lookup_logged
 
 Ranked: TypeAlias = list[tuple[Rank, Event]]
 
@@ -59,10 +59,13 @@ class _Row(msgspec.Struct, gc=False):
 class MergeGate:
     """Sorts one batch's events, together with the waiting events that they depend on or may release."""
 
-    def __init__(self, context: Context, tx: Tx, *, local: bool = False, is_state: bool = False) -> None:
+    def __init__(
+        self, context: Context, tx: Tx, positions: dict[bytes, int], *, local: bool = False, is_state: bool = False
+    ) -> None:
         """`local` writes go ahead of waiting events, as if those had not arrived, so the writer can read them back."""
         self._context = context
         self._tx = tx
+        self._positions = positions  # by event id; gains the log positions of the released events
         self._local = local
         self._is_state = is_state  # the batch has current rows of a catch-up
         self._rows: dict[RowId, _Row] = {}
@@ -105,20 +108,28 @@ class MergeGate:
             self._delay(list(self._blocked_events(completed)))
         if references.exist(self._tx):
             self._delay_for_content()
-        for (table_no, key), row in self._rows.items():
-            if self._local and waiting and waiting_rows.make_due(self._tx, (table_no, key)):
-                self._context.pending.waiting_rows = True  # the write may have replaced the value that they wait for
+        self._update_queue(has_waiting=bool(waiting))
+        for (_, key), row in self._rows.items():
             if row.ready == len(row.blobs) and not row.has_waited:  # the usual case
                 yield row.table, key, list(row.arriving.items())
-                continue
-            ranks = list(row.blobs)
-            self._context.pending.has_waiting_rows |= row.ready < len(ranks)
-            if delayed := [each for each in ranks[row.ready :] if each in row.arriving]:
-                waiting_rows.add(self._tx, table_no, key, delayed)
-            if row.has_waited and row.ready:
-                waiting_rows.remove(self._tx, table_no, key, ranks[: row.ready])
-            if ranked := self._ready_events(row):
+            elif row.ready and (ranked := self._ready_events(row)):
                 yield row.table, key, ranked
+
+    def _update_queue(self, *, has_waiting: bool) -> None:
+        """Queue the arriving events that are delayed, and take the waiting ones that are ready off the queue."""
+        delayed, released, pending = [], [], self._context.pending
+        for at, row in self._rows.items():
+            if self._local and has_waiting and waiting_rows.make_due(self._tx, at):
+                pending.waiting_rows = True  # the write may have replaced the value that they wait for
+            for index, rank in enumerate(row.blobs):
+                if index >= row.ready:
+                    pending.has_waiting_rows = True
+                    if rank in row.arriving:
+                        delayed.append((*at, rank))
+                elif row.has_waited:
+                    released.append((*at, rank))
+        waiting_rows.add(self._tx, delayed)
+        waiting_rows.remove_events(self._tx, released)
 
     # --- Changesets
 
@@ -181,7 +192,7 @@ class MergeGate:
                         self.has_more, row.ready = True, 0
                         continue
                 if blob_no is None and (blob_no := self._missing_blob(at[1], row)) is not None:
-                    waiting_rows.add(tx, *at, ranks, blob_no)
+                    waiting_rows.add(tx, [(*at, rank) for rank in ranks], blob_no)
                 if blob_no is None:
                     row.checked = row.ready
                 elif self._is_expected(blob_no, ranks[0]):
@@ -217,10 +228,15 @@ class MergeGate:
         """Return a row's ready events, except those that were removed or revoked meanwhile, or do not fit its key."""
         ranked = []
         for rank in list(row.blobs)[: row.ready]:
-            event = row.arriving.get(rank) or lookup_event(self._tx, self._context.sites, rank)
-            if event and row.table.takes(event) and (rank in row.arriving or self._is_valid(event)):
+            event = row.arriving.get(rank) or self._load(rank)
+            if event and row.table.takes(event):
                 ranked.append((rank, event))
         return ranked
 
-    def _is_valid(self, event: Event) -> bool:
-        return self._context.membership.judge(event.site, event.hlc) is None
+    def _load(self, rank: Rank) -> Event | None:
+        """Return a waiting event, unless it was removed or revoked."""
+        if (found := lookup_logged(self._tx, self._context.sites, rank)) is None:
+            return None
+        position, event = found
+        self._positions[event.event_id] = position
+        return event if self._context.membership.judge(event.site, event.hlc) is None else None

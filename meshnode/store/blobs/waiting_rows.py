@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import Final
+from collections.abc import Sequence
+from typing import Final, TypeAlias
 
 from meshnode.model.hlc import Rank
 from meshnode.store.sqlite.bulk import values_lists
 from meshnode.store.sqlite.database import Tx, fetch_cached
+
+Entry: TypeAlias = tuple[int, bytes, Rank]  # the table number, the encoded key and the event
 
 _BLOCKED: Final = "blob_no IN (SELECT no FROM meshnode_blobs WHERE missing)"
 
@@ -40,19 +42,23 @@ def of_rows(tx: Tx, table_no: int, row_keys: Sequence[bytes] | None = None) -> d
     return rows
 
 
-def add(tx: Tx, table_no: int, key: bytes, events: Sequence[Rank], blob_no: int | None = None) -> None:
-    """Let a row's events wait, and record the blob that they are known to wait for."""
+def add(tx: Tx, events: Sequence[Entry], blob_no: int | None = None) -> None:
+    """Let events wait, and record the blob that they are known to wait for."""
     sql = (
         "INSERT INTO meshnode_waiting (table_no, key, rank, blob_no) VALUES (?, ?, ?, ?)"
         " ON CONFLICT DO UPDATE SET blob_no = coalesce(excluded.blob_no, blob_no)"
     )
-    tx.executemany(sql, [(table_no, key, rank, blob_no) for rank in events])
+    if events:
+        tx.executemany(sql, [(*each, blob_no) for each in events])
 
 
-def remove(tx: Tx, table_no: int, key: bytes, events: Iterable[Rank] | None = None) -> None:
-    """Take these events of a row off the queue, or all of them."""
-    sql = "DELETE FROM meshnode_waiting WHERE table_no = ? AND key = ? AND rank = ?"
-    tx.executemany(sql, [(table_no, key, rank) for rank in (ranks(tx, table_no, key) if events is None else events)])
+def remove_events(tx: Tx, events: Sequence[Entry]) -> None:
+    if events:
+        tx.executemany("DELETE FROM meshnode_waiting WHERE table_no = ? AND key = ? AND rank = ?", events)
+
+
+def remove(tx: Tx, table_no: int, key: bytes) -> None:
+    tx.execute("DELETE FROM meshnode_waiting WHERE table_no = ? AND key = ?", (table_no, key))
 
 
 def make_due(tx: Tx, row: tuple[int, bytes] | None = None) -> bool:

@@ -77,12 +77,18 @@ def waiting_events(tx: Tx, sites: SiteNumbers, table_no: int, key: bytes) -> lis
 
 
 def lookup_event(tx: Tx, sites: SiteNumbers, rank: Rank) -> Event | None:
+    found = lookup_logged(tx, sites, rank)
+    return found[1] if found else None
+
+
+def lookup_logged(tx: Tx, sites: SiteNumbers, rank: Rank) -> tuple[int, Event] | None:
+    """Return the log position and the event with this rank, or None if it is not in the log."""
     site_no = sites.find(tx, rank[SITE_OF_RANK])
     if site_no is None:
         return None
     # The log indexes only a prefix of each id.
-    for _, data in event_log.find(tx, site_no, hlc_of_rank(rank), rank[EVENT_ID_OF_RANK]):
+    for position, data in event_log.find(tx, site_no, hlc_of_rank(rank), rank[EVENT_ID_OF_RANK]):
         event = event_log.parse(data)
         if event.event_id == rank[EVENT_ID_OF_RANK]:
-            return event
+            return position, event
     return None

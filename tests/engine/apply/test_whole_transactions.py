@@ -50,6 +50,14 @@ def review(bench):
     return shown(bench)
 
 
+def test_the_changes_of_released_events_refer_to_the_log(devices):
+    author, reader = devices
+    for event in commit(author, a=1, b=2, c=3):
+        reader.deliver([event])
+    assert reader.sql("SELECT position FROM meshnode_changes ORDER BY 1") == [(1,), (2,), (3,)]
+    assert sorted(each.change.values["v"] for each in reader.changes()) == [1, 2, 3]
+
+
 def test_a_transaction_over_two_tables_waits_across_a_restart(devices):
     author, reader = devices
     first, second, third = commit(author, a=1, B=2, c=3)
