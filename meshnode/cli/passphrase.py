@@ -24,7 +24,7 @@ _RECOVERY_FD = "--recovery-passphrase-fd"
 
 PROTECTION = together(
     flag("--passphrase", "protect the keys with a passphrase, entered twice or read from --passphrase-fd"),
-    flag("--encrypt", "encrypt the database with a key derived from the site key"),
+    flag("--encrypt", "encrypt the database with a key derived from the device key"),
 )
 RECOVERY = together(
     argument("--recovery", metavar="FILE", help="sign with the recovery key; FILE holds the key or its words"),

@@ -50,7 +50,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     stored settings.
     """
 
-    name: Annotated[str, _at_start("device name shown to other members; empty uses the host name")] = ""
+    name: Annotated[str, _at_start("device name shown to other devices; empty uses the host name")] = ""
     port: Annotated[
         int, msgspec.Meta(ge=0, le=PORT_MAX), _at_start("UDP port; 0 uses the port chosen when the node was created")
     ] = 0
@@ -75,7 +75,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         str, _at_start("absolute path of a private file with the access token for your own iroh relays")
     ] = ""
     iroh_discovery: Annotated[bool, _at_start("publish and look up addresses on iroh's public DNS servers")] = False
-    mdns_enabled: Annotated[bool, _reloadable("announce this node and discover peers by mDNS")] = True  # NEOTH
+    mdns_enabled: Annotated[bool, _reloadable("announce this device and discover others by mDNS")] = True  # NEOTH
     allow_interfaces: Annotated[
         list[str], _reloadable("interface names or patterns to use for discovery; empty uses all physical ones")
     ] = []
@@ -95,7 +95,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     max_links: Annotated[
         int,
         msgspec.Meta(ge=1, le=LIVE_CONNECTIONS),
-        _reloadable("maximum peer connections; 2 or more keeps mutually reachable members in one mesh"),
+        _reloadable("maximum connections; 2 or more keeps mutually reachable devices in one mesh"),
     ] = LIVE_CONNECTIONS
     metrics_port: Annotated[
         int, msgspec.Meta(ge=0, le=PORT_MAX), _at_start("loopback TCP port for Prometheus metrics; 0 disables it")
@@ -111,7 +111,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     auto_create_tables: Annotated[bool, _reloadable("create the tables and columns that other devices define")] = True
     replicate_raw_ingress: Annotated[bool, _reloadable("replicate tables of class raw")] = False  # NEOTH
     replay_budget_days: Annotated[
-        int, _reloadable("maximum age in days of raw-table events to replicate, 1 to 90; 0 means no limit")
+        int, _reloadable("maximum age in days of raw-table changes to replicate, 1 to 90; 0 means no limit")
     ] = 0
     blob_quota_mib: Annotated[
         int,

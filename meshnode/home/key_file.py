@@ -32,7 +32,9 @@ def read_key(path: Path, passphrase: Passphrase) -> SiteKey:
             return SiteKey.from_seed(private_from_cose(data))
         return SiteKey.from_seed(passphrase.open(path, lambda secret: pkcs8.open_seed(data, secret), _entry(data)))
     except CodecError as error:
-        raise IdentityError(f"{path} is not a site key: restore it from a backup (`meshnode restore FILE`)") from error
+        raise IdentityError(
+            f"{path} is not a device key: restore it from a backup (`meshnode restore FILE`)"
+        ) from error
 
 
 def write_key(path: Path, seed: bytes, passphrase: bytes | None, entry: str | None = None) -> None:

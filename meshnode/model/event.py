@@ -287,7 +287,7 @@ def draft_event(
                 return draft
             if not movable:
                 size = len(draft.payload) + EVENT_BYTES - _PAYLOAD_BYTES
-                raise UsageError(f"this write needs an event of {size} bytes; the limit is {EVENT_BYTES}")
+                raise UsageError(f"this write needs a change of {size} bytes; the limit is {EVENT_BYTES}")
         assert columns
         assert store
         _, largest = movable.pop()

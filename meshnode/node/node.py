@@ -347,7 +347,7 @@ class Node(LocalNode):
             await (self._connect_in_background() if self._may_defer_network() else self._connect())
         self._start_tasks()
         if online and not self._mesh.settings.publishing:  # profile §8.8
-            text = f"the database may be a copy, so this node is not sending changes: {IDENTITY_CHOICE_HINT}"
+            text = f"the database may be a copy, so this device is not sending changes: {IDENTITY_CHOICE_HINT}"
             await self.storage.transact(lambda context, tx: context.record_notice(tx, "incarnation", None, text))
 
     def _start_tasks(self) -> None:

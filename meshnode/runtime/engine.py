@@ -87,7 +87,7 @@ class Engine:
                     f"the database {database.path} holds no node: check the setting `database`, or {REPAIR_ADVICE}"
                 )
         if key is not None and site != site_id_of(key.public_key):
-            raise StoreError(f"the database {database.path} belongs to another site, not to this home's key")
+            raise StoreError(f"the database {database.path} belongs to another device, not to this home's key")
         return cls._start(database, env, key, load)
 
     @classmethod

@@ -112,7 +112,7 @@ class Runtime:
         await flush()
         if self.peers.recovering:
             raise BusyError(
-                "this node was restored from an older copy and is fetching its own history from a peer: try again "
+                "this device was restored from an older copy and is fetching its own history from another: try again "
                 "in 30 seconds"
             )
         # If the job runs next, notify peers first, so that their frames are staged in the same transaction.

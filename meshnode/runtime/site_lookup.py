@@ -27,7 +27,7 @@ class NamedSite(msgspec.Struct, frozen=True):
     current: bool = True  # False if retired; an active site of the same name takes precedence
 
 
-def find_site(named: str, known: Iterable[NamedSite], whose: str = "member") -> bytes:
+def find_site(named: str, known: Iterable[NamedSite], whose: str = "device") -> bytes:
     """Return the site with this id, key or name. Raises NotFoundError if none matches, UsageError if several do.
 
     An id takes precedence over a name, and an active site over a retired one. `whose` is the noun for the sites in the
@@ -40,10 +40,10 @@ def find_site(named: str, known: Iterable[NamedSite], whose: str = "member") -> 
     matches = [each for each in matches if each.current] or matches
     if not matches:
         hint = did_you_mean(named, [each.name for each in sites if each.name])
-        raise NotFoundError(f"no {whose} has the name or site id {quoted(named)}{hint or _LISTED}")
+        raise NotFoundError(f"no {whose} has the name or id {quoted(named)}{hint or _LISTED}")
     if len(matches) > 1:
         ids = ", ".join(site_text(each.site) for each in matches)
-        raise UsageError(f"several members are called {quoted(named)}; use a site id instead: {ids}")
+        raise UsageError(f"several devices are called {quoted(named)}; use an id instead: {ids}")
     return matches[0].site
 
 

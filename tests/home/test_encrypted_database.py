@@ -211,7 +211,7 @@ async def test_a_wrong_key_gives_a_clear_error(tmp_path: Path) -> None:
     os.replace(tmp_path / "a" / "site.key", tmp_path / "b" / "site.key")
     for verb in (["status"], ["invite"], ["up"]):
         refused = await meshnode(*verb, home=tmp_path / "b")
-        assert (refused.code, "site key" in refused.err) == (1, True), refused
+        assert (refused.code, "this home's key" in refused.err) == (1, True), refused
         assert refused.err.count("\n") == 1, refused  # no extra output from the library
     (tmp_path / "b" / "meshnode.db").write_bytes(bytes(range(256)) * 16)
     damaged = await meshnode("status", home=tmp_path / "b")

@@ -106,7 +106,7 @@ def leaving_text(names: Sequence[str]) -> str:
     """Explain what happens to the other members, given by name, when this device joins another mesh."""
     listed = ", ".join(map(quoted, names[:_NAMES_LISTED])) + (" and more" if len(names) > _NAMES_LISTED else "")
     return (
-        f"joining another mesh leaves the other members ({listed}) behind. They keep their rows and their mesh, but "
+        f"joining another mesh leaves the other devices ({listed}) behind. They keep their rows and their mesh, but "
         "no longer sync with this device, which takes along only the writes that it has received, except their rows "
         "in tables with an origin key. Each can follow with `meshnode join INVITE --merge`."
     )

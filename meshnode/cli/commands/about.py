@@ -48,14 +48,14 @@ def parser_of(words: list[str]) -> argparse.ArgumentParser:
 @argument("shell", nargs="?", choices=SHELLS, help="the shell to generate the script for")
 @argument("--words", help=argparse.SUPPRESS)  # called by the scripts to get candidates
 def run_completion(options: argparse.Namespace) -> None:
-    """Print a shell completion script for commands, options, tables and members.
+    """Print a shell completion script for commands, options, tables and devices.
 
     Save it where your shell looks for completions:
       bash  ~/.local/share/bash-completion/completions/meshnode
       zsh   _meshnode, in a folder of $fpath
       fish  ~/.config/fish/completions/meshnode.fish
 
-    Tables, members and conflicts are read from the node's database, or omitted if it is not immediately readable.
+    Tables, devices and conflicts are read from the node's database, or omitted if it is not immediately readable.
     Completion never starts a node or waits for a lock. Regenerate the script after an upgrade.
     """
     if options.words is not None:  # a hidden option: the script calls back with, for example, `--words tables`

@@ -127,7 +127,7 @@ def run_adopt(options: argparse.Namespace) -> None:
     device gets the one that the others use. For another application, start from `--draft-profile`.
 
     On a device that joined the mesh, a terminal asks whether a file with rows is new, a copy or separately used. Its
-    rows are compared with the mesh's once the node has caught up with a peer, and never overwrite newer data.
+    rows are compared with the mesh's once it has caught up with another device, and never overwrite newer data.
     """
     if options.draft_profile:
         from meshnode.features.adoption.profiles.draft import draft_profile  # it needs no node, but loads the engine
@@ -316,7 +316,7 @@ def _print(view: AdoptedView) -> None:
     if view.signed:
         print(f"Signed {pluralize(view.signed, 'change')} for existing rows.")
     if view.creates:
-        print(f"Other members may create tables named {' or '.join(map(cell, view.creates))} in the file.")
+        print(f"Other devices may create tables named {' or '.join(map(cell, view.creates))} in the file.")
     if view.folders:
         print(f"meshnode does not sync the application's files in {' and '.join(map(printable, view.folders))}.")
         print("Use a file-sync tool that can ignore the database. For Syncthing, put these lines in .stignore:")
@@ -327,7 +327,7 @@ def _print(view: AdoptedView) -> None:
 def run_release(options: argparse.Namespace) -> None:
     """Stop syncing an adopted database, and restore its original schema. Its rows stay as they are.
 
-    The node remains a member. Other devices' later changes to these tables are kept, and applied if the tables are
+    The device stays in the mesh. Other devices' later changes to these tables are kept, and applied if the tables are
     adopted again.
     """
     path = None if options.database is None else Path(options.database).absolute()

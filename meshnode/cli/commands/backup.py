@@ -110,7 +110,7 @@ def run_restore(options: argparse.Namespace) -> None:
     """Restore this device from a file that `meshnode backup` wrote.
 
     The whole backup is verified before anything changes. The result is the same device, so never run the original as
-    well. Once the node is up, its peers supply what was written after the backup.
+    well. Once the node is up, the other devices supply what was written after the backup.
     """
     from meshnode.features.backup.restore import restore
 
@@ -142,5 +142,5 @@ def _restore_lines(view: RestoreView) -> Iterator[str]:
         yield "The backup is intact. Nothing was changed."
         return
     if view.kept:
-        yield f"The old files, with any writes that never reached a peer, are in {' and '.join(view.kept)}."
-    yield "Next: `meshnode up`. Peers then supply what was written after the backup."
+        yield f"The old files, with any writes that never reached another device, are in {' and '.join(view.kept)}."
+    yield "Next: `meshnode up`. Other devices then supply what was written after the backup."

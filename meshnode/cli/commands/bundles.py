@@ -22,18 +22,18 @@ from meshnode.util.private_files import create_private_file
 
 @argument("file", metavar="FILE", help="the bundle to write, or `-` for standard output")
 @one_of(
-    argument("--for", dest="peer", metavar="DEVICE", help="for one member: name or id"),
-    flag("--all", "for all members: the events that any of them may lack (the default)"),
+    argument("--for", dest="peer", metavar="DEVICE", help="for one device: name or id"),
+    flag("--all", "for all devices: the changes that any of them may lack (the default)"),
 )
 @OVERWRITE
 def run_export_events(options: argparse.Namespace) -> None:
-    """Export the events that another device may lack to a bundle, for example to carry on a USB stick.
+    """Export the changes that another device may lack to a bundle, for example to carry on a USB stick.
 
     The bundle starts at the last position that the device acknowledged, over a connection or in a bundle of its own, so
     a lost bundle does no harm. Import it there with `meshnode import-events`; a bundle sent back acknowledges it.
     Bundles are signed but not encrypted.
 
-    A bundle is not a backup: even with `--all` it leaves out what every member already has. Use `meshnode backup` for
+    A bundle is not a backup: even with `--all` it leaves out what every device already has. Use `meshnode backup` for
     that.
     """
     if options.file != "-":
@@ -59,7 +59,7 @@ async def _export(
     """Write a bundle with a progress bar. `spool_key` encrypts the temporary file used for standard output."""
     last = ExportView(file=str(path))
     async with connect.open_for_writing(options, "export-events") as operations:
-        with progress(os.path.basename(options.file), "events") as advance:
+        with progress(os.path.basename(options.file), "changes") as advance:
             async for last in operations.export_events(path, peer=options.peer, force=force, spool_key=spool_key):
                 advance(last.position, last.last, last.events)
     if not last.done:
@@ -68,26 +68,26 @@ async def _export(
 
 
 def _export_text(view: ExportView) -> str:
-    """Summarize a bundle. Without a `site` it is for any member. With a `start` it omits acknowledged events."""
-    recipient = printable(repr(view.name) if view.name else view.site[:8]) if view.site else "any member"
+    """Summarize a bundle. Without a `site` it is for any device. With a `start` it omits acknowledged events."""
+    recipient = printable(repr(view.name) if view.name else view.site[:8]) if view.site else "any device"
     since = f"since acknowledged position {view.start}" if view.start else "from the beginning"
     answers = f", and the answer to {pluralize(view.answered, 'request')}" if view.answered else ""
     omitted = (
-        "\nEvents already delivered are left out. For a complete copy, use `meshnode backup`." if view.start else ""
+        "\nChanges already delivered are left out. For a complete copy, use `meshnode backup`." if view.start else ""
     )
     return (
-        f"{printable(view.file)}: {pluralize(view.events, 'event')} and {pluralize(view.records, 'record')} "
+        f"{printable(view.file)}: {pluralize(view.events, 'change')} and {pluralize(view.records, 'record')} "
         f"for {recipient}, {since}{answers}; {pluralize(view.bytes, 'byte')}{omitted}"
     )
 
 
 @argument("file", metavar="FILE", help="the bundle, or `-` for standard input")
 def run_import_events(options: argparse.Namespace) -> int:
-    """Import an event bundle that another member wrote with `meshnode export-events`.
+    """Import a bundle that another device wrote with `meshnode export-events`.
 
-    The bundle's signature is verified first. Events are validated as if they had arrived over the network, and
-    importing a bundle twice is harmless. Rejected events (dated in the future, or over a storage limit) are repeated in
-    the next bundle.
+    The bundle's signature is verified first. Changes are validated as if they had arrived over the network, and
+    importing a bundle twice is harmless. Rejected changes (dated in the future, or over a storage limit) are repeated
+    in the next bundle.
     """
     if options.file == "-":
         from meshnode.home.spool import cannot_spool, spool_folder, write_spool
@@ -111,7 +111,7 @@ async def _import(options: argparse.Namespace, path: Path, spool_key: bytes | No
     """Import a bundle with a progress bar. `spool_key` decrypts the temporary copy of standard input."""
     last: IntakeView | None = None
     async with connect.open_for_writing(options, "import-events") as operations:
-        with progress(path.name, "events") as advance:
+        with progress(path.name, "changes") as advance:
             async for view in operations.import_events(path, spool_key=spool_key):
                 last = view
                 advance(view.bytes, view.size, view.events)
@@ -122,12 +122,12 @@ async def _import(options: argparse.Namespace, path: Path, spool_key: bytes | No
 
 def _print_import(view: IntakeView) -> None:
     sender = repr(view.name) if view.name else view.short
-    print(printable(f"From {sender} ({view.short}): {pluralize(view.events, 'event')}{_verdicts(view)}"))
+    print(printable(f"From {sender} ({view.short}): {pluralize(view.events, 'change')}{_verdicts(view)}"))
     records = [(view.records, "new"), (view.records_dropped, "dropped"), (view.records_rejected, "rejected")]
     if any(count for count, _ in records):
         print(f"records: {', '.join(f'{count} {what}' for count, what in records if count)}")
     if view.gap:
-        print("Earlier events from the sender are missing here. To request them, export a bundle for the sender.")
+        print("Earlier changes from the sender are missing here. To request them, export a bundle for the sender.")
     if not view.settled:
         print("Rejected items will be repeated in the sender's next bundle. To retry now, import this one again.")
 

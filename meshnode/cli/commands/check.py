@@ -18,13 +18,13 @@ from meshnode.errors import UsageError
 from meshnode.model.formatting import pluralize, time_text
 
 
-@flag("--repair", "repair the damage, and fetch lost events from peers")
+@flag("--repair", "repair the damage, and fetch lost changes from other devices")
 @flag("--rejoin", "with --repair: read an invite from standard input to regain membership")
 def run_check(options: argparse.Namespace) -> int:
-    """Check rows, clocks and sync positions against the event log, verify signatures, and list any differences.
+    """Check rows, clocks and sync positions against the change log, verify signatures, and list any differences.
 
     `--repair` corrects rows, clocks, positions and counters from the log, and restarts damaged streams. It rebuilds a
-    corrupt or missing database as the same device, and keeps the damaged file. Lost events are requested from peers;
+    corrupt or missing database as the same device, and keeps the damaged file. Lost changes are requested again;
     rows that depend on them are listed until they arrive.
     """
     if options.rejoin and not options.repair:
@@ -63,12 +63,12 @@ def _print(report: CheckReport, *, repaired: bool) -> None:
         verdict = f"{report.mended} repaired, {verdict}"
     # These could not be checked, because their events are below a horizon or no longer in the log.
     unchecked = f"; clocks, values and sync positions assumed correct: {report.given:,}" if report.given else ""
-    events, rows = pluralize(report.events, "event"), pluralize(report.rows, "row")
+    events, rows = pluralize(report.events, "change"), pluralize(report.rows, "row")
     print(printable(f"{verdict}: {events}, {rows} of {pluralize(report.tables, 'table')}{unchecked}"))
     if report.mendable and repaired:  # `mendable`: some remaining difference is of a kind that --repair fixes
-        print_note("peers resend lost events while the node runs; then run `meshnode check` again")
+        print_note("other devices resend lost changes while the node runs; then run `meshnode check` again")
     elif report.mendable:
-        print_note("run `meshnode check --repair` to repair from the log and fetch the rest from peers")
+        print_note("run `meshnode check --repair` to repair from the log and fetch the rest from other devices")
 
 
 async def _repair(options: argparse.Namespace, invite: str) -> CheckReport:
@@ -81,7 +81,7 @@ async def _repair(options: argparse.Namespace, invite: str) -> CheckReport:
 
         home = connect.loaded_home(options)
         home.site_key()  # any passphrase prompt comes before the progress bar
-        with progress("repairing", "events salvaged") as advance:
+        with progress("repairing", "changes salvaged") as advance:
             return await repair_home(
                 home,
                 lambda: open_local(home, writing=True),
@@ -96,8 +96,8 @@ async def _repair(options: argparse.Namespace, invite: str) -> CheckReport:
 def run_clock(options: argparse.Namespace) -> None:
     """Show this device's clock, or repair the effects of a clock that was ahead.
 
-    Peers reject changes dated more than five minutes in the future. Once the system clock is corrected and a peer
-    confirms the time, the node reissues such changes by itself. Use --repair if there is no peer, or if another device
+    Devices reject changes dated more than five minutes in the future. Once the system clock is corrected and a device
+    confirms the time, such changes are reissued. Use --repair if this is the only device, or if another device
     has accepted the changes. Check the system clock first.
     """
     view = connect.run_with(connect.open_for_inspection(options), lambda node: node.clock())

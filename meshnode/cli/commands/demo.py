@@ -18,9 +18,9 @@ from meshnode.errors import UsageError
 @argument("--keep", metavar="DIR", help="keep the three homes in this folder, for use with other commands")
 @flag("--json", "print only one line of JSON")
 def run_demo(options: argparse.Namespace) -> int:
-    """Run three local nodes that pair, load a table, survive a partition and a crash, and converge.
+    """Run three local devices that pair, load a table, survive a partition and a crash, and converge.
 
-    The nodes use a temporary folder and communicate only over loopback.
+    The devices use a temporary folder and communicate only over loopback.
     """
     from rich.console import Console
 

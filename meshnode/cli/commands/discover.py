@@ -22,7 +22,7 @@ def run_discover(options: argparse.Namespace) -> None:
     """Show the devices announced on the local network, why each is or is not dialed, and the interfaces in use.
 
     A running node queries the network afresh. Without one, this command browses by itself and neither announces nor
-    dials. Without a home, every device is listed as a non-member. Unverified announcements may be forged.
+    dials. Without a home, every device is listed as outside the mesh. Unverified announcements may be forged.
     """
     found = connect.run(_discover(options, _seconds(options.seconds)))
     if options.output == "json":
@@ -94,11 +94,11 @@ def _print(found: DiscoverView, unreachable: str) -> None:
         ],
     )
     _section(
-        "Configured peer addresses",
+        "Addresses in the setting `peers`",
         [{"address": each.address, "id": each.short, "dialed": each.dial.why} for each in found.peers],
     )
     _section("This device's own announcement", [_announcement_row(each) for each in found.own])
-    _section("Non-members (never dialed)", [_announcement_row(each) for each in found.strangers])
+    _section("Devices outside the mesh (never dialed)", [_announcement_row(each) for each in found.strangers])
     if not (found.strangers or any(each.seen for each in found.members)):
         print(f"\n{_empty_reason(found)}")
 

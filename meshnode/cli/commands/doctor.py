@@ -32,7 +32,7 @@ TIMEOUT_S = 30.0  # timeout for a running node's report
 
 @argument("checks", nargs="*", metavar="CHECK", help=f"run only these checks: {_NAMES} (default: all)")
 def run_doctor(options: argparse.Namespace) -> int:
-    """Diagnose problems with this node and suggest fixes. Each check passes, warns or fails.
+    """Diagnose problems with this device and suggest fixes. Each check passes, warns or fails.
 
     Nothing is changed. The node may be running or stopped, and its home may be damaged or missing. The database is read
     for at most 5 s.

@@ -25,7 +25,7 @@ def run_identity(options: argparse.Namespace) -> None:
     and sending. Run `import FILE` in an empty home to continue there. Until then, `resume` cancels the move.
 
     If two copies ran as one device, or a database was copied or restored on its own, the node stops sending until you
-    choose. `resume` keeps this copy as the device and requests its missing changes from each peer. `renew INVITE` makes
+    choose. `resume` keeps this copy as the device and requests its missing changes from others. `renew INVITE` makes
     this copy a new device in the same mesh, with a new key; it keeps its rows and sends its undelivered writes.
     """
 
@@ -102,7 +102,7 @@ async def _resume(options: argparse.Namespace) -> None:
     """Keep this copy as the device, or cancel an export."""
     async with connect.open_for_writing(options, "identity resume", taking_back=True) as operations:
         identity = await operations.resume()
-    asked = f" Peers asked to resend its changes: {identity.asked}." if identity.asked else ""
+    asked = f" Devices asked to resend its changes: {identity.asked}." if identity.asked else ""
     text = f"This copy continues as {printable(identity.name)!r} ({identity.short}).{asked}"
     print_result(identity, options.output, text)
 
@@ -124,7 +124,7 @@ def _renew(options: argparse.Namespace) -> None:
     text = f"This copy is now a new device: {printable(identity.name)!r} ({identity.short})."
     if former := identity.former[:8]:
         text += (
-            f"\nIts former identity, {former}, is still a member. If no other copy uses it, run "
+            f"\nIts former identity, {former}, is still in the mesh. If no other copy uses it, run "
             f"`meshnode retire {former}`."
         )
     print_result(identity, options.output, text)

@@ -213,7 +213,9 @@ async def _list_devices(options: argparse.Namespace) -> None:
         print_many(devices, options.output, ("name", "short", "mesh_tag", "addresses"))
     else:
         why = f" ({printable(problem)})" if problem else ""
-        print(f"No device on this network is open to pairing{why}. Run `meshnode nearby --open` on a member.")
+        print(
+            f"No device on this network is open to pairing{why}. Run `meshnode nearby --open` on a device of the mesh."
+        )
 
 
 async def _open(options: argparse.Namespace, ttl_ms: int) -> None:

@@ -33,7 +33,7 @@ _INVITE_CHARACTERS = 64 * 1024  # most characters read from standard input
 INVITE = argument("invite", metavar="INVITE", nargs="+", help="the invite, or `-` to read it from standard input")
 _MERGING = together(
     flag("--merge", "bring this device's rows into the other mesh"),
-    flag("--leave-members", "join even though this device's mesh has other members"),
+    flag("--leave-members", "join even though this device's mesh has other devices"),
     flag("--leave-content", "merge even though this device lacks large values or attachments"),
 )
 _POLL_S = 0.1

@@ -67,7 +67,7 @@ def _created_text(created: MeshCreatedView) -> str:
     )
 
 
-@argument("--name", help="device name shown to other members (default: from config.toml)")
+@argument("--name", help="device name shown to other devices (default: from config.toml)")
 @argument("--port", type=int, metavar="N", help="UDP port to listen on (default: from config.toml)")
 @argument("--listen", metavar="ADDRESS", help="address to listen on (default: every interface)")
 @argument("--peer", action="append", metavar="HOST:PORT", help="also connect to this address or iroh id (repeatable)")

@@ -21,7 +21,7 @@ _ROLES = {"authority": "an authority", "member": "a member", "reader": "a reader
 
 
 def run_members(options: argparse.Namespace) -> None:
-    """List the current and former members of the mesh, including this device.
+    """List the current and former devices of the mesh, including this device.
 
     Authorities, which can add and retire devices, come first, in order of seniority. A junior authority cannot demote
     or retire a senior one.
@@ -80,7 +80,7 @@ def _minute(at_ms: int) -> str:
 @RECOVERY
 @YES
 def run_role(options: argparse.Namespace) -> None:
-    """Change a member's role. An `authority` can add and retire devices, a `member` can write, and a `reader` cannot.
+    """Change a device's role. An `authority` can add and retire devices, a `member` can write, and a `reader` cannot.
 
     This device must be a more senior authority. Otherwise use --recovery to sign with the recovery key, which outranks
     every device. `meshnode members` lists the devices.
@@ -119,7 +119,7 @@ def run_vouch(options: argparse.Namespace) -> None:
 def run_retire(options: argparse.Namespace) -> None:
     """Permanently revoke a device that was lost, stolen or given away.
 
-    Its connections are closed. Every node drops its writes dated after the cutoff and reverts any already applied;
+    Its connections are closed. Every device drops its writes dated after the cutoff and reverts any already applied;
     earlier writes are kept. It can rejoin only as a new device, with an invite.
 
     A thief can backdate writes, so set `--at` to the time when you lost control of the device. Devices that only it
@@ -152,7 +152,7 @@ def run_retire(options: argparse.Namespace) -> None:
     print_warnings([each for each in view.warnings if each not in warnings])
     if view.lost:
         print(
-            "No longer members, because only the retired device had admitted them: "
+            "No longer in the mesh, because only the retired device had admitted them: "
             f"{printable(', '.join(view.lost))}. Run `meshnode vouch DEVICE` to readmit one."
         )
 
@@ -169,7 +169,7 @@ async def _warnings(options: argparse.Namespace, site: str, at_ms: int | None, *
 def run_leave(options: argparse.Namespace) -> None:
     """Retire this device permanently. Its rows remain readable, but it can no longer write and its key is revoked.
 
-    A running node first delivers its pending writes to connected members, then waits until they acknowledge the
+    A running node first delivers its pending writes to connected devices, then waits until they acknowledge the
     retirement.
     """
     sole_authority = only_authority(connect.read(options, lambda node: node.members()))

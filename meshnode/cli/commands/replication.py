@@ -46,14 +46,14 @@ _STATE_COLUMNS = (
     "requests",
     "again",
 )
-_PEER = argument("--peer", metavar="DEVICE", help="show only this peer, given by name, id or public key")
+_PEER = argument("--peer", metavar="DEVICE", help="show only this device, given by name, id or public key")
 
 
 def run_peers(options: argparse.Namespace) -> None:
-    """List the other members of the mesh, connected or not, with the same states as in `status`.
+    """List the other devices of the mesh, connected or not, with the same states as in `status`.
 
-    `behind` counts the changes here that a member has not acknowledged. `ahead` counts what it has reported but this
-    node has not received. For a disconnected member, `via` names the member that relayed its signed progress report.
+    `behind` counts the changes here that a device has not acknowledged. `ahead` counts what it has reported but this
+    device has not received. For a disconnected device, `via` names the device that relayed its signed progress report.
 
     `transport` is `lan` for the QUIC endpoint, `hyperswarm` for a Hyperswarm tunnel, and `direct` or `relayed` for
     iroh.
@@ -67,15 +67,15 @@ def run_peers(options: argparse.Namespace) -> None:
 
 
 @one_of(
-    flag("--all", "wait for every member that is not retired (the default)"),
-    flag("--live", "wait only for connected members; at least one must connect"),
+    flag("--all", "wait for every device that is not retired (the default)"),
+    flag("--live", "wait only for connected devices; at least one must connect"),
 )
 @argument("--timeout", type=float, default=_DEFAULT_TIMEOUT_S, metavar="S", help="timeout in seconds (default: 60)")
 def run_wait(options: argparse.Namespace) -> int:
-    """Wait until all members, and the adopted files of this device, are up to date.
+    """Wait until all devices, and the adopted files of this device, are up to date.
 
-    Connected members must also show the same rows. A difference is repaired, or reported with exit code 2.
-    On timeout, list the members that are behind. If the node is not running yet, wait for it to start.
+    Connected devices must also show the same rows. A difference is repaired, or reported with exit code 2.
+    On timeout, list the devices that are behind. If the node is not running yet, wait for it to start.
     Differences between the devices' table definitions are listed too, but do not change the exit code.
     """
     if not math.isfinite(options.timeout) or options.timeout < 0:
@@ -204,12 +204,12 @@ def _labels_text(sample: Sample) -> str:
     return " ".join(f"{name}={value}" for name, value in sample.labels.items())
 
 
-@argument("peer", nargs="?", metavar="DEVICE", help="name or id (default: every member)")
+@argument("peer", nargs="?", metavar="DEVICE", help="name or id (default: every device)")
 @ONLY_TABLE
 def run_request_sync(options: argparse.Namespace) -> None:
-    """Request missing changes from one or all members, and start a sync cycle now.
+    """Request missing changes from one or all devices, and start a sync cycle now.
 
-    The request survives restarts, and offline peers answer when they connect. Peers send only the changes needed
+    The request survives restarts, and offline devices answer when they connect. They send only the changes needed
     for each row's current state; use `rehydrate` for a table's full history.
     """
     receipt = connect.write(options, "request-sync", lambda node: node.request_sync(options.peer, table=options.table))

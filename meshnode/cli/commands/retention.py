@@ -19,7 +19,7 @@ def run_compact(options: argparse.Namespace) -> None:
     """Drop superseded changes from one table or all, and shrink the database file. No row changes.
 
     The history of rows is lost. If a device's writes are later reverted (`retire --at`), the values they replaced
-    return only if another member has kept them.
+    return only if another device has kept them.
     """
     _print_report(connect.write(options, "compact", lambda node: node.compact(options.table)), options.output)
 
@@ -45,7 +45,7 @@ def run_evict(options: argparse.Namespace) -> None:
     has not caught up only drops overwritten changes, and warns.
 
     --all drops the winning changes too. The values then exist only in the table, and a row that a constraint keeps out
-    for a while returns without them. A warning names the members that have not confirmed the dropped changes: run
+    for a while returns without them. A warning names the devices that have not confirmed the dropped changes: run
     `wait --all` first.
     """
     before_ms = parse_time(options.before)
@@ -57,7 +57,7 @@ def run_evict(options: argparse.Namespace) -> None:
 
 @TABLE
 def run_rehydrate(options: argparse.Namespace) -> None:
-    """Undo `evict` and request the table's history from peers. The changes arrive as peers respond."""
+    """Undo `evict` and request the table's history from other devices. The changes arrive as they respond."""
     print_one(connect.write(options, "rehydrate", lambda node: node.rehydrate(options.table)), options.output)
 
 

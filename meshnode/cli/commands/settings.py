@@ -182,7 +182,7 @@ def _read_file(file: str) -> tuple[str, str]:
 
 @has_subcommands()
 def run_policy(options: argparse.Namespace) -> None:
-    """Show or change what this node replicates, and on which networks it announces itself.
+    """Show or change what this device replicates, and on which networks it announces itself.
 
     Changes are saved to config.toml and apply immediately, even to a running node. To change the class of one table,
     use `meshnode table class`.

@@ -23,7 +23,7 @@ _MERGE = repeatable(
 def run_table(options: argparse.Namespace) -> None:
     """Add, show, alter, classify, remove or list replicated tables.
 
-    `shared` tables replicate to every member whose scope includes them. `raw` tables replicate only while
+    `shared` tables replicate to every device whose scope includes them. `raw` tables replicate only while
     `replicate_raw_ingress` is on at both ends, and no further back than `replay_budget_days`. `private` tables are
     neither sent nor received.
     """

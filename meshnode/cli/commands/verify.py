@@ -21,11 +21,11 @@ _TABLES = ("table", "events", "rows", "differs")
 _ROWS = ("kind", "table", "key", "what")
 
 
-@argument("peer", metavar="DEVICE", help="name or id of a connected member")
+@argument("peer", metavar="DEVICE", help="name or id of a connected device")
 @ONLY_TABLE
 @flag("--repair", "exchange missing events, then compare again")
 def run_verify(options: argparse.Namespace) -> int:
-    """Compare events and rows with a connected member.
+    """Compare events and rows with a connected device.
 
     Each difference is classified as a horizon, a schema mismatch, an event in transit, or a fault. The nodes exchange
     range digests, so a few kilobytes locate one difference among a million events. Events newer than both clocks are

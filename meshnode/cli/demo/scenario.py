@@ -58,7 +58,7 @@ class Scenario:
             self.screen.log_step(f"[bold]{joiner.name}[/bold] joins with an invite")
             await joiner.run_command("join", "-", "--yes", "--name", joiner.name, stdin=invite.invite)
             await joiner.start()
-        self.screen.log_step("every node connects to every other")
+        self.screen.log_step("every device connects to every other")
         await asyncio.gather(*(self._wait_for_connections(device, len(joiners)) for device in self.devices))
 
     async def _wait_for_connections(self, device: DemoDevice, peers: int) -> None:
@@ -73,7 +73,7 @@ class Scenario:
         self.screen.log_step(f"[bold]laptop[/bold] loads the IANA zone table: {len(rows)} rows")
         for start in range(0, len(rows), ROWS_PER_IMPORT):
             await laptop.node.import_rows(TABLE, rows[start : start + ROWS_PER_IMPORT])
-        await self._wait_until_synced("every node has the table")
+        await self._wait_until_synced("every device has the table")
 
     async def _edit_during_partition(self, laptop: DemoDevice, phone: DemoDevice, nas: DemoDevice) -> None:
         rows = zone_rows()[:SHARED_EDITS]

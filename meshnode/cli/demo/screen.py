@@ -63,8 +63,8 @@ class Screen:
 
     def _render(self, devices: list[DemoDevice]) -> Group:
         table = Table(box=None, pad_edge=False, header_style="bold")
-        for heading in ("node", "site", "state", "peers", "rows", "events", "lag"):
-            table.add_column(heading, justify="right" if heading in ("rows", "events", "lag") else "left")
+        for heading in ("device", "id", "state", "connected", "rows", "changes", "lag"):
+            table.add_column(heading, justify="right" if heading in ("rows", "changes", "lag") else "left")
         for device in devices:
             table.add_row(*_cells(device, self._states.get(device.name)))
         story = [Text.from_markup(line) for line in self._lines[-LINES:]]
@@ -84,7 +84,7 @@ def _cells(device: DemoDevice, status: Status | None) -> tuple[str, ...]:
 
 def summary(console: Console, result: Result, keep: str | None) -> None:
     table = Table(box=None, pad_edge=False, header_style="bold")
-    for heading in ("node", "site", "rows", "events", "state digest"):
+    for heading in ("device", "id", "rows", "changes", "state digest"):
         table.add_column(heading)
     for node in result.nodes:
         table.add_row(node.name, node.site[:8], str(node.rows), str(node.events), node.state_digest[:32])
@@ -92,8 +92,8 @@ def summary(console: Console, result: Result, keep: str | None) -> None:
     console.print()
     console.print(table)
     console.print(
-        f"\nAll three nodes are {verdict}: {result.rows} rows from {result.events} events in {result.seconds:.1f} s, "
-        f"with one node killed (pid {', '.join(map(str, result.killed))}) and one offline for "
+        f"\nAll three devices are {verdict}: {result.rows} rows from {result.events} changes "
+        f"in {result.seconds:.1f} s, with one killed (pid {', '.join(map(str, result.killed))}) and one offline for "
         f"{result.cut_seconds:.1f} s."
     )
     if keep is not None:

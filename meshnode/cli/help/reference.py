@@ -9,7 +9,7 @@ EXITS: Final[Mapping[str, Mapping[int, str]]] = {
     "": {
         0: "success",
         1: "an error, a failed check, or the named item does not exist",
-        2: "invalid command line or setting; (wait) a member is behind",
+        2: "invalid command line or setting; (wait) a device is behind",
         3: "(doctor) warnings; (service status) the service is not running",
         4: "(service status) the service is not installed",
         130: "interrupted",
@@ -35,17 +35,17 @@ EXITS: Final[Mapping[str, Mapping[int, str]]] = {
     },
     "verify": {
         0: "both sides are equal, or every difference is explained",
-        1: "a fault remains, no node is running, the member or table is unknown, or the comparison was interrupted",
-        2: "the member is not connected, or the command line is invalid",
+        1: "a fault remains, no node is running, the device or table is unknown, or the comparison was interrupted",
+        2: "the device is not connected, or the command line is invalid",
     },
-    "wait": {0: "all members are up to date", 2: "a member was still behind at the timeout"},
+    "wait": {0: "all devices are up to date", 2: "a device was still behind at the timeout"},
 }
 
 _HOME: Final = {
     "site.key": "this device's private key",
     "recovery.key": "the mesh's recovery key; move it to a safe place",
     "config.toml": "settings",
-    "meshnode.db": "tables and event log, unless `database` in config.toml names another file",
+    "meshnode.db": "tables and change log, unless `database` in config.toml names another file",
     "control.sock": "socket through which commands reach the running node",
 }
 FILES: Final[Mapping[str, Mapping[str, str]]] = {

@@ -140,9 +140,9 @@ def honoured(context: Context, tx: Tx, site: bytes, cutoff: Hlc) -> list[bytes]:
 
 
 def own_key(context: Context) -> SiteKey:
-    """Return this device's site key. Raises UsageError if it is not loaded."""
+    """Return this device's key. Raises UsageError if it is not loaded."""
     if context.key is None:
-        raise UsageError("cannot sign: this device's site key is not loaded")
+        raise UsageError("cannot sign: this device's key is not loaded")
     return context.key
 
 
@@ -179,7 +179,9 @@ def _issue(
     _check_can_issue(context, key.site, body)
     # The notice means that a peer has confirmed the system time, so it is the HLC that is wrong.
     if body.issued > future_limit(context.env.wall_ms()) and notices.is_active(tx, CLOCK_AHEAD):
-        raise MembershipError(f"this change would be dated in the future, and peers would reject it. {HOW_TO_REPAIR}")
+        raise MembershipError(
+            f"this change would be dated in the future, and other devices would reject it. {HOW_TO_REPAIR}"
+        )
     data = seal_record(key, context.mesh_id, body)
     if alone:
         _check_no_cascade(context, tx, data)

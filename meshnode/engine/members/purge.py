@@ -200,7 +200,7 @@ class _Purge:
             if number is not None:
                 self._unblock_watermarks(tx, site, number)
             if removed:
-                sample = f"reverted revoked writes: {pluralize(removed, 'event')}"
+                sample = f"reverted revoked writes: {pluralize(removed, 'change')}"
                 self._context.record_notice(tx, "taken-back", site, sample)
             notices.end(tx, TAKING_BACK, site)
         withdraw_purged(self._context, tx, list(gaps.pending_purges(tx)))
@@ -262,7 +262,7 @@ def rehydrate_partial_tables(context: Context) -> bool:
         partial = []
         for entry in context.tables.registered(tx):
             if entry.no in due and entry.horizon != ZERO:
-                cause = f"events before {clock_text(entry.horizon)} were evicted; that horizon is now dropped"
+                cause = f"changes before {clock_text(entry.horizon)} were evicted; that history cutoff is now dropped"
                 partial.append((entry, cause))
                 drop_horizon(context, tx, entry)
         _request_history(context, tx, partial)
@@ -272,10 +272,10 @@ def rehydrate_partial_tables(context: Context) -> bool:
 def _request_history(context: Context, tx: Tx, tables: list[tuple[TableEntry, str]]) -> None:
     """Request the history of these tables from peers, and record a notice with the cause given for each."""
     asked = request_table_history(context, tx, *(entry for entry, _ in tables))
-    action = f"Requested the history from {pluralize(asked, 'peer')}" if asked else "There is no peer to ask"
+    action = f"Requested the history from {pluralize(asked, 'device')}" if asked else "There is no other device to ask"
     for entry, cause in tables:
         text = (
             f"revoked writes were reverted, and this device may lack the values they replaced ({cause}). "
-            f"{action}; values that no member has kept stay missing"
+            f"{action}; values that no device has kept stay missing"
         )
         context.record_notice(tx, HISTORY_INCOMPLETE, None, text, table=entry.text)

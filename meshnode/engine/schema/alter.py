@@ -100,7 +100,7 @@ def _check_rename(table: ReplicatedTable, known: list[Rename], old: str, new: st
     """
     if old in table.key_names:
         raise RegistrationError(
-            f"column {quoted(old)} is part of the key of table {table.text!r} and cannot be renamed: every event "
+            f"column {quoted(old)} is part of the key of table {table.text!r} and cannot be renamed: every change "
             "identifies its row by that name"
         )
     if old not in table.columns or is_internal(old):
@@ -120,7 +120,7 @@ def _check_rename(table: ReplicatedTable, known: list[Rename], old: str, new: st
 def _name_in_use(table: ReplicatedTable, name: str) -> RegistrationError:
     return RegistrationError(
         f"{quoted(name)} is a former name of column {quoted(table.aliases[name])} in table {table.text!r}, and "
-        "events still use it: choose another name"
+        "changes still use it: choose another name"
     )
 
 

@@ -129,7 +129,9 @@ def _apply_held(context: Context, tx: Tx, entry: TableEntry, destination: Replic
                 applied.append(at)
             else:
                 unresolved.append(at)
-                sample = f"held event {event.event_id.hex()[:16]} matches no row: {key_mismatch_message(entry.text)}"
+                sample = (
+                    f"waiting change {event.event_id.hex()[:16]} matches no row: {key_mismatch_message(entry.text)}"
+                )
                 context.record_notice(tx, "unresolved-key", event.site, sample, table=entry.text)
         event_log.set_states(tx, event_log.APPLIED, applied)
         event_log.set_states(tx, event_log.UNRESOLVED, unresolved)

@@ -172,7 +172,7 @@ def _step_rows(
         partial = is_missing and after != state and entry.horizon > ZERO
         if partial:
             row_key = key_text(cbor.decode_untrusted(key_bytes))
-            sample = f"row {row_key} was restored without values before the horizon {clock_text(entry.horizon)}"
+            sample = f"row {row_key} was restored without values before the history cutoff {clock_text(entry.horizon)}"
             context.record_notice(tx, "partial", None, sample, table=entry.text)
         if withheld_reason is None or after != state:  # withheld rows were retried when the change was detected
             updates.append(RowUpdate(key_bytes, key, state, withheld_reason, after, partial=partial))

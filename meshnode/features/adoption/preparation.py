@@ -294,8 +294,8 @@ class Preparation:
         if not has_key_from_profile and _has_migrated_key(workspace, table):
             if _is_other_form_in_use(workspace, table):
                 self._token_problem = (
-                    f"table {table.app.name!r} has another primary key on a member, and syncs with it once both have "
-                    "run the same migrations"
+                    f"table {table.app.name!r} has another primary key on another device, and syncs with it once "
+                    "both have run the same migrations"
                 )
         elif not has_key_from_profile and not bindings.has_events(workspace.tx, table.no):
             # Nothing has been written under this file's form, so binding it again switches to the members'.
@@ -490,10 +490,10 @@ def _token_problem(workspace: Workspace, table: BoundTable) -> str:
     # set).
     key_is_from_profile = table.token is not None or (table.app.rowid and not table.app.has_moving_key)
     if not key_is_from_profile:
-        return f"{start} the members that use a profile: {advice}"
+        return f"{start} the devices that use a profile: {advice}"
     if not _is_other_form_in_use(workspace, table):
         return ""
-    return f"{start} a member that adopted it without the profile: on that device, upgrade meshnode, {advice}"
+    return f"{start} a device that adopted it without the profile: on that device, upgrade meshnode, {advice}"
 
 
 def _other_form(workspace: Workspace, table: BoundTable) -> MeshTable:

@@ -71,10 +71,10 @@ UNLINKED: Final = "unlinked"
 """The notice kind for rows of a local table whose parent was either deleted or given another key."""
 
 WAIT_TEXTS: Final = {
-    Wait.PEER: "its rows are not signed until this device has caught up with another member",
+    Wait.PEER: "its rows are not signed until this device has caught up with another device",
     Wait.MEMBERS: (
-        "it has synced rows that no connected member has, and signing them again could duplicate them: connect the "
-        "other members, or run `meshnode adopt` with `--existing copy` if they lack those rows too"
+        "it has synced rows that no connected device has, and signing them again could duplicate them: connect the "
+        "other devices, or run `meshnode adopt` with `--existing copy` if they lack those rows too"
     ),
     Wait.CLOSE: IN_USE,
     Wait.CHANGESET: "some rows wait for the rest of a transaction",

@@ -20,7 +20,7 @@ def discard_damaged(context: Context, tx: Tx, blob: Blob) -> None:
     stored = content.find(tx, blob)
     if stored is not None and (damaged := content.damaged_chunks(tx, stored)):
         content.drop_chunks(tx, stored, damaged)
-        text = f"blob {blob.hash.hex()[:16]} was damaged on this device, and is restored from its row or a peer"
+        text = f"blob {blob.hash.hex()[:16]} was damaged on this device, and is restored from its row or another device"
         context.record_notice(tx, DAMAGED, None, text)
         refill_from_rows(context, tx, stored)
 

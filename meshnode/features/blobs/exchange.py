@@ -180,7 +180,7 @@ class BlobExchange:
 
 def _record_lost(blobs: list[Blob], context: Context, tx: Tx) -> None:
     if content.set_problem(tx, blobs, Problem.LOST):
-        text = "no member has the content of a value in an open conflict, so only the other value can be chosen"
+        text = "no device has the content of a value in an open conflict, so only the other value can be chosen"
         context.record_notice(tx, CONFLICT_VALUE_LOST, None, text)
         tx.blobs_touched = True  # wakes the blob tasks after the commit
 

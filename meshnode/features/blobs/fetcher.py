@@ -142,7 +142,7 @@ class BlobFetcher:
         for part in numbers:
             data = await self._requester.answer_untrusted(BLOB_CHUNK_BYTES)
             if not data:
-                raise TransportError("the peer no longer serves the blob")
+                raise TransportError("the other device no longer serves the blob")
             if len(storing) == UNSTORED_PARTS:
                 await storing.popleft()
             storing.append(asyncio.ensure_future(self._store(blob, part, data)))

@@ -133,7 +133,7 @@ class AttachmentService:
                 yield stored
                 last_missing, deadline = stored.missing, loop.time() + timeout_s
             elif loop.time() >= deadline:
-                why = stored.problem.text or "no member is sending it"
+                why = stored.problem.text or "no device is sending it"
                 raise BehindError(f"the attachment has not arrived after {timeout_s:g} s without progress: {why}")
             if not last_missing:
                 return

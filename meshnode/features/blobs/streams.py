@@ -86,7 +86,7 @@ class Requester:
             async with asyncio.timeout(BLOB_SILENCE_S) as deadline:
                 return await receive_untrusted(self._stream, most, deadline, self._pacer)
         except TimeoutError:
-            raise TransportError("the peer does not answer on its blob stream") from None
+            raise TransportError("the other device does not answer on its blob stream") from None
 
     def reset(self) -> None:
         """Abandon the current request. The next one opens a new stream."""

@@ -179,7 +179,7 @@ class BundleService:
 
         allowed, member = await self._runtime.storage.read(read)
         if not allowed:
-            raise UsageError(f"cannot export while another copy of this node may be running: {IDENTITY_CHOICE_HINT}")
+            raise UsageError(f"cannot export while another copy of this device may be running: {IDENTITY_CHOICE_HINT}")
         return member
 
     def _find_member(self, tx: Tx, peer: str) -> Member:

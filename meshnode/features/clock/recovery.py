@@ -275,6 +275,6 @@ def _report(context: Context, tx: Tx, events: int, records: Sequence[Record]) ->
         if cutoff := context.membership.retired(site):
             text += (
                 f". {site_label(context.membership, site)} is retired as of {time_text(cutoff.physical)}; "
-                "`meshnode retire SITE --at TIME` sets an earlier cutoff"
+                "`meshnode retire DEVICE --at TIME` sets an earlier cutoff"
             )
     context.record_notice(tx, "clock-recovered", None, text)

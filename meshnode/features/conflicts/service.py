@@ -264,7 +264,7 @@ def _side_of(tx: Tx, entry: Conflict, site: bytes) -> Side:
     first, second = entry.sides
     if site not in (first.site, second.site):
         both = f"{short_text(first.site)} and {short_text(second.site)}"
-        raise UsageError(f"site {short_text(site)} has no value in this conflict: it is between {both}")
+        raise UsageError(f"device {short_text(site)} has no value in this conflict: it is between {both}")
     # Between two values of an adopted file, either may have won. A hidden row is always the first side.
     if first.site == second.site and entry.detail.kind == file_conflicts.VALUE:
         return second if _has_first_won(tx, entry) else first

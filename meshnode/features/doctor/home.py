@@ -32,7 +32,7 @@ _RESUME_ADVICE = {
 
 FROM_BACKUP = (
     "restore it from a backup (`meshnode restore FILE`), or run `meshnode join INVITE` in a new home and "
-    "`meshnode retire SITE` for this device"
+    "`meshnode retire DEVICE` for this device"
 )
 
 
@@ -192,7 +192,7 @@ def _has_wrong_permissions(path: Path) -> bool:
 def check_recovery(context: DiagnosticContext) -> list[FindingView]:
     path = context.home.recovery_key_path
     if not path.exists():
-        found = "the recovery key is not in this node's home; the mesh's creator should keep it in a safe place"
+        found = "the recovery key is not in this device's home; the mesh's creator should keep it in a safe place"
         return passed("recovery", found)
     about = str(path)
     with suppress(IdentityError):  # it is readable by others, which the `home` check reports

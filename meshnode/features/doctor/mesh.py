@@ -84,7 +84,7 @@ async def check_links(context: DiagnosticContext) -> list[FindingView]:
         peers = sum(not peer.retired for peer in status.peers)
         return passed("links", f"the node is not running; not connecting to {pluralize(peers, 'device')}")
     if not status.online:
-        return [warned("links", "this node was set offline", "call `set_online(True)` or restart the node")]
+        return [warned("links", "this device was set offline", "call `set_online(True)` or restart the node")]
     return _link_findings(status, await context.discovery())
 
 

@@ -162,7 +162,8 @@ async def check_iroh(context: DiagnosticContext) -> list[FindingView]:
     config, relays = context.config, context.config.iroh_relays
     if TRANSPORT_IROH not in config.transports:
         return passed(
-            "iroh", "off" if TRANSPORT_HYPERSWARM in config.transports else "off; this node contacts no outside server"
+            "iroh",
+            "off" if TRANSPORT_HYPERSWARM in config.transports else "off; this device contacts no outside server",
         )
     try:
         await asyncio.to_thread(read_relay_token, config)

@@ -55,7 +55,7 @@ async def check_port(context: DiagnosticContext) -> list[FindingView]:
 
 def _running_node_port(port: int, status: Status) -> list[FindingView]:
     if not status.online:
-        return passed("port", "not bound, because this node is offline")
+        return passed("port", "not bound, because this device is offline")
     if not status.port:
         return passed("port", "not bound, because Hyperswarm is the only transport")
     if port not in (0, status.port):

@@ -132,7 +132,7 @@ class Completeness:
         """Return one warning per cause, with the latest time that it affects. A gap with a `site` arose on a peer."""
         ends: dict[str, int] = {}
         for gap in gaps:
-            cause = (_PEER_CAUSES if gap.site else _CAUSES).get(gap.reason, "events are missing")
+            cause = (_PEER_CAUSES if gap.site else _CAUSES).get(gap.reason, "changes are missing")
             cause = cause.format(self._name(gap.site)) if gap.site else cause
             # If the replayed rows never become exact, the warning names the time of the last missing event instead.
             end_ms = gap.until_ms if gap.exact_from_ms == history_gaps.NEVER else gap.exact_from_ms

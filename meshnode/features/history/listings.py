@@ -48,7 +48,7 @@ from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.queries import key_of, presentable
 
 _NO_CONTENT: Final = "changes to column {} are left out where this device lacks the content of a large value"
-_UNKNOWN_BEFORE: Final = "`before` must be an event in this row's history, not {}"
+_UNKNOWN_BEFORE: Final = "`before` must be a change in this row's history, not {}"
 _ROWS_LISTED: Final = 5
 
 

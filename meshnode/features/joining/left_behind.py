@@ -41,7 +41,7 @@ def check_content_present(context: Context, tx: Tx) -> None:
     rows = set(tx.execute(_WAITING))
     if rows and changesets.exist(tx):
         raise UsageError(
-            "cannot merge, because some rows wait for the rest of a transaction. Run `meshnode wait` while a member "
+            "cannot merge, because some rows wait for the rest of a transaction. Run `meshnode wait` while a device "
             "that has it is connected, or pass --leave-content (`leave_content=True`) to drop the waiting writes"
         )
     rows.update(row for row in tx.execute(_REFERRING).fetchall() if _lacks_content(context, tx, *row))
@@ -51,7 +51,7 @@ def check_content_present(context: Context, tx: Tx) -> None:
     raise UsageError(
         f"cannot merge, because this device lacks large values or attachments for {pluralize(len(rows), 'row')} of "
         f"{', '.join(names)}. To download them, clear the setting `attachments_on_demand`, leave room in "
-        "`blob_quota_mib`, and run `meshnode wait` while a member that has them is connected. If they can never "
+        "`blob_quota_mib`, and run `meshnode wait` while a device that has them is connected. If they can never "
         "arrive, pass --leave-content (`leave_content=True`): writes that wait for a large value are then dropped, "
         "and attachments are carried over without their content"
     )

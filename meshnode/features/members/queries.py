@@ -31,7 +31,7 @@ from meshnode.util.tasks import ChangeNotifier
 
 _UNREAD_FILES: Final = (
     "the sync folder may have unread changes from that device, and a retired device's files are ignored: "
-    "to keep them, first run this node until it has read the folder"
+    "to keep them, first run the node until it has read the folder"
 )
 
 ACK_TIMEOUT_S: Final = 3.0

@@ -89,6 +89,6 @@ class MemberService:
         others = [peer for peer in await self._node.peers() if not peer.retired]
         if others and all(peer.behind or peer.blobs_behind for peer in others):
             raise MembershipError(
-                "this device has not left, because no member has confirmed its last changes: sync until `meshnode "
+                "this device has not left, because no other has confirmed its last changes: sync until `meshnode "
                 "status` shows that one has, or retire this device from another to give them up"
             )

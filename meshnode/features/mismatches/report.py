@@ -180,7 +180,7 @@ def mismatches_from_events(mesh: MeshSnapshot, published: Mapping[bytes, Contain
             yield _ignored_column(report, ignored)
     for site, table_no, events in held.held_groups(mesh.tx):
         if report := reporter(tables.numbered(mesh.tx, table_no), site):
-            message = f"{report.device} has it and {HERE} does not, so it holds {pluralize(events, 'event')}"
+            message = f"{report.device} has it and {HERE} does not, so it holds {pluralize(events, 'change')}"
             yield report.mismatch("table", message, f"add the table on {HERE}, or leave it out of `scope`")
 
 

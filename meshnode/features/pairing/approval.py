@@ -62,7 +62,7 @@ def _find_candidate(invites: list[StoredInvite], named: str) -> tuple[StoredInvi
     found = [(invite, who) for invite, who in waiting if named in (who.short, who.site)]
     found = found or [(invite, who) for invite, who in waiting if who.name == named]
     if len({who.site for _, who in found}) > 1:
-        raise UsageError(f"several waiting devices are named {quoted(named)}: use the site id instead")
+        raise UsageError(f"several waiting devices are named {quoted(named)}: use the id instead")
     if not found:
         raise NotFoundError(
             f"no device named {quoted(named)} is waiting for approval: `meshnode status` lists those that are"

@@ -270,7 +270,7 @@ def _describe(found: ChecksumDifference, ours: TableChecksums, theirs: TableChec
         cause = "after `forget` or `evict --all`; `meshnode verify` lists them"
     elif ours.has_horizon or theirs.has_horizon:
         where = "on both devices" if ours.has_horizon == theirs.has_horizon else "here" if ours.has_horizon else "there"
-        cause = f"and a horizon keeps older writes out: run `meshnode rehydrate {table}` {where}"
+        cause = f"and a history cutoff keeps older writes out: run `meshnode rehydrate {table}` {where}"
     else:
         cause = "and sending them again did not help: run `meshnode verify`, and `meshnode check` on both devices"
     return f"rows of table {table!r} differ there, {cause}"

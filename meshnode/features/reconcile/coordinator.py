@@ -69,7 +69,7 @@ class ComparisonCoordinator:
         if not driver.session.compares:
             raise UsageError("the other device does not support `verify`: upgrade meshnode there")
         if driver.peer in self._initiators:
-            raise UsageError("a comparison with this member is already running: wait for it to finish")
+            raise UsageError("a comparison with that device is already running: wait for it to finish")
         initiator = ComparisonInitiator(self._storage, driver, only, ScanTask(self._storage, self._scan_lock, on_items))
         self._initiators[driver.peer] = initiator
         return initiator

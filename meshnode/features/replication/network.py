@@ -503,7 +503,7 @@ class Network:
         for driver in self.open_drivers():
             driver.allow_sending(False)
         text = (
-            f"{short_text(peer)} detected another running copy of this node, so both have stopped sending: "
+            f"{short_text(peer)} detected another running copy of this device, so both have stopped sending: "
             f"{IDENTITY_CHOICE_HINT}"
         )
         self._spawn(self._record_duplicate_identity(text))

@@ -88,7 +88,7 @@ class SessionEnd(msgspec.Struct, frozen=True):
         if self.code in (None, CloseCode.DONE, CloseCode.SHUTTING_DOWN, CloseCode.DUPLICATE):
             return ""
         if self.code is CloseCode.RETIRED and not self.local:
-            return "the peer says that this device was retired"
+            return "another device says that this device was retired"
         if self.code is CloseCode.LIMIT and self.reason == TOO_MANY_PEERS and not self.local:
             return PEER_FULL
         return f"last connection closed: {self.reason or self.code.name.lower().replace('_', ' ')}"

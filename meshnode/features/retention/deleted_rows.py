@@ -207,7 +207,7 @@ class DeletedRows:
         where = "table_no = ? AND key = ? AND column_name IS NULL AND detail IS NULL"
         edits = {side.rank for each in conflict_store.select(tx, where, table.no, row.key) for side in each.sides}
         if all(each.rank > row.tombstone or each.rank in edits for each in writes):
-            text = f"no member has the earlier values of deleted row {key_text(writes[0].key)}, so they cannot return"
+            text = f"no device has the earlier values of deleted row {key_text(writes[0].key)}, so they cannot return"
             context.record_notice(tx, "partial", None, text, table=table.entry.text)
 
 

@@ -53,11 +53,11 @@ def evict(
         entry = _require_registered(context, tx, schema, name)
         if horizon < entry.horizon:
             raise UsageError(
-                f"table {entry.text!r} already has a later horizon, {time_text(entry.horizon.physical)}; "
+                f"table {entry.text!r} already has a later history cutoff, {time_text(entry.horizon.physical)}; "
                 "use `rehydrate` to remove it"
             )
         if horizon.physical > context.env.wall_ms():
-            raise UsageError(f"the horizon of table {entry.text!r} must be in the past, or it would reject new writes")
+            raise UsageError(f"the cutoff of table {entry.text!r} must be in the past, or it would reject new writes")
         context.tables.set_horizon(tx, entry, horizon)
         pending_evictions.start(tx, context.tables.number(tx, entry), everything=everything)
         if warning:

@@ -146,8 +146,8 @@ async def evict(
     if members := await storage.read(lambda tx: risks.members_to_fetch_from(read_mesh(tx))):
         report = await compact(storage, read_mesh, table, before_ms=before_ms)
         advice = (
-            f"only overwritten events were dropped: a horizon would shut out what this restored device has yet to "
-            f"fetch from {', '.join(members)}. Evict again after `meshnode wait --all`, or retire members that are gone"
+            f"only overwritten changes were dropped: a cutoff would shut out what this restored device has yet to "
+            f"fetch from {', '.join(members)}. Evict again after `meshnode wait --all`, or retire devices that are gone"
         )
         return replace(report, warnings=[advice, *report.warnings])
 
@@ -234,7 +234,7 @@ async def _shrink(
 def waiting_warnings(storage: Storage, sweeps: Sequence[Sweep]) -> list[str]:
     """Name each member for which these sweeps have kept events, and say how to end the wait."""
     return [
-        f"some overwritten events were kept until {site_label(storage.engine.context.membership, site)} confirms that "
+        f"some overwritten changes were kept until {site_label(storage.engine.context.membership, site)} confirms that "
         "it still has its writes: sync with that device and try again, or if it is gone, run `meshnode retire`"
         for site in sorted({site for each in sweeps for site in each.awaited})
     ]

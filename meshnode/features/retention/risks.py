@@ -50,7 +50,7 @@ def preview_retirement(mesh: MeshSnapshot, site: bytes, at_ms: int | None, *, al
     if missing := sum(references.count_missing(mesh.tx, each) for each in revoked):
         warnings.append(
             f"this device lacks the content of {missing:,} large values or attachments that a retiring device wrote. "
-            "Unless another member has it, it is lost: fetch it first"
+            "Unless another device has it, it is lost: fetch it first"
         )
     return RetirementPreview(
         events=sum(each.events for each in written),
@@ -72,7 +72,7 @@ def _admitted_after(membership: Membership, site: bytes, cutoff: Hlc) -> list[by
 
 def _history_warning(mesh: MeshSnapshot, tables: list[str], cause: str, others: list[bytes]) -> str:
     names = ", ".join(site_label(mesh.membership, site) for site in others)
-    outlook = f"Unless another member has kept them ({names})," if others else "No other member remains, so"
+    outlook = f"Unless another device has kept them ({names})," if others else "No other device remains, so"
     return (
         f"this retirement reverts writes to {', '.join(tables)}, and this device may lack the values they replaced "
         f"({cause}). {outlook} cells or whole rows may be lost"
@@ -143,7 +143,7 @@ def _first_unconfirmed_by_author(
 def eviction_warning(mesh: MeshSnapshot, table: str, lacking: list[bytes]) -> str:
     names = ", ".join(site_label(mesh.membership, site) for site in lacking)
     return (
-        f"{pluralize(len(lacking), 'member')} had not confirmed events evicted from {table}: {names}. Unless "
-        "another member supplies those events, they will miss writes and keep deleted rows. `meshnode verify` "
-        "compares this device with a member; run `meshnode wait --all` before `evict --all` to avoid this"
+        f"{pluralize(len(lacking), 'device')} had not confirmed changes evicted from {table}: {names}. Unless "
+        "another device supplies those changes, they will miss writes and keep deleted rows. `meshnode verify` "
+        "compares this device with another; run `meshnode wait --all` before `evict --all` to avoid this"
     )

@@ -41,7 +41,7 @@ _SETTLED = frozenset({DialState.LINKED, DialState.OWN})  # states in which earli
 OFF = "off"
 IN_NO_MESH = "cannot be verified: this device has not joined a mesh"
 SERVICE = "._meshnode._udp.local."
-OFFLINE_MESSAGE = "this node is offline"
+OFFLINE_MESSAGE = "this device is offline"
 RETIRED = "not dialed: the device is retired"
 
 
@@ -253,11 +253,11 @@ _WORDS: Mapping[DialState, Callable[[DialReason, PeerState], str]] = {
     DialState.LINKED: _describe_link,
     DialState.DIALING: lambda reason, _: f"dialing {_counted(len(reason.addresses), 'address', 'addresses')}",
     DialState.WAITING: lambda reason, _: f"next attempt in {math.ceil(reason.in_s)} s",
-    DialState.YIELDING: lambda reason, _: f"waiting {reason.in_s:.1f} s: the lower site ID dials first",
+    DialState.YIELDING: lambda reason, _: f"waiting {reason.in_s:.1f} s: the lower id dials first",
     DialState.QUEUED: lambda _reason, _peer: "queued behind other connection attempts",
     DialState.NO_ADDRESS: lambda _reason, _peer: "no address is known: not discovered, and never reached before",
     DialState.NO_PLACE: lambda _reason, _peer: "connection limit (max_links) reached: waiting for a free slot",
     DialState.DOUBLED: lambda _reason, _peer: "one of its addresses is being dialed already",
-    DialState.OWN: lambda _reason, _peer: "this node's own address: harmless, and can be removed from peers",
+    DialState.OWN: lambda _reason, _peer: "this device's own address: harmless, and can be removed from peers",
     DialState.NO_TARGET: lambda _reason, _peer: "not dialed yet: the device has just joined",
 }

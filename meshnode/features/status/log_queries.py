@@ -133,7 +133,7 @@ def _log_filter(tx: Tx, membership: Membership, query: EventQuery) -> LogFilter:
 def _table_no(tx: Tx, table: str) -> int:
     number = TableNumbers().named(tx, *parse_table(table)).no
     if number is None:
-        raise NotFoundError(f"this node has no events for table {quoted(table)}")
+        raise NotFoundError(f"this device has no events for table {quoted(table)}")
     return number
 
 

@@ -267,7 +267,7 @@ class Follower:
         def record(context: Context, tx: Tx) -> None:
             state.save(tx, self.file, finished)
             if is_done and installation.copy:
-                text = f"{self.path} was replaced with the mesh's version, and what it held is kept in {finished.copy}"
+                text = f"{self.path} was replaced with the mesh's version; its old content is kept in {finished.copy}"
                 context.record_notice(tx, "replaced", None, "; ".join(filter(None, (finished.warning, text))))
 
         await self._runtime.storage.transact(record)

@@ -27,7 +27,7 @@ def read(tx: Queryable) -> Policy:
         return Policy(Scope(tuple(scope)), bool(replicate), int(days))
     except (CodecError, ProtocolError, TypeError, ValueError) as error:
         raise CorruptStateError(
-            f"the policy in the database cannot be read, so no events are sent or applied: {REPAIR_ADVICE}"
+            f"the policy in the database cannot be read, so no changes are sent or applied: {REPAIR_ADVICE}"
         ) from error
 
 

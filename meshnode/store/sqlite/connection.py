@@ -269,7 +269,7 @@ def unreadable_error(path: Path, error: Exception, key: bytes | None) -> StoreEr
     if key is None or isinstance(mapped, NoRoomError | NotAllowedError):
         return mapped
     return DamagedError(
-        f"cannot open the database {path}: {error}; it is damaged, or was not encrypted with this home's site "
+        f"cannot open the database {path}: {error}; it is damaged, or was not encrypted with this home's "
         f"key: {REPAIR_ADVICE}, or `meshnode restore FILE`"
     )
 

@@ -61,7 +61,7 @@ def test_exchanging_bundles_converges(homes: tuple[Path, Path], tmp_path: Path) 
     done(b, "put", "notes", "id=n1", "done:=1")
     done(b, "put", "notes", "id=n2", "title=Bread")
     said = done(a, "export-events", stick, "--for", "b").out
-    assert said.startswith(f"{stick}: 1 event and ")
+    assert said.startswith(f"{stick}: 1 change and ")
     assert " for 'b', " in said
     assert stat.S_IMODE(Path(stick).stat().st_mode) == 0o600
     assert done(b, "import-events", stick).out.startswith("From 'a' (")
@@ -120,7 +120,7 @@ async def test_through_standard_output_and_input(homes: tuple[Path, Path]) -> No
     await asyncio.to_thread(done, a, "put", "notes", "id=n1", "title=Milk")
     process = await start("export-events", "-", "--for", "b", home=a)
     bundle, said = await process.communicate()
-    assert said.decode().startswith("standard output: 1 event and ")
+    assert said.decode().startswith("standard output: 1 change and ")
     taken = await meshnode("import-events", "-", home=b, stdin=bundle)
     assert (taken.code, "1 applied" in taken.out) == (0, True)
 

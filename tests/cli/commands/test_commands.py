@@ -86,7 +86,7 @@ async def test_identity_commands(home: Home, node: MemoryNode) -> None:
     said = await meshnode("identity", "resume", home=home.path)
     assert (said.code, said.out) == (
         0,
-        f"This copy continues as 'bench' ({SITE[:8]}). Peers asked to resend its changes: 2.\n",
+        f"This copy continues as 'bench' ({SITE[:8]}). Devices asked to resend its changes: 2.\n",
     )
     as_json = await meshnode("identity", "resume", "--output", "json", home=home.path)
     assert (as_json.json["publishing"], as_json.json["asked"]) == (True, 2)

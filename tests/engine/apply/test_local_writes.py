@@ -208,7 +208,7 @@ def test_the_change_feed_lists_writes_in_order(tmp_path: Path) -> None:
 def test_read_only_tools_have_no_key(tmp_path: Path) -> None:
     bench = _bench(tmp_path)
     bench.engine.context.key = None
-    with pytest.raises(UsageError, match="site key"):
+    with pytest.raises(UsageError, match="key is not loaded"):
         bench.engine.write([_put({"id": 1}, {})])
 
 
@@ -216,7 +216,7 @@ def test_another_nodes_database_is_refused(tmp_path: Path) -> None:
     bench = _bench(tmp_path)
     bench.engine.close()
     bench.key = site_key(2)
-    with pytest.raises(StoreError, match="another site"):
+    with pytest.raises(StoreError, match="another device"):
         bench.reopen()
 
 

@@ -376,7 +376,7 @@ def test_revoked_events_are_purged_and_their_count_reported(make: Callable[[], D
     sample = device.run(
         lambda tx: tx.execute("SELECT sample FROM meshnode_notices WHERE kind = 'taken-back'").fetchone()
     )
-    assert sample[0].endswith(": 3 events")
+    assert sample[0].endswith(": 3 changes")
     assert device.run(lambda tx: tx.execute("SELECT position FROM meshnode_log").fetchall()) == [(1,), (2,)]
     device.add(retirement(FIRST, SECOND, 21, cutoff=8))
     assert device.notices() == {"taken-back": 1}

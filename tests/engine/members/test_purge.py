@@ -96,7 +96,7 @@ def test_only_events_after_the_cutoff_are_purged(tmp_path: Path) -> None:
     ]
     notice = bench.notices()["taken-back"]
     assert (notice.count, notice.site) == (1, site_key(2).site)
-    assert notice.sample.endswith(": 3 events")
+    assert notice.sample.endswith(": 3 changes")
     told = sorted((each.key["id"], each.change.op, each.change.exists) for each in bench.changes(before))
     assert told == [(1, "taken-back", True), (2, "taken-back", False), (3, "taken-back", True)]
     judge_anew(bench, retired(5))

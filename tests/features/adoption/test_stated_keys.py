@@ -110,7 +110,7 @@ def test_a_synced_table_gets_another_key_only_through_release(tmp_path):
     b.do("INSERT INTO page (title, revision) VALUES ('b', 1)")
     sync(a, b, strict=False)
     assert "release the file" in b.settle(strict=False)
-    assert "a member that adopted it without the profile" in a.settle(strict=False)
+    assert "a device that adopted it without the profile" in a.settle(strict=False)
     b.release(strict=False)
     b.adopt()
     a.receive(b)

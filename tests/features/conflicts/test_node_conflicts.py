@@ -51,7 +51,7 @@ async def test_a_conflict_is_reported_counted_and_resolved(tmp_path: Path) -> No
         for wrong, error in (("xyz", UsageError), ("0" * 32, NotFoundError)):
             with pytest.raises(error):
                 await a.resolve_conflict(wrong, prefer="a")
-        with pytest.raises(NotFoundError, match="no member has the name"):
+        with pytest.raises(NotFoundError, match="no device has the name"):
             await a.resolve_conflict(at_a.id, prefer="nobody")
         receipt = await a.resolve_conflict(at_a.id[:8], prefer="a")
         assert (receipt.id, receipt.status, receipt.shown) == (at_a.id, "resolved", "ours")

@@ -195,7 +195,7 @@ def test_a_table_of_unknown_class_stays_private(home, db):
 
 def test_another_devices_database_is_left_alone(home, db, peer):
     shutil.copy(peer / "meshnode.db", db)
-    assert "another site" in call(home, "check", "--repair").err
+    assert "another device" in call(home, "check", "--repair").err
     assert notes(home) == notes(peer)
 
 

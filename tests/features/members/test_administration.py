@@ -138,7 +138,7 @@ async def test_a_reader_cannot_write_until_promoted(tmp_path: Path) -> None:
 
 async def test_devices_with_the_same_name_need_an_id(tmp_path: Path) -> None:
     async with mesh(tmp_path, "a", "twice", "twice") as (a, b, _c):
-        with pytest.raises(UsageError, match="several members are called 'twice'"):
+        with pytest.raises(UsageError, match="several devices are called 'twice'"):
             await a.retire("twice")
         b_site = (await b.status()).site
         assert (await a.retire(b_site.upper())).site == b_site

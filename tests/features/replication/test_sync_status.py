@@ -95,7 +95,7 @@ async def test_a_peer_is_named_by_site_or_name(tmp_path: Path) -> None:
         views = await a.sync_state()
         assert [each.name for each in views] == ["twice", "twice"]
         assert await a.sync_state(views[0].site.upper()) == await a.sync_state(views[0].short)
-        with pytest.raises(UsageError, match="several members"):
+        with pytest.raises(UsageError, match="several devices"):
             await a.sync_state("twice")
         with pytest.raises(NotFoundError, match="no other device"):
             await a.frontier("nobody")

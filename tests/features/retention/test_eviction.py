@@ -169,7 +169,7 @@ def test_work_between_the_steps_is_not_lost(bench: Bench) -> None:
 
 def test_a_horizon_must_advance_and_be_in_the_past(bench: Bench) -> None:
     evict(filled(bench), 60)
-    with pytest.raises(UsageError, match=r"later horizon, [-\d]+T[:.\d]+Z; use `rehydrate`"):
+    with pytest.raises(UsageError, match=r"later history cutoff, [-\d]+T[:.\d]+Z; use `rehydrate`"):
         evict(bench, 50)
     with pytest.raises(UsageError, match="past"):
         evict(bench, 200_000)

@@ -103,13 +103,13 @@ async def test_own_event_returns_from_a_peer_that_was_offline(devices, how):
     a, cutoff = await devices.theft("b")
     await drop_history(a, how)
     record = await a.retire("lost", at_ms=cutoff)
-    assert "Unless another member has kept them" in record.warnings[0]
+    assert "Unless another device has kept them" in record.warnings[0]
     await devices.all_show(None)
     await devices.stop("a")
     a = await devices.start("a")
     await devices.start("b")
     await devices.all_show("good")
-    assert "from 1 peer" in (await notices(a))[0]
+    assert "from 1 device" in (await notices(a))[0]
     assert (await a.check()).differences == []
 
 
@@ -199,7 +199,7 @@ async def test_retire_warns_before_it_asks_for_confirmation(devices):
     assert (await a.preview_retirement("lost")).warnings == []
     await devices.stop()
     result = await asyncio.to_thread(call, devices.folder / "a", "retire", "lost", "--at", str(cutoff))
-    assert "compacted). No other member remains" in result.err
+    assert "compacted). No other device remains" in result.err
     assert "nothing was done" in result.err
 
 

@@ -47,7 +47,7 @@ LINKED = PeerState(linked=True, address="10.0.0.1:4747", opened_by_us=True)
             PeerState(),
             "next attempt in 1 s; 1 failure so far; skipped 10.0.0.1:4747, which belongs to abababab",
         ),
-        (DialReason(DialState.YIELDING, 0.42), PeerState(), "waiting 0.4 s: the lower site ID dials first"),
+        (DialReason(DialState.YIELDING, 0.42), PeerState(), "waiting 0.4 s: the lower id dials first"),
         (DialReason(DialState.QUEUED), PeerState(), "queued behind other connection attempts"),
         (
             DialReason(DialState.NO_ADDRESS),
@@ -63,7 +63,7 @@ LINKED = PeerState(linked=True, address="10.0.0.1:4747", opened_by_us=True)
         (
             DialReason(DialState.OWN, error="10.0.0.1:4747: that address is this node itself"),
             PeerState(),
-            "this node's own address: harmless, and can be removed from peers",
+            "this device's own address: harmless, and can be removed from peers",
         ),
         (DialReason(DialState.NO_TARGET), PeerState(), "not dialed yet: the device has just joined"),
     ],
@@ -125,7 +125,7 @@ async def test_running_node_explains_members_and_configured_addresses(tmp_path: 
         assert (ended.retired, ended.dial.state) == (True, "retired")
         await a.set_online(False)
         cut = await a.discover(seconds=0)
-        assert (cut.running, cut.discovery) == (True, "this node is offline")
+        assert (cut.running, cut.discovery) == (True, "this device is offline")
 
 
 async def test_stopped_node_is_reported_and_disabled_mdns_stays_off(
@@ -167,6 +167,6 @@ async def test_own_address_is_reported_and_not_redialed(tmp_path: Path) -> None:
 
         async def told() -> bool:
             (peer,) = (await node.discover(seconds=0)).peers
-            return peer.dial.state == "own" and peer.dial.why.startswith("this node's own")
+            return peer.dial.state == "own" and peer.dial.why.startswith("this device's own")
 
         await until(node, told)

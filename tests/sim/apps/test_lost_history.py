@@ -98,7 +98,7 @@ async def rows_duplicated_after_losing_the_store(mesh):
     await act(mesh, c, "rebuild")
     await mesh.connect([b, c])
     await asyncio.sleep(70)  # longer than the dial backoff
-    assert "connect the other members" in (await b.node.adopted_files())[0].problem
+    assert "connect the other devices" in (await b.node.adopted_files())[0].problem
     await mesh.execute(a, "DELETE FROM t0")
 
 

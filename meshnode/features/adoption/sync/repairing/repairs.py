@@ -492,7 +492,7 @@ def restore_row(
     if tombstone is not None and not deleted_values.are_known(key, tombstone, lacks_columns=lacks_columns):
         raise MissingValuesError(
             f"this device may lack some values of the deleted row in table {table.app.name!r}: run `meshnode wait` to "
-            "fetch them, or resolve the conflict on a device that has the row's history. If members run an older "
+            "fetch them, or resolve the conflict on a device that has the row's history. If devices run an older "
             f"release, run `meshnode rehydrate {entry.text}` first"
         )
     if LargeValue in map(type, values.values()):
