@@ -136,14 +136,24 @@ def test_a_version_that_is_recorded_late_keeps_the_values_that_were_converted_on
 @pytest.mark.parametrize(
     "pair", ["ancestry"], indirect=True
 )  # without it, these devices cannot tell what each had seen
-@pytest.mark.parametrize(("batches", "kept"), [(["1", "2"], set()), (["1, 2"], {11, 12, 111, 112})])
-def test_single_edits_in_turn_before_an_upgrade_are_not_taken_for_a_late_migration(pair, batches, kept):
+@pytest.mark.parametrize(
+    ("batches", "pause_ms", "kept"),
+    [
+        (["1", "2"], 0, set()),
+        (["1, 2"], 0, {11, 12, 111, 112}),
+        (["1", "2", "3"], 20_000, set()),
+        (["1", "2", "3"], 0, {11, 12, 13, 111, 112, 113}),
+    ],
+)
+def test_single_edits_in_turn_before_an_upgrade_are_not_taken_for_a_late_migration(pair, batches, pause_ms, kept):
     pair[0].do("INSERT INTO t VALUES (4, 4), (5, 5)")
     sync(*pair)
     for device, step in zip(pair, (10, 100), strict=True):
         for ids in batches:
             device.do(f"UPDATE t SET price = price + {step} WHERE id IN ({ids})")
             sync(*pair)
+            for each in pair:
+                each.time.now_ms += pause_ms
     assert contested(pair) == set()
     for device in pair:
         device.time.now_ms += 60_000

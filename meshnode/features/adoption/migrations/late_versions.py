@@ -7,12 +7,14 @@ price of 5 would become 500 cents there, and 50,000 here. The 500 is kept as a c
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import pairwise
 from typing import Final
 
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import write_captured
 from meshnode.features.adoption.file.tables import same_value
 from meshnode.features.adoption.file_conflicts import Version
+from meshnode.features.adoption.migrations.migration import RECENT_MS
 from meshnode.features.adoption.migrations.versions import Period
 from meshnode.features.adoption.sync import store_rows
 from meshnode.features.adoption.sync.authoring.views import FileView
@@ -112,13 +114,17 @@ def _updated_in_turn(workspace: Workspace, table: BoundTable, key: bytes, column
 
 
 def _is_bulk_update(workspace: Workspace, table: BoundTable, column: str, firsts: dict[bytes, Rank]) -> bool:
-    """Return whether both devices changed these rows as a migration would: most of the table, or several at once.
+    """Return whether both devices changed these rows as a migration would: several at once, or most without a break.
 
     Users, too, take turns to edit a few rows before they upgrade, and that must not give conflicts.
     """
     states = row_states.load(workspace.tx, table.no, list(firsts))
-    changesets = {(_changeset(rank), _changeset(states[key][0].columns[column])) for key, rank in firsts.items()}
-    return len(changesets) < len(firsts) or 2 * len(firsts) > file_rows.count_shown(workspace.tx, table.no)
+    pairs = [(rank, states[key][0].columns[column]) for key, rank in firsts.items()]
+    if len({(_changeset(first), _changeset(second)) for first, second in pairs}) < len(pairs):
+        return True
+    is_most = 2 * len(pairs) > file_rows.count_shown(workspace.tx, table.no)
+    times = (sorted(map(store_rows.written_ms, ranks)) for ranks in zip(*pairs, strict=True))  # of each device
+    return is_most and all(later - earlier <= RECENT_MS for each in times for earlier, later in pairwise(each))
 
 
 def _changeset(rank: Rank) -> bytes:
