@@ -81,6 +81,13 @@ class RowState(msgspec.Struct, gc=False):
         return cls(tombstone, groups[0][0], columns)
 
 
+def pack_upserted(before: RowState | None, rank: Rank, names: tuple[str, ...]) -> bytes:
+    """Return the packed state of a row without a tombstone, after an upsert that outranks all its earlier writes."""
+    if before is None or tuple(before.columns) == names:
+        return _encode((None, ((rank, names),)))
+    return RowState(None, rank, before.columns | dict.fromkeys(names, rank)).pack()
+
+
 def clock_groups(states: Sequence[bytes]) -> list[tuple[Rank | None, list[tuple[Rank, list[str]]]]]:
     """Decode each packed state into its tombstone and `(rank, columns)` groups, highest upsert first.
 

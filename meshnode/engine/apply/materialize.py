@@ -8,6 +8,8 @@ Each affected row is loaded once and written once, however many events touch it.
 4. Read the values that are about to be overwritten, for the change feed.
 5. Write the table and the states.
 
+If the events are uniform (`uniform_upserts.py`), steps 3 and 5 are decided once for all rows.
+
 The state is saved even if a constraint or trigger refuses the row, which is then withheld. Devices with different
 constraints thus still agree on the state, and the row is tried again with its next event.
 """
@@ -22,12 +24,13 @@ from typing import Any, Final, TypeAlias
 
 from meshnode.codec import cbor
 from meshnode.engine.apply.merge_gate import MergeGate, Ranked
+from meshnode.engine.apply.uniform_upserts import UniformUpserts, find_uniform
 from meshnode.engine.conflicts.derivation import Derivation
 from meshnode.engine.conflicts.detection import ConflictDetector
 from meshnode.engine.conflicts.row_detection import Applied
 from meshnode.engine.core.context import Context
 from meshnode.limits import BATCH_EVENTS, MIB, SCHEMA_DRIFT_MS
-from meshnode.merge.rows import RowMerge, RowState
+from meshnode.merge.rows import RowMerge, RowState, pack_upserted
 from meshnode.model.event import Cell, Event
 from meshnode.model.formatting import clock_text, key_text
 from meshnode.model.hlc import Rank, hlc_of_rank, split_clock
@@ -43,7 +46,7 @@ from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import pending_rows, row_states, withholding
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.queries import old_values, visible_rows, written_columns
-from meshnode.store.tables.table_writer import MergedRow, TableWriter
+from meshnode.store.tables.table_writer import MergedRow, TableWriter, Upsert
 from meshnode.store.tables.withholding import Cause
 
 Old: TypeAlias = Mapping[bytes, dict[str, Any]]
@@ -148,17 +151,50 @@ class Materializer:
         stored = row_states.load_packed(self._tx, destination.no, list(events))
         states = {key: (row_states.unpack_state(packed), reason) for key, packed, reason in stored}
         Derivation(self._context, self._tx, entry, destination, local=self._local).add_events(events, states)
-        key_names = [column.name for column in destination.key]
         # `Derivation` finds conflicts from ancestry. The detector infers them for events that have none.
-        detector = self._detector
-        writes = []
-        changing: list[tuple[MergedRow, RowState]] = []  # visible rows that change, with their previous state
+        if states and (detector := self._detector):
+            for key_bytes, ranked in events.items():
+                if key_bytes in states and detector.may_conflict(
+                    destination.no, key_bytes, states[key_bytes][0], ranked
+                ):
+                    detector.add(entry, key_bytes, states[key_bytes][0], _conflict_candidates(destination, ranked))
+        old = None  # once read, these values may be overwritten
+        uniform = None if self._states_only else find_uniform(destination, events, states)
+        if uniform and all(each.event.event_id in self._positions for each in uniform.winners):
+            old = self._old_values(destination, [(each, each.before) for each in uniform.winners if each.before])
+            if self._table_writer(destination).write_uniform(uniform.names, uniform.winners):
+                self._record_uniform(destination, uniform, stored, old)
+                return
+        writes, changing = self._merge_rows(destination, events, states)
+        if old is None:
+            old = {} if self._states_only else self._old_values(destination, changing)
+        self._write_rows(destination, writes, stored)
+        self._note_changes(entry, destination, writes, events, old)
+
+    def _record_uniform(
+        self, destination: ReplicatedTable, uniform: UniformUpserts, stored: Iterable[row_states.PackedRow], old: Old
+    ) -> None:
+        """Store the states of rows that uniform events have written, and queue their change feed entries."""
+        table_no, names, winners = destination.no, uniform.names, uniform.winners
+        rows = [(table_no, each.key_bytes, pack_upserted(each.before, each.rank, names), None) for each in winners]
+        row_states.replace(self._tx, table_no, [packed for key, packed, _ in stored if key in old], rows)
+        if len(names) < len(destination.columns):  # keep the old values of only the changed columns
+            old = {key: {name: each[name] for name in each if name in names} for key, each in old.items()}
+        for each in winners:
+            change = RowEffect(changes.UPSERT, each.key_bytes, {}, [], b"", 0, 0, old=old.get(each.key_bytes, {}))
+            position = self._positions[each.event.event_id]
+            self._changes.append(changes.row(self._context.counters.allocate_change(), table_no, change, position))
+
+    def _merge_rows(
+        self, destination: ReplicatedTable, events: Mapping[bytes, Ranked], states: row_states.Loaded
+    ) -> tuple[list[MergedRow], list[tuple[MergedRow, RowState]]]:
+        """Return the rows to write, and those among them that are visible and change, with their previous state."""
+        key_names = [column.name for column in destination.key]
+        writes, changing = [], []
         for key_bytes, ranked in events.items():
             before, reason = states.get(key_bytes, (None, None))
-            # Merging changes the state in place, and `before` is still needed below.
+            # Merging changes the state in place, and `before` is still needed.
             merge = self._merge_events(destination, before and before.copy(), ranked)
-            if before and detector and detector.may_conflict(destination.no, key_bytes, before, ranked):
-                detector.add(entry, key_bytes, before, _conflict_candidates(destination, ranked))
             if merge.touched or reason is not None:  # a withheld row is retried even if its state is unchanged
                 key = ranked[0][1].key or {}
                 write = MergedRow(key_bytes, tuple(map(key.get, key_names)), merge, reason)
@@ -169,11 +205,9 @@ class Materializer:
                 # Even a write that has lost can show that the row was inserted again (`whole_rows.py`).
                 # Queue the row, so that an adopted file is updated.
                 pending_rows.add(self._tx, [(destination.no, key_bytes)])
-        old = {} if self._states_only else self._old_values(destination, changing)
-        self._write_rows(destination, writes, stored)
-        self._note_changes(entry, destination, writes, events, old)
+        return writes, changing
 
-    def _old_values(self, destination: ReplicatedTable, changing: Sequence[tuple[MergedRow, RowState]]) -> Old:
+    def _old_values(self, destination: ReplicatedTable, changing: Sequence[tuple[MergedRow | Upsert, RowState]]) -> Old:
         """Read the values about to be overwritten, given each row and its previous state. A missing row has none."""
         table_rows = visible_rows(self._tx, destination, [write.key for write, _ in changing])
         return {
@@ -208,21 +242,23 @@ class Materializer:
 
         `stored` has the row states from before the merge.
         """
-        context = self._context
         if not self._states_only:
-            # This sets each row's `reason`. `barred` has the rows and tables whose triggers caused a rollback.
-            TableWriter(self._tx, context.env.sqlite, destination, context.sites, context.pending.barred).write(writes)
+            self._table_writer(destination).write(writes)  # sets each row's `reason`
         written = {write.key_bytes for write in writes}
         rows = [(destination.no, write.key_bytes, write.merge.state.pack(), write.reason) for write in writes]
         row_states.replace(self._tx, destination.no, [packed for key, packed, _ in stored if key in written], rows)
         any_shown_again = False
         for write in writes:
             if write.reason is None and write.lost:  # visible again, but the events of some values were evicted
-                report_lost_row(context, self._tx, destination, write)
+                report_lost_row(self._context, self._tx, destination, write)
             if write.reason is None and write.reason_before:
                 any_shown_again = True
         if any_shown_again and not row_states.any_withheld(self._tx, destination.no):
             notices.end(self._tx, "withheld", table=destination.text)
+
+    def _table_writer(self, destination: ReplicatedTable) -> TableWriter:
+        context = self._context
+        return TableWriter(self._tx, context.env.sqlite, destination, context.sites, context.pending.barred)
 
     def _merge_events(self, destination: ReplicatedTable, state: RowState | None, ranked: Ranked) -> RowMerge:
         """Apply a row's events to its state, leaving out the columns that the table does not accept."""

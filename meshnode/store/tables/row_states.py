@@ -16,6 +16,7 @@ from meshnode.store.tables.withholding import Cause
 
 StoredRow: TypeAlias = tuple[int, bytes, bytes, str | None]
 PackedRow: TypeAlias = tuple[bytes, bytes, str | None]
+Loaded: TypeAlias = dict[bytes, tuple[RowState, str | None]]
 
 _SIZES: Final = (1, 8, 64, 512)  # keys per query; few sizes, so that prepared statements are reused
 _DELETED_BYTES: Final = len(RowState(bytes(64)).pack())
@@ -25,7 +26,7 @@ _RESURRECTED_INDEX: Final = "meshnode_rows_resurrected"
 _NAMES: Final = itemgetter(1)  # of a group
 
 
-def load(tx: Tx, table_no: int, keys: Sequence[bytes]) -> dict[bytes, tuple[RowState, str | None]]:
+def load(tx: Tx, table_no: int, keys: Sequence[bytes]) -> Loaded:
     """Return the state and withholding reason of each key that has a state."""
     return {key: (unpack_state(state), reason) for key, state, reason in load_packed(tx, table_no, keys)}
 

@@ -17,9 +17,10 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from meshnode.errors import StoreError
-from meshnode.merge.rows import RowMerge
+from meshnode.merge.rows import RowMerge, RowState
 from meshnode.model.blobs import LargeValue
-from meshnode.model.event import Cell
+from meshnode.model.event import Cell, Event
+from meshnode.model.hlc import Rank
 from meshnode.store.blobs import large_values
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
@@ -70,6 +71,16 @@ class MergedRow(msgspec.Struct, gc=False):
         return self.merge.existed and self.reason_before is None
 
 
+class Upsert(msgspec.Struct, gc=False):
+    """An event that wins all of its cells in a row."""
+
+    key_bytes: bytes
+    key: Parameters
+    rank: Rank
+    event: Event
+    before: RowState | None  # None for a new row
+
+
 class TableWriter:
     def __init__(
         self,
@@ -109,6 +120,26 @@ class TableWriter:
         for names, group in updates.items():
             inserts.extend(self._update(names, group))
         self._insert(inserts)
+
+    def write_uniform(self, names: tuple[str, ...], upserts: Sequence[Upsert]) -> bool:
+        """Write the same columns of each row, in a table without triggers. Return whether every row was written.
+
+        If one is refused or missing, call `write` for all of them. Writing a row twice does no harm.
+        """
+        left_out = tuple(name for name in self._table.shows_defaults if name not in names)
+        inserted = [name for name in self._table.columns if name not in left_out]
+        updates = [(*(each.event.columns or {}).values(), *each.key) for each in upserts if each.before]
+        inserts = [(*each.key, *map((each.event.columns or {}).get, inserted)) for each in upserts if not each.before]
+        try:
+            return all(
+                self._tx.executemany(sql, rows).rowcount == len(rows)
+                for sql, rows in ((self._update_sql(names), updates), (self._insert_sql(left_out), inserts))
+                if rows
+            )
+        except self._error as error:
+            if not is_row_level(error):
+                raise
+            return False
 
     def _withhold_if_barred(self, write: MergedRow) -> bool:
         """Withhold a row whose trigger rolled back an earlier attempt at this job. Return whether it was withheld.
@@ -164,6 +195,10 @@ class TableWriter:
             f"VALUES ({', '.join('?' * len(names))}) ON CONFLICT ({', '.join(key)}) DO {update}"
         )
 
+    def _update_sql(self, names: tuple[str, ...]) -> str:
+        assignments = ", ".join(f"{quote(name)} = ?" for name in names)
+        return f"UPDATE OR ABORT {self._table.quoted} SET {assignments} WHERE {self._where}"  # noqa: S608
+
     # --- running statements
 
     def _insert(self, writes: Sequence[MergedRow]) -> None:
@@ -185,10 +220,8 @@ class TableWriter:
 
     def _update(self, names: tuple[str, ...], group: Sequence[tuple[MergedRow, Parameters]]) -> list[MergedRow]:
         """Update rows. Return those that the application had deleted, which must be inserted in full."""
-        assignments = ", ".join(f"{quote(name)} = ?" for name in names)
-        sql = f"UPDATE OR ABORT {self._table.quoted} SET {assignments} WHERE {self._where}"  # noqa: S608
         missing_rows = []
-        for write in self._run(sql, group):
+        for write in self._run(self._update_sql(names), group):
             if not self._row_exists(write):
                 missing_rows.append(write)
             elif self._table.has_triggers:
