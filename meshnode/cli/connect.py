@@ -76,8 +76,8 @@ def run(work: Coroutine[Any, Any, T]) -> T:
         return asyncio.run(work)
 
 
-def read(options: argparse.Namespace, call: Callable[[Operations], Awaitable[T]]) -> T:
-    return run_with(open_for_reading(options), call)
+def read(options: argparse.Namespace, call: Callable[[Operations], Awaitable[T]], *, with_engine: bool = False) -> T:
+    return run_with(open_for_reading(options, with_engine=with_engine), call)
 
 
 def write(options: argparse.Namespace, command: str, call: Callable[[Operations], Awaitable[T]]) -> T:
@@ -120,16 +120,20 @@ def _warnings_on_stderr() -> Iterator[None]:
 
 
 @asynccontextmanager
-async def open_for_reading(options: argparse.Namespace) -> AsyncIterator[Operations]:
-    """Yield the running node or a read-only one. Takes no lock."""
-    running = await _running(_home_without_config(options))
-    if running is not None:
+async def open_for_reading(options: argparse.Namespace, *, with_engine: bool = False) -> AsyncIterator[Operations]:
+    """Yield the running node or a read-only one. Takes no lock. The engine is slow to load, and few reads need it."""
+    if running := await _running(_home_without_config(options)):
         yield running
-        return
-    from meshnode.node.read_only import open_read_only
+    elif with_engine:
+        from meshnode.node.local import open_local
 
-    async with open_read_only(loaded_home(options)) as operations:
-        yield operations
+        async with open_local(loaded_home(options), writing=False) as local:
+            yield local
+    else:
+        from meshnode.node.read_only import open_read_only
+
+        async with open_read_only(loaded_home(options)) as operations:
+            yield operations
 
 
 @asynccontextmanager
@@ -155,19 +159,6 @@ async def open_for_rows(options: argparse.Namespace, capturing_for: str = "") ->
             await writer.run_query("SELECT 1")  # any query first captures pending SQL writes
     async with open_for_rows(options) as node:
         yield node
-
-
-@asynccontextmanager
-async def open_for_inspection(options: argparse.Namespace) -> AsyncIterator[Operations]:
-    """Yield a node for read operations that need more than the database. Takes no lock."""
-    running = await _running(_home_without_config(options))
-    if running is not None:
-        yield running
-        return
-    from meshnode.node.local import open_local
-
-    async with open_local(loaded_home(options), writing=False) as operations:
-        yield operations
 
 
 @asynccontextmanager

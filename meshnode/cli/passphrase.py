@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import getpass
-import os
 import signal
 import threading
 import warnings
@@ -14,6 +13,7 @@ from pathlib import Path
 from typing import TypedDict
 
 from meshnode.cli.arguments import argument, descriptor, flag, together
+from meshnode.cli.prompts import read_line
 from meshnode.errors import UsageError, reason_of
 from meshnode.home.key_file import is_protected, keyring_entry_name
 from meshnode.home.passphrase import Passphrase, passphrase_required_error
@@ -56,14 +56,8 @@ def _passphrase(options: argparse.Namespace) -> Passphrase:
 
 
 def read_descriptor(number: int, option: str) -> str:
-    """Read one line from a file descriptor."""
-    line = b""
     try:
-        while len(line) < _BYTES and not line.endswith(b"\n"):
-            byte = os.read(number, 1)  # do not consume the next line, which may be for another reader
-            if not byte:
-                break
-            line += byte
+        line = read_line(number, _BYTES)
     except (OSError, OverflowError) as error:
         raise UsageError(f"{option} {number}: cannot read the file descriptor: {reason_of(error)}") from error
     if not line.rstrip(b"\r\n"):

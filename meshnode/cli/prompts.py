@@ -81,16 +81,17 @@ async def ask_async(question: str) -> bool | None:
 
 
 def _read_line() -> bytes:
-    """Read one line byte by byte, which leaves later lines for the next prompt. Empty at end of input."""
+    try:
+        return read_line(sys.stdin.fileno(), _LINE_BYTES)
+    except (OSError, ValueError):  # there is no standard input
+        return b""
+
+
+def read_line(descriptor: int, most: int) -> bytes:
+    """Read one line byte by byte, which leaves later lines for the next reader. Empty at end of input."""
     line = b""
-    while not line.endswith(b"\n") and len(line) < _LINE_BYTES:
-        try:
-            piece = os.read(sys.stdin.fileno(), 1)
-        except (OSError, ValueError):  # there is no standard input
-            piece = b""
-        if not piece:
-            break
-        line += piece
+    while not line.endswith(b"\n") and len(line) < most and (byte := os.read(descriptor, 1)):
+        line += byte
     return line
 
 

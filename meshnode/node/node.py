@@ -353,7 +353,7 @@ class Node(LocalNode):
     def _start_tasks(self) -> None:
         runtime, storage = self._runtime, self.storage
         work = {
-            "meshnode-house": run_maintenance(storage, lambda tx: self._mesh.snapshot(tx, {})),
+            "meshnode-house": run_maintenance(storage, self._mesh),
             "meshnode-purges": follow_purges(storage, lambda: runtime.peers.log_grew()),
             "meshnode-requests": follow_requests(storage, lambda: runtime.peers.ask()),
             "meshnode-history": limit_history(storage, self._mesh),

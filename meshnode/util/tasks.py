@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
+from math import inf
 from typing import Any, TypeVar
 
 from meshnode.errors import MeshError
@@ -108,6 +109,18 @@ class ChangeNotifier:
                 await waiter
             finally:
                 del self._conditions[waiter]
+
+    async def poll(
+        self, read: Callable[[], Awaitable[T]], is_done: Callable[[T], object], timeout_s: float, every_s: float = inf
+    ) -> T:
+        """Read after each notification, and at least `every_s`. Return the result that is done, or else the last."""
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + timeout_s
+        while True:
+            changed, result = self.listen(), await read()
+            if is_done(result) or clock() >= deadline:
+                return result
+            await self.wait(changed, min(deadline - clock(), every_s))
 
     @staticmethod
     async def wait(event: asyncio.Event, seconds: float | None) -> None:

@@ -100,7 +100,7 @@ def run_clock(options: argparse.Namespace) -> None:
     confirms the time, such changes are reissued. Use --repair if this is the only device, or if another device
     has accepted the changes. Check the system clock first.
     """
-    view = connect.run_with(connect.open_for_inspection(options), lambda node: node.clock())
+    view = connect.read(options, lambda node: node.clock(), with_engine=True)
     if not options.repair:
         clocks = f"System clock:  {time_text(view.wall_ms)}\nLogical clock: {time_text(view.hlc[0])}"
         verdict = f"Warning: {printable(view.warning)}." if view.warning else "No clock problem found."

@@ -50,7 +50,7 @@ async def _discover(options: argparse.Namespace, seconds: float) -> DiscoverView
         from meshnode.features.status.discovery_report import discover_without_node
 
         return await discover_without_node(home.config, seconds)
-    async with connect.open_for_inspection(options) as operations:
+    async with connect.open_for_reading(options, with_engine=True) as operations:
         return await operations.discover(seconds=seconds)
 
 

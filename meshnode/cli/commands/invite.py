@@ -80,7 +80,7 @@ def _answer(options: argparse.Namespace) -> None:
 def _list(options: argparse.Namespace) -> None:
     if options.named is not None:
         raise UsageError("invite list takes no arguments")
-    invites = connect.run_with(connect.open_for_inspection(options), lambda node: node.invites())
+    invites = connect.read(options, lambda node: node.invites(), with_engine=True)
     if options.as_json:
         print_many(invites, options.output)
     elif not invites:

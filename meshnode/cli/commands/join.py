@@ -190,7 +190,7 @@ def _agrees_to_leave(options: argparse.Namespace) -> bool:
     """
     if not (options.merge and sys.stdin.isatty()):
         return False
-    members = connect.run_with(connect.open_for_inspection(options), lambda node: node.members())
+    members = connect.read(options, lambda node: node.members(), with_engine=True)
     names = [each.name for each in members if not (each.own or each.retired)]
     if not names:
         return False

@@ -42,7 +42,7 @@ def run_verify(options: argparse.Namespace) -> int:
 
 
 async def _verify(options: argparse.Namespace) -> VerifyReport:
-    async with connect.open_for_inspection(options) as operations:
+    async with connect.open_for_reading(options, with_engine=True) as operations:
         verify = partial(operations.verify, options.peer, table=options.table, repair=options.repair)
         if options.as_json or not sys.stderr.isatty():
             return await verify()

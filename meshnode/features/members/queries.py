@@ -5,7 +5,6 @@ Nothing here loads the engine.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, Protocol
 
@@ -154,18 +153,15 @@ async def await_acknowledgements(
     record: RecordView, members: Callable[[], Awaitable[Sequence[MemberView]]], changed: ChangeNotifier
 ) -> RecordView:
     """Wait briefly for connected members to acknowledge a new retirement, and add the outcome to its view."""
-    clock = asyncio.get_running_loop().time
-    deadline = clock() + ACK_TIMEOUT_S
-    while True:
-        change, views = changed.listen(), await members()
-        retired = next((view for view in views if view.site == record.site), None)
-        if retired is None:  # its vouch was revoked meanwhile
-            return record
-        if clock() >= deadline or not any(view.linked and view.name in retired.unacknowledged for view in views):
-            return msgspec.structs.replace(
-                record, acknowledged=retired.acknowledged, unacknowledged=retired.unacknowledged
-            )
-        await ChangeNotifier.wait(change, deadline - clock())
+
+    def is_done(views: Sequence[MemberView]) -> bool:
+        awaited = {name for view in views if view.site == record.site for name in view.unacknowledged}
+        return not any(view.linked and view.name in awaited for view in views)
+
+    for view in await changed.poll(members, is_done, ACK_TIMEOUT_S):
+        if view.site == record.site:
+            return msgspec.structs.replace(record, acknowledged=view.acknowledged, unacknowledged=view.unacknowledged)
+    return record  # its vouch was revoked meanwhile
 
 
 def _has_record(mesh: MeshSnapshot, site: bytes, record: Record) -> bool:

@@ -17,7 +17,6 @@ from meshnode.features.replication.mesh import Mesh
 from meshnode.model.site import site_text
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.log import notices
-from meshnode.util.tasks import ChangeNotifier
 
 _POLL_S = 1.0
 
@@ -74,14 +73,15 @@ class MemberService:
         elif self._mesh.config.sync_folder:
             await self._require_received()
         view = await self._runtime.write_membership(administration.leave)
-        while True:
-            changed = self._runtime.storage.changed.listen()
-            # A peer shows that it has the retirement by refusing this device.
-            notified = self._mesh.network.turned_away_by if self._mesh.network is not None else frozenset()
-            remaining = deadline - loop.time()
-            if self._runtime.peers.linked <= notified or remaining <= 0 or self._runtime.closed:
-                return administration.with_told(view, await self._node.peers(), set(map(site_text, notified)))
-            await ChangeNotifier.wait(changed, min(remaining, _POLL_S))
+
+        async def notified() -> set[bytes]:  # a peer shows that it has the retirement by refusing this device
+            return set(self._mesh.network.turned_away_by if self._mesh.network else ())
+
+        runtime = self._runtime
+        told = await runtime.storage.changed.poll(
+            notified, lambda sites: runtime.peers.linked <= sites or runtime.closed, deadline - loop.time(), _POLL_S
+        )
+        return administration.with_told(view, await self._node.peers(), set(map(site_text, told)))
 
     async def _require_received(self) -> None:
         """Require that some member has this device's changes, which it cannot send once it is retired."""

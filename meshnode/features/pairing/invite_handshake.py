@@ -24,6 +24,7 @@ from meshnode.limits import (
 from meshnode.model.site import SiteKey
 from meshnode.net.transport.link import Link
 from meshnode.util.tasks import cancel_and_wait
+from meshnode.wire.frames import PairHello
 
 _REFUSAL = "pairing refused"  # the same for every refusal with code 2, so that it reveals nothing
 WAITING = "waiting for confirmation"  # close reason for a proven joiner that awaits approval (profile §10.3)
@@ -125,8 +126,8 @@ async def _admit(
     `name` is the inviter's device name. `deadline` is extended while the user is asked for approval.
     """
     hello = inviter.receive_untrusted(await frames.next())
-    assert isinstance(hello, invite_protocol.InviteIdentified)
-    refused = await store.refusal(hello.invite_id, parties.joiner_public_key)
+    assert isinstance(hello, PairHello)
+    refused = await store.refusal(hello.invite, parties.joiner_public_key)
     if refused is not None:
         if refused is CloseCode.NOT_AUTHENTICATED and not unknown.may_answer():
             await frames.next()  # stall until the joiner gives up or times out, to slow down guessing

@@ -67,29 +67,35 @@ async def join(
     Raises InviteError for a malformed invite, PairingError if it has expired or the inviter is unreachable or refuses,
     UsageError if `home` already contains a node, and BusyError if another process is using it.
     """
-    device = home if isinstance(home, Home) else Home(Path(home))
-    parsed, device_name = parse_invite_untrusted(invite), name or platform.node() or "meshnode"
-    check_name(device_name)
+    device, parsed = home if isinstance(home, Home) else Home(Path(home)), parse_invite_untrusted(invite)
     check_not_expired(parsed)
-    # Fail before changing the home if iroh is enabled but not installed, or the home already has a node.
-    require_extra(device.config)
-    device.refuse_founded()
-    device.prepare()
-    with await acquire_lock(device.lock_path, "join"):
-        device.begin(JOINING)  # checks again under the lock
-        return await _join(device, parsed, device_name, timeout_s, tell)
+    require_extra(device.config)  # before the home is changed
+
+    async def admit(key: SiteKey, own_name: str) -> tuple[JoinedMesh, str]:
+        if key.site == parsed.site:  # possible because `write_site_key` keeps a key that is already in the home
+            raise UsageError("this invite was created by this device: use it on the device that should join")
+        joined, addresses = await pair(parsed, key, device.config, own_name, timeout_s, tell)
+        return JoinedMesh(parsed.mesh_id, parsed.founder, parsed.site, joined.records, addresses), joined.inviter_name
+
+    return await join_new_home(device, "join", name, admit)
 
 
-async def _join(home: Home, invite: Invite, name: str, timeout_s: float, tell: ProgressCallback) -> JoinView:
-    seed = secrets.token_bytes(SEED_BYTES)
-    may_ask = home.passphrase.may_ask  # a prompt must stay on the thread that has the terminal
-    key = home.write_site_key(seed) if may_ask else await run_in_thread_shielded(lambda: home.write_site_key(seed))
-    if key.site == invite.site:  # possible because `write_site_key` keeps a key that is already in the home
-        raise UsageError("this invite was created by this device: use it on the device that should join")
-    joined, addresses = await pair(invite, key, home.config, name, timeout_s, tell)
-    mesh = JoinedMesh(invite.mesh_id, invite.founder, invite.site, joined.records, addresses)
-    await run_in_thread_shielded(lambda: initialize_joined_home(home, key, mesh, name))
-    return join_view(home, key, mesh, name, joined.inviter_name)
+async def join_new_home(
+    home: Home, command: str, name: str, admit: Callable[[SiteKey, str], Awaitable[tuple[JoinedMesh, str]]]
+) -> JoinView:
+    """Create a node in an empty home. `admit` takes its key and name, and returns the mesh and who admitted it."""
+    name = name or platform.node() or "meshnode"
+    check_name(name)
+    home.refuse_founded()
+    home.prepare()
+    with await acquire_lock(home.lock_path, command):
+        home.begin(JOINING)  # checks again under the lock
+        seed = secrets.token_bytes(SEED_BYTES)
+        may_ask = home.passphrase.may_ask  # a prompt must stay on the thread that has the terminal
+        key = home.write_site_key(seed) if may_ask else await run_in_thread_shielded(lambda: home.write_site_key(seed))
+        mesh, admitted_by = await admit(key, name)
+        await run_in_thread_shielded(lambda: initialize_joined_home(home, key, mesh, name))
+        return join_view(home, key, mesh, name, admitted_by)
 
 
 def check_not_expired(invite: Invite) -> None:

@@ -15,7 +15,6 @@ from meshnode.home.network_settings import NetworkSettings
 from meshnode.net.transport.link import Link
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.sqlite.database import Tx
-from meshnode.util.tasks import ChangeNotifier
 
 JOINERS = b""  # all joiners share one writer lane, so they cannot crowd out members
 
@@ -60,17 +59,11 @@ class PairingJobs:
         )
 
     async def decided(self, invite_id: bytes, seconds: float) -> bool:
-        """Return True if approval is no longer pending. Otherwise wait up to `seconds` for a write and return False."""
-        changed = self._storage.changed.listen()
-
         def is_decided(tx: Tx) -> bool:
             invite = invite_store.get(tx, invite_id)
             return invite is None or not invite.awaits_approval(wall_ms())
 
-        if await self._storage.read(is_decided):
-            return True
-        await ChangeNotifier.wait(changed, seconds)
-        return False
+        return await self._storage.changed.poll(lambda: self._storage.read(is_decided), bool, seconds)
 
     async def nearby_rejection_reason(self, public_key: bytes) -> CloseCode | None:
         return await self._storage.transact(

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from enum import Enum, auto
-from typing import TypeAlias
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
@@ -24,13 +22,25 @@ from meshnode.model.introduction import evaluate_records_untrusted
 from meshnode.model.membership import Membership
 from meshnode.model.site import SiteKey
 from meshnode.wire.frame_decoder import decode_pairing_untrusted
-from meshnode.wire.frames import Pair, Paired, PairHello, PairOpen, encode_frame
+from meshnode.wire.frames import Frame, Pair, Paired, PairHello, PairOpen, encode_frame
 
 
-class InviteIdentified(msgspec.Struct, frozen=True):
-    """The joiner sent an invite id, which the caller must look up."""
+class Turns:
+    """The state of a handshake, which is the last frame that one side has sent or received."""
 
-    invite_id: bytes
+    def __init__(self) -> None:
+        self._last: type[Frame] | None = None
+
+    def send(self, frame: Frame, after: type[Frame] | None) -> bytes:
+        assert self._last is after
+        self._last = type(frame)
+        return encode_frame(frame)
+
+    def receive(self, frame: Frame, expected: Mapping[type[Frame] | None, type[Frame]]) -> None:
+        """Raise ProtocolError unless `expected` maps the last frame to this one."""
+        if expected.get(self._last) is not type(frame):
+            raise ProtocolError("unexpected pairing frame")
+        self._last = type(frame)
 
 
 class ProofReceived(msgspec.Struct, frozen=True):
@@ -47,60 +57,35 @@ class Joined(msgspec.Struct, frozen=True):
     inviter_name: str
 
 
-InviterStep: TypeAlias = InviteIdentified | ProofReceived
-
-
-class _InviterState(Enum):
-    HELLO = auto()  # waits for pair-hello
-    NAMED = auto()  # the invite is being looked up
-    PAIR = auto()  # waits for pair
-    CLAIMED = auto()  # the proof is being checked
-    DONE = auto()
-
-
 class Inviter:
     """The inviter's side. The parties' identities come from TLS, and invites from the store."""
 
     def __init__(self, parties: PairingParties, nonce: bytes) -> None:
         self._parties = parties
         self._nonce = nonce
-        self._state = _InviterState.HELLO
+        self._turns = Turns()
         self._joiner_nonce = b""
         self._invite_id = b""
 
-    def receive_untrusted(self, cbor: bytes) -> InviterStep:
+    def receive_untrusted(self, cbor: bytes) -> PairHello | ProofReceived:
         frame = decode_pairing_untrusted(cbor)
-        if self._state is _InviterState.HELLO and isinstance(frame, PairHello):
-            self._state = _InviterState.NAMED
+        self._turns.receive(frame, {None: PairHello, PairOpen: Pair})
+        if isinstance(frame, PairHello):
             self._joiner_nonce, self._invite_id = frame.nonce, frame.invite
-            return InviteIdentified(frame.invite)
-        if self._state is _InviterState.PAIR and isinstance(frame, Pair):
-            self._state = _InviterState.CLAIMED
-            t = transcript(self._parties, self._nonce, self._joiner_nonce)
-            proof = Proof(self._parties, t, frame.public_key, frame.mac, frame.sig)
-            return ProofReceived(self._invite_id, proof, frame.name)
-        raise ProtocolError("unexpected pairing frame")
+            return frame
+        assert isinstance(frame, Pair)
+        t = transcript(self._parties, self._nonce, self._joiner_nonce)
+        return ProofReceived(
+            self._invite_id, Proof(self._parties, t, frame.public_key, frame.mac, frame.sig), frame.name
+        )
 
     def opened(self) -> bytes:
         """Return `pair-open`, once the invite is found to be usable."""
-        self._advance(_InviterState.NAMED, _InviterState.PAIR)
-        return encode_frame(PairOpen(nonce=self._nonce))
+        return self._turns.send(PairOpen(nonce=self._nonce), after=PairHello)
 
     def paired(self, mac: bytes, records: tuple[bytes, ...], name: str) -> bytes:
         """Return `paired`, once the vouch is durable."""
-        self._advance(_InviterState.CLAIMED, _InviterState.DONE)
-        return encode_frame(Paired(mac=mac, records=records, name=name))
-
-    def _advance(self, expected: _InviterState, following: _InviterState) -> None:
-        assert self._state is expected
-        self._state = following
-
-
-class _JoinerState(Enum):
-    START = auto()
-    OPEN = auto()  # waits for pair-open
-    PAIRED = auto()  # waits for paired
-    DONE = auto()
+        return self._turns.send(Paired(mac=mac, records=records, name=name), after=Pair)
 
 
 class Joiner:
@@ -115,29 +100,27 @@ class Joiner:
         self._name = name
         self._nonce = nonce
         self._transcript = b""
-        self._state = _JoinerState.START
+        self._turns = Turns()
 
     def hello(self) -> bytes:
-        assert self._state is _JoinerState.START
-        self._state = _JoinerState.OPEN
-        return encode_frame(PairHello(invite=self._invite.invite_id, nonce=self._nonce))
+        return self._turns.send(PairHello(invite=self._invite.invite_id, nonce=self._nonce), after=None)
 
     def receive_untrusted(self, cbor: bytes, now_ms: int) -> bytes | Joined:
         frame = decode_pairing_untrusted(cbor)
-        if self._state is _JoinerState.OPEN and isinstance(frame, PairOpen):
-            self._state = _JoinerState.PAIRED
+        self._turns.receive(frame, {PairHello: PairOpen, Pair: Paired})
+        if isinstance(frame, PairOpen):
             return self._pair(frame.nonce)
-        if self._state is _JoinerState.PAIRED and isinstance(frame, Paired):
-            self._state = _JoinerState.DONE
-            return self._joined_untrusted(frame, now_ms)
-        raise ProtocolError("unexpected pairing frame")
+        assert isinstance(frame, Paired)
+        return self._joined_untrusted(frame, now_ms)
 
     def _pair(self, inviter_nonce: bytes) -> bytes:
         """Return the `pair` frame, which proves that this device has the invite's secret and its own site key."""
         self._transcript = transcript(self._parties, inviter_nonce, self._nonce)
         mac = joiner_mac(self._invite.secret, self._transcript)
         sig = joiner_signature(self._key, self._transcript)
-        return encode_frame(Pair(public_key=self._key.public_key, name=self._name, mac=mac, sig=sig))
+        return self._turns.send(
+            Pair(public_key=self._key.public_key, name=self._name, mac=mac, sig=sig), after=PairOpen
+        )
 
     def _joined_untrusted(self, frame: Paired, now_ms: int) -> Joined:
         if not verify_inviter_proof(self._invite.secret, self._transcript, frame.mac):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import platform
 import secrets
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
@@ -12,11 +11,11 @@ from pathlib import Path
 
 from meshnode.api.views.pairing import JoinView, NearbyDeviceView
 from meshnode.errors import CloseCode, PairingError, TransportError, UsageError
+from meshnode.features.pairing.invite_join import DIAL_S, join_new_home
 from meshnode.features.pairing.nearby_handshake import BUSY, Confirm, endpoint_config, run_guest
 from meshnode.home.config import Config, require_enabled
-from meshnode.home.directory import JOINING, Home
+from meshnode.home.directory import Home
 from meshnode.home.interfaces import make_wifi_guard, select_interfaces
-from meshnode.home.lock import acquire_lock
 from meshnode.model.formatting import quoted
 from meshnode.model.site import SiteKey, short_text, site_text
 from meshnode.net.host.addresses import Address, parse_address
@@ -27,12 +26,11 @@ from meshnode.net.quic.certificates import EndpointIdentity
 from meshnode.net.quic.endpoint import Endpoint
 from meshnode.net.transport.config import ALPN_NEARBY, Admission
 from meshnode.net.transport.link import Link
-from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, check_name, initialize_joined_home, join_view
+from meshnode.runtime.bootstrap import JoinedMesh
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.tasks import ChangeNotifier
 from meshnode.wire.pairing_code import NO_MESH, NONCE_BYTES, NearbyParties, Party
 
-DIAL_S = 4.0  # timeout per address
 SETTLE_S = 1.0  # how long to keep browsing after a match, in case another device has the same name
 
 
@@ -129,16 +127,9 @@ async def pair_nearby(
     is using it.
     """
     device = home if isinstance(home, Home) else Home(Path(home))
-    device_name = name or platform.node() or "meshnode"
-    check_name(device_name)
-    device.refuse_founded()
-    device.prepare()
-    with await acquire_lock(device.lock_path, "pair"):
-        device.begin(JOINING)  # checks again under the lock
-        key = device.write_site_key(secrets.token_bytes(SEED_BYTES))
-        mesh, host_name = await pair_as_guest(device.config, key, device_name, where, ask, timeout_s)
-        initialize_joined_home(device, key, mesh, device_name)
-        return join_view(device, key, mesh, device_name, host_name)
+    return await join_new_home(
+        device, "pair", name, lambda key, own_name: pair_as_guest(device.config, key, own_name, where, ask, timeout_s)
+    )
 
 
 async def pair_as_guest(
@@ -163,7 +154,8 @@ async def pair_as_guest(
     finally:
         await endpoint.close(CloseCode.DONE, "")
     # The host syncs on the port in its welcome, not on the pairing port that was dialed.
-    return welcome.at(host, Address(at.host, welcome.port).text()), host_name
+    address = Address(at.host, welcome.port).text()
+    return JoinedMesh(welcome.mesh, welcome.founder, host, welcome.records, (address,)), host_name
 
 
 async def _resolve(config: Config, where: str, timeout_s: float) -> tuple[list[Address], bytes | None]:

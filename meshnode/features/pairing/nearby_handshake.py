@@ -10,18 +10,12 @@ from typing import Any, Protocol
 
 from meshnode.errors import CloseCode, MeshError, PairingError, ProtocolError
 from meshnode.features.pairing.frame_stream import FrameStream, LinkClosedError
-from meshnode.features.pairing.nearby_protocol import (
-    CodeComparison,
-    Guest,
-    GuestConfirmed,
-    GuestIdentified,
-    Host,
-    Welcome,
-)
+from meshnode.features.pairing.nearby_protocol import CodeComparison, Guest, Host
 from meshnode.limits import FRAME_BYTES, HANDSHAKE_S, HELLO_BYTES, NEARBY_CONFIRM_S
 from meshnode.net.transport.config import ALPN_NEARBY, EndpointConfig
 from meshnode.net.transport.link import Link
 from meshnode.util.tasks import cancel_and_wait
+from meshnode.wire.frames import NearWelcome
 from meshnode.wire.pairing_code import NearbyParties
 
 # Close reasons that the other side matches on. It reports any other as a lost connection.
@@ -89,8 +83,7 @@ def run_host(
         close_code, close_reason = CloseCode.NOT_AUTHENTICATED, CLOSED
         try:
             async with asyncio.timeout(HANDSHAKE_S) as deadline:
-                identified = host.receive_untrusted(await frames.next())
-                assert isinstance(identified, GuestIdentified)
+                host.receive_untrusted(await frames.next())
                 refused = await store.nearby_rejection_reason(parties.guest.public_key)
                 if refused is not None:
                     close_code, close_reason = refused, REFUSED
@@ -146,7 +139,8 @@ async def _both_agree(frames: FrameStream, host: Host, asking: Awaitable[bool]) 
         while True:
             await asyncio.wait({each for each in (user, incoming) if not each.done()}, return_when="FIRST_COMPLETED")
             if incoming.done():
-                guest_confirmed = isinstance(host.receive_untrusted(incoming.result()), GuestConfirmed)
+                host.receive_untrusted(incoming.result())  # raises unless it is the confirmation
+                guest_confirmed = True
                 incoming = asyncio.ensure_future(frames.next())  # keep reading, to notice a disconnect
             if user.done() and (guest_confirmed or not user.result()):
                 return user.result()
@@ -163,7 +157,7 @@ async def _until_closed(frames: FrameStream) -> None:
 
 async def run_guest(
     link: Link, parties: NearbyParties, ask: Confirm, *, name: str, nonce: bytes, now_ms: Callable[[], int]
-) -> tuple[Welcome, str]:
+) -> tuple[NearWelcome, str]:
     """Run the guest's side and return the welcome and the host's name. Raises PairingError."""
     frames, guest = FrameStream(link, FRAME_BYTES, _FRAMES), Guest(parties, nonce, name)
     close_code, close_reason = CloseCode.NOT_AUTHENTICATED, "pairing cancelled"
@@ -197,7 +191,7 @@ async def run_guest(
 
 async def _wait_for_welcome(
     frames: FrameStream, guest: Guest, asking: Awaitable[bool], now_ms: Callable[[], int]
-) -> Welcome | None:
+) -> NearWelcome | None:
     """Return the host's welcome after the local user confirms, or None if the user declines."""
     user = asyncio.ensure_future(asking)
     incoming = asyncio.ensure_future(frames.next())
@@ -212,7 +206,7 @@ async def _wait_for_welcome(
                 confirmed = True
             if incoming.done():
                 step = guest.receive_untrusted(incoming.result(), now_ms())
-                assert isinstance(step, Welcome)  # any other frame, or a welcome before the confirmation, has raised
+                assert isinstance(step, NearWelcome)  # any other frame, or one before the confirmation, has raised
                 return step
     finally:
         await cancel_and_wait(user, incoming)

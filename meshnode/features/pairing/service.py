@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -25,19 +24,17 @@ from meshnode.runtime.runtime import NOT_RUNNING, Runtime
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.delivery import peers
 from meshnode.store.sqlite.database import Tx
-from meshnode.util.tasks import ChangeNotifier
 from meshnode.wire.frames import INVITE_ID_BYTES
 
 if TYPE_CHECKING:  # keeps read-only commands fast
-    from meshnode.features.pairing.invite_format import Invite
+    from meshnode.engine.core.context import Context
     from meshnode.features.pairing.nearby_host import PairingMode
     from meshnode.runtime.engine import Engine
 
+T = TypeVar("T")
 V = TypeVar("V", InvitedView, NearbyView)
 
 EXPIRY_POLL_S = 1.0  # an invite expires without a change notification
-
-
 OPEN = "open"
 
 
@@ -55,12 +52,8 @@ class PairingService:
         require_pairing_transport(self._mesh.config)
         addresses = self._mesh.addresses() if TRANSPORT_QUIC in self._mesh.config.transports else []
         iroh = await self._iroh_address()
-
-        def create(engine: Engine) -> Invite:
-            with engine.context.transaction() as tx:
-                return create_invite(engine.context, tx, addrs=addresses, ttl_ms=ttl_ms, confirm=confirm, role=role)
-
-        invite = await self._runtime.write(create)
+        create = partial(create_invite, addrs=addresses, ttl_ms=ttl_ms, confirm=confirm, role=role)
+        invite = await self._transact(create)
         if self._mesh.network is not None:
             # The network accepts pairing connections only until the last invite expires.
             self._mesh.network.invite_opened(invite.expires_ms)
@@ -72,6 +65,9 @@ class PairingService:
             confirm=confirm,
             role=role,
         )
+
+    async def _transact(self, job: Callable[[Context, Tx], T]) -> T:
+        return await self._runtime.write(lambda engine: engine.context.transact(partial(job, engine.context)))
 
     async def _iroh_address(self) -> IrohAddress | None:
         """Return the iroh address for an invite: the live one, the stored one if offline, or None without iroh."""
@@ -90,25 +86,22 @@ class PairingService:
 
     async def _long_poll(self, read: Callable[[], Awaitable[V]], seen: str, timeout_s: float) -> V:
         """Return a view once its state differs from the one that the caller has `seen`, or after the timeout."""
-        clock = asyncio.get_running_loop().time
-        deadline = clock() + timeout_s
-        while True:
-            changed = self._runtime.storage.changed.listen()
-            view = await read()
-            if view.state != seen or clock() >= deadline or self._runtime.closed:
-                return view
-            await ChangeNotifier.wait(changed, min(deadline - clock(), EXPIRY_POLL_S))
+        changed = self._runtime.storage.changed
+        return await changed.poll(
+            read, lambda view: view.state != seen or self._runtime.closed, timeout_s, EXPIRY_POLL_S
+        )
 
     async def invites(self) -> list[OpenInviteView]:
         invites = await self._runtime.storage.read(lambda tx: invite_store.list_open(tx, wall_ms()))
         return [_open_view(each) for each in invites]
 
     async def withdraw_invite(self, invite_id: str) -> OpenInviteView:
-        return await self._runtime.write(lambda engine: withdraw(engine, invite_id))
+        from meshnode.features.pairing.invite_validation import withdraw  # loads the engine
+
+        return _open_view(await self._transact(lambda context, tx: withdraw(context, tx, _id_bytes(invite_id))))
 
     async def decide(self, named: str, *, approve: bool) -> CandidateView:
-        """Approve or deny a waiting joiner, given by name or id. Only an approval changes the membership."""
-        write = self._runtime.write_membership if approve else self._runtime.write
+        write = self._runtime.write_membership if approve else self._runtime.write  # a denial adds no record
         decide = partial(approval.decide, named=named, approve=approve)
         return await write(lambda engine: engine.context.transact(partial(decide, engine.context)))
 
@@ -174,14 +167,6 @@ def founder_public_key(engine: Engine) -> bytes:
     if not may_admit(engine.context):
         raise MembershipError(no_authority_message(engine.context))
     return engine.context.founder
-
-
-def withdraw(engine: Engine, invite_id: str) -> OpenInviteView:
-    """Withdraw an invite in a new transaction. Raises UsageError for a malformed id."""
-    from meshnode.features.pairing.invite_validation import withdraw as withdraw_invite  # loads the engine
-
-    context, raw_id = engine.context, _id_bytes(invite_id)
-    return _open_view(context.transact(lambda tx: withdraw_invite(context, tx, raw_id)))
 
 
 def invite_status(tx: Tx, membership: Membership, invite_id: str, now_ms: int) -> InvitedView:

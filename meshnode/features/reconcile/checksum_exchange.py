@@ -2,8 +2,6 @@
 
 Two devices never take their checksums at the same moment, so one difference proves nothing. A table moves on by one
 `_Step` each time the same difference is found again while neither side has anything left to send.
-
-A *shape* is a hash of a definition, and only checksums of the same shape are compared.
 """
 
 from __future__ import annotations
@@ -64,8 +62,8 @@ class _Step(IntEnum):
 class _Peer(msgspec.Struct):
     round: asyncio.Task[RowComparison] | None = None
     awaited: dict[bytes, asyncio.Future[ChecksumsResponse | None]] = {}
-    differences: dict[_Name, ChecksumDifference] = {}  # found in the last round
-    steps: dict[_Name, tuple[ChecksumDifference, _Step]] = {}  # for those found twice
+    differences: dict[_Name, Comparable] = {}  # found in the last round
+    steps: dict[_Name, tuple[Comparable, _Step]] = {}  # for those found twice
     request: ChecksumsRequest | None = None  # the peer's latest request that is not being answered yet
     is_answering: bool = False
 
@@ -261,7 +259,7 @@ def _correct(table_no: int, error: row_checksums.Checksums, _context: Context, t
     row_checksums.correct(tx, table_no, error)
 
 
-def _describe(found: ChecksumDifference, ours: TableChecksums, theirs: TableChecksums) -> str:
+def _describe(found: Comparable, ours: TableChecksums, theirs: TableChecksums) -> str:
     table = table_text(ours.schema, ours.name)
     # The stores may be equal while the adopted files leave out different rows.
     if not found.in_store:
@@ -277,13 +275,7 @@ def _describe(found: ChecksumDifference, ours: TableChecksums, theirs: TableChec
 
 
 class Comparable(NamedTuple):
-    rows: int
-    columns: tuple[int, ...]
-    hidden: int
-
-
-class ChecksumDifference(NamedTuple):
-    """How a table differs between two devices. It stays the same while both apply the same writes."""
+    """The checksums of a table that two devices can compare, or their difference."""
 
     rows: int
     columns: tuple[int, ...]
@@ -345,14 +337,14 @@ def comparable(own: TableChecksums, other: TableChecksums) -> Comparable:
     return Comparable(own.rows.value, columns, 0)
 
 
-def difference(ours: TableChecksums, theirs: TableChecksums) -> ChecksumDifference | None:
+def difference(ours: TableChecksums, theirs: TableChecksums) -> Comparable | None:
     """Compare the parts of a table that both devices define alike. Return None if they are equal."""
     if ours.rows.shape != theirs.rows.shape:  # with different primary keys, nothing can be compared
         return None
     here, there = comparable(ours, theirs), comparable(theirs, ours)
     # A write that both sides apply cancels out in the XOR, so the same difference can be recognized again.
     columns = tuple(one ^ other for one, other in zip(here.columns, there.columns, strict=False) if one != other)
-    found = ChecksumDifference(here.rows ^ there.rows, columns, here.hidden ^ there.hidden)
+    found = Comparable(here.rows ^ there.rows, columns, here.hidden ^ there.hidden)
     return found if any(found) else None
 
 

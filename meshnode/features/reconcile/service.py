@@ -36,7 +36,6 @@ from meshnode.store.delivery.resend_queue import count as reoffers_of
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
-from meshnode.util.tasks import ChangeNotifier
 from meshnode.wire import comparison
 from meshnode.wire.comparison import EventName, TableDescriptor, TableTotals
 from meshnode.wire.stream_state import PATH
@@ -113,12 +112,10 @@ class Verification:
         raise AssertionError("the last try returns or raises")
 
     async def _wait_for_reconnect(self) -> bool:
-        loop = asyncio.get_running_loop()
-        end = loop.time() + RELINK_S
-        while self._network.driver_to(self._site) is None and loop.time() < end:
-            change = self._storage.changed.listen()
-            await ChangeNotifier.wait(change, POLL_S)
-        return self._network.driver_to(self._site) is not None
+        async def is_connected() -> bool:
+            return self._network.driver_to(self._site) is not None
+
+        return await self._storage.changed.poll(is_connected, bool, RELINK_S, POLL_S)
 
     async def _compare_once(self, *, repair: bool) -> tuple[VerifyReport, tuple[int, int]]:
         driver = self._network.driver_to(self._site)
@@ -187,14 +184,7 @@ async def _repair(storage: Storage, initiator: ComparisonInitiator, outcome: Out
         # An event waits in the resend queue, and is then in flight until acknowledged. Item 0 is the queue's length.
         return reoffers_of(tx, stream)[0] == 0 and in_flight.fetchone() is None and all(arrived)
 
-    loop = asyncio.get_running_loop()
-    deadline = loop.time() + REPAIR_S
-    while True:
-        change = storage.changed.listen()
-        remaining_s = deadline - loop.time()
-        if await storage.read(settled) or remaining_s <= 0:
-            return
-        await ChangeNotifier.wait(change, min(remaining_s, POLL_S))
+    await storage.changed.poll(lambda: storage.read(settled), bool, REPAIR_S, POLL_S)
 
 
 # --- the report

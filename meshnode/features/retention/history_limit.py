@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from functools import partial
 from typing import Final, NamedTuple
 
 import msgspec
@@ -59,9 +58,8 @@ async def compact_if_due(storage: Storage, mesh: Mesh, now_ms: int) -> bool:
 
     tables, removed_bytes = await storage.read(row_queries.table_names), 0
     for name in tables:
-        read_mesh = partial(mesh.snapshot, states=mesh.peer_states)
         sweep = await maintenance.compact_table(
-            storage, read_mesh, *name, before_ms=now_ms - days * DAY_MS, is_cancelled=is_cancelled
+            storage, mesh, *name, before_ms=now_ms - days * DAY_MS, is_cancelled=is_cancelled
         )
         if is_cancelled():
             return False

@@ -18,6 +18,7 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.members import purge
 from meshnode.errors import BusyError, MeshError, StoreError
 from meshnode.features.blobs import garbage
+from meshnode.features.replication.mesh import Mesh
 from meshnode.features.replication.peer_status import MeshSnapshot
 from meshnode.features.retention import eviction, risks, space_queries
 from meshnode.features.retention.erasure import EMPTY_WAL, erasure_due, resume_erasure
@@ -41,14 +42,14 @@ MIN_GAIN: Final = 0.05  # of the database; less does not justify blocking writer
 READER_WAIT_MS: Final = 2000
 
 
-async def run_maintenance(storage: Storage, read_mesh: Callable[[Tx], MeshSnapshot]) -> None:
+async def run_maintenance(storage: Storage, mesh: Mesh) -> None:
     """Finish interrupted erasures and evictions, then erase, shrink and collect what is due until cancelled.
 
     The periodic read also lets an idle node notice the application's schema changes.
     """
     loop = asyncio.get_running_loop()
     await finish_erasure(storage)
-    await finish_evictions(storage, read_mesh)
+    await finish_evictions(storage, mesh)
     retry_at = collect_at = loop.time()
     collected_ms = 0
     while True:
@@ -133,9 +134,7 @@ async def follow_purges(storage: Storage, send_events: Callable[[], None]) -> No
             await asyncio.sleep(RETRY_S)
 
 
-async def evict(
-    storage: Storage, read_mesh: Callable[[Tx], MeshSnapshot], table: str, before_ms: int, *, everything: bool
-) -> RetentionReport:
+async def evict(storage: Storage, mesh: Mesh, table: str, before_ms: int, *, everything: bool) -> RetentionReport:
     """Set a table's horizon, remove the events below it, and shrink the file.
 
     With `everything`, even the events that still decide a row are removed. A restored device that has yet to catch up
@@ -143,22 +142,22 @@ async def evict(
     """
     schema, name = parse_table(table)
     horizon = Hlc(before_ms, 0)
-    if members := await storage.read(lambda tx: risks.members_to_fetch_from(read_mesh(tx))):
-        report = await compact(storage, read_mesh, table, before_ms=before_ms)
+    if members := await mesh.read(risks.members_to_fetch_from):
+        report = await compact(storage, mesh, table, before_ms=before_ms)
         advice = (
             f"only overwritten changes were dropped: a cutoff would shut out what this restored device has yet to "
             f"fetch from {', '.join(members)}. Evict again after `meshnode wait --all`, or retire devices that are gone"
         )
         return replace(report, warnings=[advice, *report.warnings])
 
-    def assess(tx: Tx) -> tuple[list[str], str, Hlc | None]:
+    def assess(now: MeshSnapshot) -> tuple[list[str], str, Hlc | None]:
         """Return the members that would miss evicted events, a warning about them, and the first unconfirmed clock."""
-        mesh, entry = read_mesh(tx), TableNumbers().named(tx, schema, name)
-        sites = risks.members_lacking(mesh, entry, horizon) if everything else []
-        warning = risks.eviction_warning(mesh, entry.text, sites) if sites else ""
-        return [mesh.name_of(site) for site in sites], warning, risks.first_unconfirmed(mesh, entry)
+        entry = TableNumbers().named(now.tx, schema, name)
+        sites = risks.members_lacking(now, entry, horizon) if everything else []
+        warning = risks.eviction_warning(now, entry.text, sites) if sites else ""
+        return [now.name_of(site) for site in sites], warning, risks.first_unconfirmed(now, entry)
 
-    lacking, warning, unconfirmed = await storage.read(assess)
+    lacking, warning, unconfirmed = await mesh.read(assess)
     size_before = await asyncio.to_thread(size_on_disk, storage.file.path)
     sweep = await storage.write(
         lambda engine: eviction.evict(
@@ -171,10 +170,9 @@ async def evict(
     return replace(report, horizon=(before_ms, 0), lacking=lacking, warnings=warnings)
 
 
-async def finish_evictions(storage: Storage, read_mesh: Callable[[Tx], MeshSnapshot]) -> None:
-
+async def finish_evictions(storage: Storage, mesh: Mesh) -> None:
     def unconfirmed(tx: Tx, entry: TableEntry) -> Hlc | None:
-        return risks.first_unconfirmed(read_mesh(tx), entry)
+        return risks.first_unconfirmed(mesh.snapshot(tx, {}), entry)
 
     try:
         for entry, sweep in await storage.write(lambda engine: eviction.pending(engine.context, unconfirmed)):
@@ -184,19 +182,17 @@ async def finish_evictions(storage: Storage, read_mesh: Callable[[Tx], MeshSnaps
         log_deferred("eviction (resumes at the next start)", error)
 
 
-async def compact(
-    storage: Storage, read_mesh: Callable[[Tx], MeshSnapshot], table: str | None, *, before_ms: int = NEVER
-) -> RetentionReport:
+async def compact(storage: Storage, mesh: Mesh, table: str | None, *, before_ms: int = NEVER) -> RetentionReport:
     """Remove superseded events from one table, or from all, and shrink the file."""
     names = await storage.read(row_queries.table_names) if table is None else [parse_table(table)]
     size_before = await asyncio.to_thread(size_on_disk, storage.file.path)
-    sweeps = [await compact_table(storage, read_mesh, schema, name, before_ms=before_ms) for schema, name in names]
+    sweeps = [await compact_table(storage, mesh, schema, name, before_ms=before_ms) for schema, name in names]
     return await _shrink(storage, names, sweeps, size_before)
 
 
 async def compact_table(
     storage: Storage,
-    read_mesh: Callable[[Tx], MeshSnapshot],
+    mesh: Mesh,
     schema: str,
     name: str,
     *,
@@ -204,9 +200,7 @@ async def compact_table(
     is_cancelled: Callable[[], bool] = lambda: False,
 ) -> Sweep:
     """Remove a table's superseded events, or only those that were already superseded at `before_ms`."""
-    unconfirmed = await storage.read(
-        lambda tx: risks.first_unconfirmed(read_mesh(tx), TableNumbers().named(tx, schema, name))
-    )
+    unconfirmed = await mesh.read(lambda now: risks.first_unconfirmed(now, TableNumbers().named(now.tx, schema, name)))
     sweep = await storage.write(
         lambda engine: eviction.compaction(engine.context, schema, name, unconfirmed, before_ms)
     )
@@ -274,11 +268,7 @@ def size_on_disk(database: Path) -> int:
 
 
 def shrink(
-    context: Context,
-    tables: Sequence[tuple[str, str]],
-    removed_bytes: int,
-    *,
-    min_gain: float = MIN_GAIN,
+    context: Context, tables: Sequence[tuple[str, str]], removed_bytes: int, *, min_gain: float = MIN_GAIN
 ) -> list[str]:
     """Trim the change feed, rewrite the file if that is worthwhile, and truncate the WAL.
 

@@ -21,11 +21,7 @@ class RetentionService:
         self._mesh = mesh
 
     async def evict(self, table: str, *, before_ms: int, everything: bool = False) -> RetentionReport:
-        # Read these on the event loop, because the callback runs on another thread.
-        states = self._mesh.peer_states
-        return await maintenance.evict(
-            self._runtime.storage, lambda tx: self._mesh.snapshot(tx, states), table, before_ms, everything=everything
-        )
+        return await maintenance.evict(self._runtime.storage, self._mesh, table, before_ms, everything=everything)
 
     async def rehydrate(self, table: str) -> HistoryRequest:
         schema, name = parse_table(table)
@@ -33,12 +29,9 @@ class RetentionService:
         return HistoryRequest(table=table_text(schema, name), asked=asked)
 
     async def compact(self, table: str | None = None) -> RetentionReport:
-        # Read these on the event loop, because the callback runs on another thread.
-        states = self._mesh.peer_states
-        return await maintenance.compact(self._runtime.storage, lambda tx: self._mesh.snapshot(tx, states), table)
+        return await maintenance.compact(self._runtime.storage, self._mesh, table)
 
     async def forget(self, table: str, key: Values, *, undo: bool = False) -> ForgetReport:
-        """Erase a row from this device or, with `undo`, accept it again and request it from the peers."""
         schema, name = parse_table(table)
         checked, text = validate_values(key), table_text(schema, name)
         if not undo:

@@ -23,6 +23,7 @@ from meshnode.features.replication.peer_status import MeshSnapshot, PeerState
 from meshnode.features.settings.effective_config import EffectiveConfig
 from meshnode.features.status.service import mdns_off_reason
 from meshnode.home.interfaces import select_interfaces
+from meshnode.model.formatting import pluralize
 from meshnode.model.membership import Member
 from meshnode.model.site import short_text, site_text
 from meshnode.net.host.addresses import Address
@@ -223,16 +224,12 @@ def dial_words(reason: DialReason, peer: PeerState) -> str:
     """Describe a dial state for the user, without past failures if the target is connected or is this node."""
     words = [_WORDS[reason.state](reason, peer)]
     if reason.failures and reason.state not in _SETTLED:
-        words.append(f"{_counted(reason.failures, 'failure', 'failures')} so far")
+        words.append(f"{pluralize(reason.failures, 'failure')} so far")
     if reason.error and reason.state not in _SETTLED:
         words.append(f"last error: {reason.error}")
     for address, site in reason.elsewhere:
         words.append(f"skipped {address.text()}, which belongs to {short_text(site)}")
     return "; ".join(words)
-
-
-def _counted(number: int, one: str, several: str) -> str:
-    return f"{number} {one if number == 1 else several}"
 
 
 def _describe_link(reason: DialReason, peer: PeerState) -> str:
@@ -251,7 +248,9 @@ def _describe_link(reason: DialReason, peer: PeerState) -> str:
 
 _WORDS: Mapping[DialState, Callable[[DialReason, PeerState], str]] = {
     DialState.LINKED: _describe_link,
-    DialState.DIALING: lambda reason, _: f"dialing {_counted(len(reason.addresses), 'address', 'addresses')}",
+    DialState.DIALING: lambda reason, _: (
+        f"dialing {len(reason.addresses)} address{'' if len(reason.addresses) == 1 else 'es'}"
+    ),
     DialState.WAITING: lambda reason, _: f"next attempt in {math.ceil(reason.in_s)} s",
     DialState.YIELDING: lambda reason, _: f"waiting {reason.in_s:.1f} s: the lower id dials first",
     DialState.QUEUED: lambda _reason, _peer: "queued behind other connection attempts",

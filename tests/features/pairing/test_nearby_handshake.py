@@ -19,7 +19,7 @@ from meshnode.engine.members.authority import issue_retirement, issue_role, issu
 from meshnode.errors import CloseCode, PairingError, ProtocolError, StoreError
 from meshnode.features.pairing import invite_validation, nearby_handshake
 from meshnode.features.pairing.nearby_handshake import HostContext, HostResult, run_guest, run_host
-from meshnode.features.pairing.nearby_protocol import CodeComparison, Welcome
+from meshnode.features.pairing.nearby_protocol import CodeComparison
 from meshnode.model.introduction import evaluate_records_untrusted
 from meshnode.model.site import SiteKey
 from meshnode.wire.frame_decoder import decode_nearby_untrusted
@@ -128,8 +128,8 @@ async def test_two_confirmations_make_a_member(host: Device) -> None:
     assert at_host.seen == [CodeComparison(at_guest.seen[0].code, "phone")]
     assert at_guest.seen[0].name == "nas"
     assert (len(at_host.seen[0].code), at_host.seen[0].code.isdigit()) == (6, True)
-    assert isinstance(welcome, Welcome)
-    assert (welcome.mesh_id, welcome.founder, welcome.port) == (MESH_ID, FOUNDER.public_key, PORT)
+    assert isinstance(welcome, NearWelcome)
+    assert (welcome.mesh, welcome.founder, welcome.port) == (MESH_ID, FOUNDER.public_key, PORT)
     alone = evaluate_records_untrusted(welcome.records, mesh_id=MESH_ID, founder_key=FOUNDER.public_key)
     assert alone == host.context.membership
     assert alone.by_site[PHONE.site].name == "phone"
