@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Callable
+from contextlib import suppress
+from math import inf
 from typing import Any, Final, TypeAlias, TypeVar
+
+from meshnode.errors import UsageError
 
 Run: TypeAlias = Callable[[argparse.Namespace], Any]
 """A command: a function or coroutine function that may return an exit code. Its docstring is its help."""
@@ -41,6 +45,22 @@ def flag(name: str, help: str, **keywords: Any) -> Arguments:
 
 def repeatable(name: str, metavar: str, help: str, **keywords: Any) -> Arguments:
     return argument(name, action="append", default=[], metavar=metavar, help=help, **keywords)
+
+
+def number(
+    name: str, kind: type[float], low: float, high: float = inf, *, above: bool = False, **keywords: Any
+) -> Arguments:
+    """Declare an option that takes a finite number from `low`, or with `above` greater than that, up to `high`."""
+    upper = "" if high == inf else f" {'and at most' if above else 'to'} {high:g}"
+    expected = f"{name} takes a number {'above' if above else 'from'} {low:g}{upper}"
+
+    def parse(text: str) -> float:
+        with suppress(ValueError):
+            if low <= (value := kind(text)) <= high and value != inf and not (above and value == low):
+                return value
+        raise UsageError(f"{expected}, not {text[:40]!r}")
+
+    return argument(name, type=parse, **keywords)
 
 
 def descriptor(name: str, what: str, otherwise: str = "prompt", **keywords: Any) -> Arguments:

@@ -32,7 +32,6 @@ UNREACHABLE_NOTE = "Connections are unknown and commands cannot write: the appli
 
 
 def home_path(options: argparse.Namespace) -> Path:
-    """Return the home of `--app`, `--home` or the default home."""
     if options.app is not None:
         return app_home(options.app)
     if options.home == "":

@@ -1,4 +1,4 @@
-"""Locates a running node's control API."""
+"""Locates a running node's control API and dashboard."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from meshnode.api.views.common import View
 from meshnode.home.directory import Home
 from meshnode.home.lock import is_free
 
@@ -24,6 +25,17 @@ class ControlAddress:
     path: Path | None = None
     port: int | None = None
     token: str | None = field(default=None, repr=False)
+
+
+class DashboardView(View, frozen=True, kw_only=True):
+    """A single-use dashboard login URL and its expiry time in Unix milliseconds."""
+
+    url: str
+    expires_ms: int
+
+
+def login_page_path(home: Path) -> Path:
+    return home / "dashboard.html"  # a file of mode 0600, because other users could see a URL in the browser's argv
 
 
 def unix_socket_usable(path: Path) -> bool:

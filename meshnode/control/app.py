@@ -50,8 +50,8 @@ def control_app(
 
     async def call(route: Route, request: Request) -> Response:
         handler = overrides.get(route.name) or partial(dispatch, route)
-        with bodies.share() as share:
-            work = handler(operations, await share.arguments(request, route.takes))
+        async with bodies.arguments(request, route.takes) as arguments:
+            work = handler(operations, arguments)
             if route.streams:
                 return jsonl_response(work, stopping)
             result = await (unless_stopped(work, stopping) if route.operation.waits else work)

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections import Counter
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import Any, Final, TypeVar, get_origin
 
 import msgspec
@@ -27,35 +28,20 @@ A = TypeVar("A", bound=Arguments)
 
 
 class BodyBudget:
-    """Limits the total size of the request bodies in memory."""
+    """Reads requests, and limits the total size of their bodies in memory."""
 
     def __init__(self) -> None:
-        self._taken = 0
+        self._taken: Counter[int] = Counter()  # bytes, by the id of each open request
 
-    @contextmanager
-    def share(self) -> Iterator[Share]:
-        share = Share(self)
+    @asynccontextmanager
+    async def arguments(self, request: Request, kind: type[A]) -> AsyncIterator[A]:
+        """Yield a request's arguments. Its body counts against the budget until the block ends."""
         try:
-            yield share
+            yield await self._read(request, kind)
         finally:
-            self._taken -= share.taken
+            del self._taken[id(request)]
 
-    def take(self, count: int) -> None:
-        """Reserve bytes. Raises RefusedError if they exceed the budget."""
-        if self._taken + count > BODIES_BYTES:
-            busy = BusyError("too much request data at once; try again, one request at a time")
-            raise RefusedError(503, busy, {"Retry-After": "1", "Connection": "close"})
-        self._taken += count
-
-
-class Share:
-    """Reads one request and charges its body to the budget."""
-
-    def __init__(self, bodies: BodyBudget) -> None:
-        self._bodies = bodies
-        self.taken = 0
-
-    async def arguments(self, request: Request, kind: type[A]) -> A:
+    async def _read(self, request: Request, kind: type[A]) -> A:
         if request.method == "GET":
             return _parse_query(request, kind)
         if request.url.query:
@@ -80,8 +66,10 @@ class Share:
         async for chunk in request.stream():
             if len(body) + len(chunk) > BODY_BYTES:
                 raise _too_large()
-            self._bodies.take(len(chunk))
-            self.taken += len(chunk)
+            if self._taken.total() + len(chunk) > BODIES_BYTES:
+                busy = BusyError("too much request data at once; try again, one request at a time")
+                raise RefusedError(503, busy, {"Retry-After": "1", "Connection": "close"})
+            self._taken[id(request)] += len(chunk)
             body += chunk
         return bytes(body)
 

@@ -13,7 +13,7 @@ from meshnode.api.json_values import to_json
 from meshnode.control.requests import RefusedError, encode_error, http_status
 from meshnode.errors import MeshError, TransportError
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.tasks import cancel_and_wait
+from meshnode.util.tasks import cancel_and_wait, racing
 
 LOG = logging.getLogger("meshnode.control")
 STOPPED: Final = "the node was stopped during the request"
@@ -41,14 +41,10 @@ def error_response(error: Exception) -> Response:
 
 async def unless_stopped(operation: Coroutine[Any, Any, T], stopping: asyncio.Event) -> T:
     """Await a long operation. If the node stops first, cancel it and raise TransportError."""
-    stop, answer = asyncio.ensure_future(stopping.wait()), asyncio.ensure_future(operation)
-    try:
-        await asyncio.wait({stop, answer}, return_when=asyncio.FIRST_COMPLETED)
+    async with racing(stopping.wait(), operation) as (_, answer):
         if not answer.done():
             raise TransportError(STOPPED)
         return answer.result()
-    finally:
-        await cancel_and_wait(stop, answer)
 
 
 async def _lines(views: AsyncIterator[Any], stopping: asyncio.Event) -> AsyncIterator[bytes]:

@@ -16,7 +16,7 @@ from meshnode.api.interface import OPERATIONS, Operations
 from meshnode.api.operation import Operation, declared_in, operation
 from meshnode.api.views.reconcile import VerifyProgress, VerifyReport
 from meshnode.control import requests
-from meshnode.control.dashboard_view import DashboardView
+from meshnode.control.address import DashboardView
 from meshnode.errors import NotFoundError
 from meshnode.util.tasks import cancel_and_wait
 

@@ -24,10 +24,9 @@ from starlette.routing import Route
 
 from meshnode.api.interface import Operations
 from meshnode.api.views.metrics import CONTENT_TYPE, exposition
-from meshnode.control.address import control_address, unix_socket_usable
+from meshnode.control.address import DashboardView, control_address, login_page_path, unix_socket_usable
 from meshnode.control.app import Handler, control_app
 from meshnode.control.client import Exchange
-from meshnode.control.dashboard_view import DashboardView, login_page_path
 from meshnode.control.http_server import BACKLOG, loopback_listener, serve_http
 from meshnode.control.requests import Pong
 from meshnode.control.routes import OPEN_DASHBOARD, PING, STOP

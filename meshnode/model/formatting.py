@@ -39,7 +39,7 @@ def quoted(named: object) -> str:
 
 def first_names(names: list[str], most: int = 5) -> str:
     """Join names as `a, b and c`, or as `a, b and 3 more` if there are more than `most`."""
-    *first, last = names if len(names) <= most else [*names[:most], f"{len(names) - most} more"]
+    *first, last = (names or [""]) if len(names) <= most else [*names[:most], f"{len(names) - most} more"]
     return f"{', '.join(first)} and {last}" if first else last
 
 

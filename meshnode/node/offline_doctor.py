@@ -10,8 +10,8 @@ from pathlib import Path
 
 from meshnode.api.views.doctor import DoctorView
 from meshnode.errors import ConfigError, MeshError
-from meshnode.features.doctor.checks import ProgressCallback, diagnose
 from meshnode.features.doctor.context import DiagnosticContext
+from meshnode.features.doctor.service import ProgressCallback, diagnose
 from meshnode.home.config import Config
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import Home

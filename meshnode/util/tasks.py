@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import asynccontextmanager, suppress
 from math import inf
 from typing import Any, TypeVar
 
@@ -13,6 +13,7 @@ from meshnode.errors import MeshError
 from meshnode.util.log_events import LogEvent, log_event
 
 T = TypeVar("T")
+U = TypeVar("U")
 
 logger = logging.getLogger("meshnode.network")
 
@@ -23,6 +24,17 @@ async def cancel_and_wait(*tasks: asyncio.Future[Any] | None) -> None:
     for task in started:
         task.cancel()
     await asyncio.gather(*started, return_exceptions=True)
+
+
+@asynccontextmanager
+async def racing(one: Awaitable[T], other: Awaitable[U]) -> AsyncIterator[tuple[asyncio.Future[T], asyncio.Future[U]]]:
+    """Run both, enter the block as soon as one has ended, and cancel the other on leaving it."""
+    futures = asyncio.ensure_future(one), asyncio.ensure_future(other)
+    try:
+        await asyncio.wait(futures, return_when=asyncio.FIRST_COMPLETED)
+        yield futures
+    finally:
+        await cancel_and_wait(*futures)
 
 
 class BackgroundTasks:

@@ -115,7 +115,7 @@ async def test_recovery_words_can_sign_too(tmp_path: Path) -> None:
     for text, says in (
         (" ".join(words[:-1]), "17 words, got 16"),
         (" ".join(["babab", *words[1:]]), "checksum"),
-        ("\xff\xfe", "not a site key"),
+        ("\xff\xfe", "not a device key"),
     ):
         write_private(file, text.encode("latin-1"))
         refused = await meshnode(*role, home=home)

@@ -8,8 +8,10 @@ import logging
 import os
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
+from starlette.requests import Request
 from starlette.types import ASGIApp, Message
 from support.api import Answer, Api, ResponseValidator
 from support.memory_node import MemoryNode
@@ -148,15 +150,20 @@ async def test_oversized_streamed_body_is_cut_off(api: Api, monkeypatch: pytest.
     assert said(await api.send(head, b"3e9\r\n" + b" " * 1001 + b"\r\n", method="POST")) == (413, "UsageError")
 
 
-async def test_many_large_requests_at_once_share_one_budget() -> None:
+async def test_many_large_requests_at_once_share_one_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(request_parser, "BODIES_BYTES", 3)
     bodies = request_parser.BodyBudget()
-    with bodies.share() as first:
-        bodies.take(request_parser.BODIES_BYTES)
-        first.taken = request_parser.BODIES_BYTES
+
+    def reading():
+        scope = {"type": "http", "method": "POST", "path": "/", "headers": [(b"content-type", b"application/json")]}
+        return bodies.arguments(Request(scope, AsyncMock(return_value={"type": "http.request", "body": b"{}"})), dict)
+
+    async with reading():
         with pytest.raises(RefusedError) as refused:
-            bodies.take(1)
+            await reading().__aenter__()
         assert said(_answered(refused.value)) == (503, "BusyError")
-    bodies.take(1)  # the first request's budget was released
+    async with reading() as arguments:  # the first request's budget was released
+        assert arguments == {}
 
 
 def _answered(error: Exception) -> Answer:

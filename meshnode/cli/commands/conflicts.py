@@ -21,7 +21,7 @@ from meshnode.api.views.conflicts import (
 )
 from meshnode.cli import connect
 from meshnode.cli.app_hints import with_app
-from meshnode.cli.arguments import argument, flag, has_subcommands, one_of, subcommand
+from meshnode.cli.arguments import argument, flag, has_subcommands, number, one_of, subcommand
 from meshnode.cli.output import print_many, print_result, printable
 from meshnode.cli.progress import progress
 from meshnode.errors import UsageError
@@ -30,6 +30,7 @@ from meshnode.model.formatting import key_text, pluralize, time_text
 _SHORT = 8  # digits of a conflict id in table output
 _PROGRESS_S = 0.5  # between two counts of the open conflicts
 _ID_HELP = "the conflict id, its first eight digits, or a content id"
+_LIMIT_HELP = f"show the latest N (default: 100, at most {CONFLICTS_PER_PAGE})"
 _NOTHING_WRITTEN = (
     "That value was already current, so the row is unchanged. If the mesh has a device with an older release, "
     "resolve the conflict on the other author's device too."
@@ -39,13 +40,7 @@ _NOTHING_WRITTEN = (
 @argument("--table", metavar="NAME", help="only conflicts in this table")
 @argument("--content-id", metavar="ID", help="only conflicts about the row with this content id or key")
 @flag("--all", "include resolved and acknowledged conflicts")
-@argument(
-    "--limit",
-    type=int,
-    default=100,
-    metavar="N",
-    help=f"show the latest N (default: 100, at most {CONFLICTS_PER_PAGE})",
-)
+@number("--limit", int, 0, CONFLICTS_PER_PAGE, default=100, metavar="N", help=_LIMIT_HELP)
 @has_subcommands(required=False)
 async def run_conflicts(options: argparse.Namespace) -> None:
     """List and resolve conflicts: changes by two devices that could not be combined.
@@ -64,8 +59,6 @@ async def run_conflicts(options: argparse.Namespace) -> None:
     Versions that differ are a conflict on every device until you prefer one there:
     `conflicts resolve CONTENT_ID --prefer DEVICE`.
     """
-    if not 0 <= options.limit <= CONFLICTS_PER_PAGE:
-        raise UsageError(f"--limit takes a number from 0 to {CONFLICTS_PER_PAGE}")
     async with connect.open_for_reading(options) as operations:
         conflicts = await operations.conflicts(
             options.table, everything=options.all, limit=options.limit, content_id=options.content_id

@@ -9,8 +9,8 @@ import sys
 from meshnode.cli import connect
 from meshnode.cli.arguments import flag
 from meshnode.cli.output import print_one
+from meshnode.control.address import DashboardView, login_page_path
 from meshnode.control.client import ControlClient
-from meshnode.control.dashboard_view import DashboardView, login_page_path
 from meshnode.errors import NotFoundError
 from meshnode.util.private_files import write_private
 
@@ -56,7 +56,6 @@ def _browse(options: argparse.Namespace, view: DashboardView) -> None:
 
 
 def _page(url: str) -> str:
-    """Return a page that redirects to the dashboard."""
     address = html.escape(url, quote=True)
     return (
         '<!doctype html><html lang="en"><head><meta charset="utf-8"><title>meshnode</title>'

@@ -3,28 +3,24 @@
 from __future__ import annotations
 
 import argparse
-import math
 from collections.abc import Iterator, Sequence
 from typing import Any
 
 from meshnode.api.json_values import to_json_builtins
 from meshnode.api.views.discovery import AnnouncementView, DiscoverView
 from meshnode.cli import connect
-from meshnode.cli.arguments import argument
+from meshnode.cli.arguments import number
 from meshnode.cli.output import json_line, print_one, print_table, printable
-from meshnode.errors import UsageError
-
-LONGEST_S = 60.0
 
 
-@argument("--seconds", default="3", metavar="N", help=f"seconds to search, 0 to {LONGEST_S:g} (default: 3)")
+@number("--seconds", float, 0, 60, default=3.0, metavar="N", help="seconds to search, 0 to 60 (default: 3)")
 def run_discover(options: argparse.Namespace) -> None:
     """Show the devices announced on the local network, why each is or is not dialed, and the interfaces in use.
 
     A running node queries the network afresh. Without one, this command browses by itself and neither announces nor
     dials. Without a home, every device is listed as outside the mesh. Unverified announcements may be forged.
     """
-    found = connect.run(_discover(options, _seconds(options.seconds)))
+    found = connect.run(_discover(options, options.seconds))
     if options.output == "json":
         print_one(found, options.output)
     elif options.output == "jsonl":
@@ -32,16 +28,6 @@ def run_discover(options: argparse.Namespace) -> None:
             print(json_line(line))
     else:
         _print(found, connect.unreachable_note(options))
-
-
-def _seconds(text: str) -> float:
-    try:
-        seconds = float(text)
-    except ValueError:
-        seconds = math.nan  # fails the range check below
-    if not 0 <= seconds <= LONGEST_S:
-        raise UsageError(f"--seconds takes a number from 0 to {LONGEST_S:g}, not {text[:40]!r}")
-    return seconds
 
 
 async def _discover(options: argparse.Namespace, seconds: float) -> DiscoverView:
@@ -87,7 +73,7 @@ def _print(found: DiscoverView, unreachable: str) -> None:
     for note in found.notes:
         print(f"Note: {printable(note)}.")
     _section(
-        "Members",
+        "Devices in the mesh",
         [
             {"id": each.short, "name": each.name, "seen at": _addresses(each.seen), "dialed": each.dial.why}
             for each in found.members

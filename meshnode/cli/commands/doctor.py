@@ -17,7 +17,7 @@ from meshnode.cli.passphrase import passphrase_from_options
 from meshnode.cli.progress import status_line
 from meshnode.control.client import ControlClient
 from meshnode.errors import BusyError, MeshError
-from meshnode.features.doctor.checks import CHECKS, ProgressCallback, select_checks
+from meshnode.features.doctor.service import CHECKS, ProgressCallback, select_checks
 from meshnode.features.doctor.software import evaluate_program
 from meshnode.home.config import Config
 from meshnode.home.directory import Home

@@ -12,7 +12,7 @@ from meshnode.api.times import TIME_FORMS, parse_time
 from meshnode.api.views.common import NoticeView
 from meshnode.api.views.events import EVENTS_PER_PAGE, VERDICTS, EventPage, EventQuery, EventView
 from meshnode.cli import connect
-from meshnode.cli.arguments import argument, flag
+from meshnode.cli.arguments import argument, flag, number
 from meshnode.cli.output import JsonRows, TableRows, print_many, print_note, print_one, print_progress
 from meshnode.errors import UsageError
 from meshnode.model.formatting import pluralize, time_text
@@ -31,7 +31,7 @@ _NOTICE_COLUMNS = ("id", "kind", "when", "device", "table", "count", "acknowledg
 @argument("--since", metavar="TIME", help=f"only events from this time: {TIME_FORMS}")
 @argument("--until", metavar="TIME", help="only events up to this time")
 @argument("--verdict", choices=VERDICTS, help="only events with this verdict")
-@argument("--limit", type=int, metavar="N", help="show at most N events (default: all)")
+@number("--limit", int, 0, metavar="N", help="show at most N events (default: all)")
 @flag("--bytes", "include the signed bytes in hex (JSON output only)")
 @flag("--verify", "check each event's signature, id and canonical form")
 async def run_events(options: argparse.Namespace) -> int:
@@ -41,8 +41,6 @@ async def run_events(options: argparse.Namespace) -> int:
     fits the table). `removed` counts the preceding log positions that were deliberately dropped, by reason: compacted,
     evicted, forgotten or reverted. Times come from the events' clocks.
     """
-    if options.limit is not None and options.limit < 0:
-        raise UsageError("--limit must not be negative")
     if options.bytes and not options.as_json:
         raise UsageError("--bytes requires --output json or jsonl")
     query = EventQuery(
@@ -115,7 +113,7 @@ def _event_row(event: EventView) -> dict[str, Any]:
 @argument("--kind", metavar="KIND", help="only notices of this kind")
 @flag("--all", "include acknowledged notices; with acknowledge, select all")
 async def run_notices(options: argparse.Namespace) -> None:
-    """List this node's notices, newest first, or acknowledge them.
+    """List this device's notices, newest first, or acknowledge them.
 
     `meshnode notices acknowledge 3 5` or `acknowledge --all` hides notices until they recur; `notices --all` still
     shows them. `meshnode notices --follow` prints existing notices, oldest first, then new ones as they occur. While

@@ -12,7 +12,7 @@ from meshnode.api.times import TIME_FORMS, parse_time
 from meshnode.api.views.history import HistoryEntry, RevertedRow, RevertReport, TransactionView
 from meshnode.cli import connect
 from meshnode.cli.app_hints import without_app_hints
-from meshnode.cli.arguments import YES, argument, flag
+from meshnode.cli.arguments import YES, argument, flag, number
 from meshnode.cli.columns import find_key, find_optional_table, find_table
 from meshnode.cli.output import Row, cell, print_many, print_note, print_result, print_table, print_warnings, printable
 from meshnode.cli.progress import status_line
@@ -27,12 +27,7 @@ _VALUE_CHARACTERS = 30
 
 @argument("table", metavar="TABLE", nargs="?", help="the table: NAME, or SCHEMA.NAME (default: all)")
 @argument("fields", metavar="COLUMN=TEXT|COLUMN:=JSON", nargs="*", help="all key columns of one row")
-@argument(
-    "--limit",
-    type=int,
-    metavar="N",
-    help=f"how many to show (default: {ACTIVITY_PER_PAGE} transactions, or all of a row)",
-)
+@number("--limit", int, 1, metavar="N", help=f"how many (default: {ACTIVITY_PER_PAGE} transactions, or all of a row)")
 def run_history(options: argparse.Namespace) -> None:
     """List recent transactions, or show who changed one row and when, newest first.
 
@@ -42,8 +37,6 @@ def run_history(options: argparse.Namespace) -> None:
     Times are in UTC, and can be passed to `rows --at` and `revert --to`. A `?` marks an old value that may be wrong
     because earlier changes are missing on this device.
     """
-    if options.limit is not None and options.limit < 1:
-        raise UsageError("--limit must be at least 1")
     if not options.fields:
         _print_transactions(connect.run(_transactions(options)), options.output)
         return

@@ -8,7 +8,7 @@ from pathlib import Path
 from meshnode.cli import connect
 from meshnode.cli.arguments import argument, descriptor, flag, has_subcommands, subcommand
 from meshnode.cli.commands.backup import adopted_lines, warn_left_out
-from meshnode.cli.commands.join import INVITE, check_timeout, invite_text, search_timeout
+from meshnode.cli.commands.join import INVITE, invite_text, search_timeout
 from meshnode.cli.output import print_note, print_progress, print_result, printable
 from meshnode.cli.passphrase import new_passphrase, read_descriptor
 from meshnode.features.identity.key_encryption import protect, unprotect
@@ -115,7 +115,6 @@ def _renew(options: argparse.Namespace) -> None:
     """Rejoin the mesh as a new device, using an invite. Stop the node first."""
     from meshnode.features.identity.renewal import renew
 
-    check_timeout(options)
     invite, _ = invite_text(options.invite)  # prompts before the event loop takes over Ctrl-C
     identity = connect.run_with(
         connect.lock_stopped_home(options, "identity renew"),

@@ -9,14 +9,14 @@ import sys
 from meshnode.api.interface import Operations
 from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, NearbyView, OpenInviteView
 from meshnode.cli import connect
-from meshnode.cli.arguments import Arguments, argument, flag
+from meshnode.cli.arguments import Arguments, argument, flag, number
 from meshnode.cli.output import json_line, print_many, print_note, print_result, print_table, printable
 from meshnode.cli.prompts import ask_async
 from meshnode.errors import PairingError, UsageError
 from meshnode.limits import INVITE_TTL_MS, NEARBY_LONGEST_MS, NEARBY_TTL_MS
 from meshnode.model.formatting import time_text
 from meshnode.model.record import MEMBER, ROLES
-from meshnode.util.tasks import cancel_and_wait
+from meshnode.util.tasks import racing
 
 _WAIT_S = 3600.0  # timeout of one long poll
 _FAILURES = {
@@ -28,10 +28,12 @@ _FAILURES = {
 _LONGEST_INVITE_MS = 7 * 24 * 60 * 60_000
 
 
-def _minutes(what: str, default_ms: int) -> Arguments:
+def _minutes(what: str, default_ms: int, longest_ms: int) -> Arguments:
     minutes = default_ms // 60_000
     help = f"minutes {what} (default: {minutes})"
-    return argument("--minutes", type=float, default=float(minutes), metavar="N", help=help)
+    return number(
+        "--minutes", float, 0, longest_ms // 60_000, above=True, default=float(minutes), metavar="N", help=help
+    )
 
 
 @argument(
@@ -41,7 +43,7 @@ def _minutes(what: str, default_ms: int) -> Arguments:
     help="approve or deny a join request, list open invites, or withdraw one (default: create an invite)",
 )
 @argument("named", nargs="?", metavar="DEVICE|ID", help="the device's name or id, or an invite id from `invite list`")
-@_minutes("until the invite expires", INVITE_TTL_MS)
+@_minutes("until the invite expires", INVITE_TTL_MS, _LONGEST_INVITE_MS)
 @argument("--role", choices=sorted(ROLES), help=f"role of the new device (default: {MEMBER})")
 @flag("--no-qr", "do not print the QR code")
 @flag("--wait", "wait until a device joins")
@@ -55,16 +57,14 @@ def run_invite(options: argparse.Namespace) -> None:
     `invite list` shows open invites, and `invite withdraw ID` cancels one.
     """
     if options.action is None:
-        connect.run(_invite(options, _ttl_ms(options, _LONGEST_INVITE_MS)))
+        connect.run(_invite(options, _ttl_ms(options)))
     elif options.role is not None:
         raise UsageError(f"--role applies only to a new invite, not to `invite {options.action}`")
     else:
         {"approve": _answer, "deny": _answer, "list": _list, "withdraw": _withdraw}[options.action](options)
 
 
-def _ttl_ms(options: argparse.Namespace, longest_ms: int) -> int:
-    if not 0 < options.minutes <= longest_ms // 60_000:  # also true for NaN
-        raise UsageError(f"--minutes takes a number above 0 and at most {longest_ms // 60_000}")
+def _ttl_ms(options: argparse.Namespace) -> int:
     return max(1, int(options.minutes * 60_000))
 
 
@@ -93,7 +93,6 @@ def _withdraw(options: argparse.Namespace) -> None:
     if options.named is None:
         raise UsageError("invite withdraw needs an invite id; see `meshnode invite list`")
     view = connect.write(options, "invite", lambda node: node.withdraw_invite(options.named))
-    # `view.who` is the device that was awaiting approval with this invite, if any.
     who = "" if view.who is None else f" The request from {_label(view.who)} was denied."
     print_result(view, options.output, f"Invite {view.id} withdrawn.{who}")
 
@@ -153,17 +152,13 @@ async def _decide(operations: Operations, view: InviteView, who: CandidateView, 
     """Prompt for approval until the request is decided, here or by another command."""
     question = f"{_label(who)} has the invite and wants to join. Approve?"
     # Completes when the invite leaves the state `asks`, in which a device awaits approval, or on timeout.
-    changed = asyncio.ensure_future(operations.invited(view.id, seen="asks", timeout_s=_WAIT_S))
-    answer = asyncio.ensure_future(asyncio.sleep(0) if as_json else ask_async(question))  # JSON has no prompt
-    try:
-        await asyncio.wait({answer, changed}, return_when=asyncio.FIRST_COMPLETED)
-        if answer.done() and answer.result() is None:  # there is no input to read an answer from
+    change = operations.invited(view.id, seen="asks", timeout_s=_WAIT_S)
+    async with racing(asyncio.sleep(0) if as_json else ask_async(question), change) as (answer, changed):
+        if answer.done() and answer.result() is None:  # there is no input to read an answer from, or JSON is printed
             print_note(f"{question} Answer with `meshnode invite approve {who.short}`, or `deny`.")
         elif not changed.done():
             await operations.decide(who.site, approve=answer.result() or False)
         return await changed
-    finally:
-        await cancel_and_wait(answer, changed)
 
 
 def _label(who: CandidateView) -> str:
@@ -186,18 +181,15 @@ def _print_invite(view: InviteView, options: argparse.Namespace) -> None:
 
 
 @flag("--open", "let one device pair with this one")
-@_minutes("to stay open", NEARBY_TTL_MS)
-@argument("--seconds", type=float, default=3.0, metavar="S", help="seconds to search (default: 3)")
+@_minutes("to stay open", NEARBY_TTL_MS, NEARBY_LONGEST_MS)
+@number("--seconds", float, 0, 60, above=True, default=3.0, metavar="S", help="seconds to search (default: 3)")
 async def run_nearby(options: argparse.Namespace) -> None:
     """List devices on this network that are open to pairing, or open this one with `--open`.
 
     `--open` needs a running node with the authority role, and admits one device without an invite. When that device
     runs `meshnode pair`, both show six digits. Confirm on both only if the digits match.
     """
-    ttl_ms = _ttl_ms(options, NEARBY_LONGEST_MS)
-    if not 0 < options.seconds <= 60:
-        raise UsageError("--seconds takes a number above 0 and at most 60")
-    await (_open(options, ttl_ms) if options.open else _list_devices(options))
+    await (_open(options, _ttl_ms(options)) if options.open else _list_devices(options))
 
 
 def format_pairing_code(code: str) -> str:
@@ -213,9 +205,7 @@ async def _list_devices(options: argparse.Namespace) -> None:
         print_many(devices, options.output, ("name", "short", "mesh_tag", "addresses"))
     else:
         why = f" ({printable(problem)})" if problem else ""
-        print(
-            f"No device on this network is open to pairing{why}. Run `meshnode nearby --open` on a device of the mesh."
-        )
+        print(f"No device on this network is open to pairing{why}. Run `meshnode nearby --open` on one in the mesh.")
 
 
 async def _open(options: argparse.Namespace, ttl_ms: int) -> None:
@@ -260,12 +250,6 @@ async def _wait_for_join(operations: Operations) -> CandidateView:
 async def _confirm_code(operations: Operations, view: NearbyView, who: CandidateView) -> None:
     """Prompt until the user answers or the other device disconnects."""
     question = f"{_label(who)} wants to join. Does it show the same digits, {format_pairing_code(view.code)}?"
-    answer = asyncio.ensure_future(ask_async(question))
-    changed = asyncio.ensure_future(operations.nearby(seen="asks", timeout_s=_WAIT_S))
-    try:
-        await asyncio.wait({answer, changed}, return_when=asyncio.FIRST_COMPLETED)
-        if answer.done() and not changed.done():
-            # The answer is None at the end of input, which counts as no.
+    async with racing(ask_async(question), operations.nearby(seen="asks", timeout_s=_WAIT_S)) as (answer, changed):
+        if not changed.done():  # the answer is None at the end of input, which counts as no
             await operations.nearby_answer(view.code, yes=answer.result() or False)
-    finally:
-        await cancel_and_wait(answer, changed)

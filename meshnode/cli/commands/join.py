@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import math
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -12,7 +11,7 @@ from contextlib import suppress
 from meshnode.api.interface import Operations
 from meshnode.api.views.pairing import JoinStatus, JoinView, leaving_text
 from meshnode.cli import connect
-from meshnode.cli.arguments import NAME, YES, Arguments, argument, flag, together
+from meshnode.cli.arguments import NAME, YES, Arguments, argument, flag, number, together
 from meshnode.cli.commands.invite import format_pairing_code
 from meshnode.cli.output import print_note, print_progress, print_result, printable
 from meshnode.cli.passphrase import PROTECTION
@@ -43,7 +42,7 @@ _DATABASES = "Once it has connected, `meshnode status` lists the databases that 
 
 def search_timeout(whom: str, seconds: int) -> Arguments:
     help = f"seconds to look for {whom} (default: {seconds})"
-    return argument("--timeout", type=float, default=float(seconds), metavar="S", help=help)
+    return number("--timeout", float, 0, above=True, default=float(seconds), metavar="S", help=help)
 
 
 @INVITE
@@ -67,7 +66,6 @@ def run_join(options: argparse.Namespace) -> None:
     Pass `-` as INVITE to read it from standard input, because other users of this machine can see command lines. An
     invite works once.
     """
-    check_timeout(options)
     text, from_stdin = invite_text(options.invite)
     invite = parse_invite_untrusted(text)
     question = f"Join mesh {mesh_tag(invite.mesh_id).hex()}, invited by device {short_text(invite.site)}?"
@@ -84,11 +82,6 @@ def run_join(options: argparse.Namespace) -> None:
 
     joining = join(home, text, name=options.name, timeout_s=options.timeout, tell=print_progress)
     _print_joined(connect.run(joining), options.output)
-
-
-def check_timeout(options: argparse.Namespace) -> None:
-    if not math.isfinite(options.timeout) or options.timeout <= 0:
-        raise UsageError("--timeout takes a number of seconds above 0")
 
 
 def invite_text(words: list[str]) -> tuple[str, bool]:
@@ -127,7 +120,6 @@ def run_pair(options: argparse.Namespace) -> None:
     async def confirm(comparison: CodeComparison) -> bool:
         return await _ask_about_code(comparison.name, comparison.code)
 
-    check_timeout(options)
     print_note(f"Looking for {printable(options.device)!r} on this network …")
     home = connect.resolve_home(options)
     if home.founded:  # it already belongs to a mesh
@@ -209,7 +201,6 @@ async def _report(node: Operations) -> None:
             status = await node.join_status()
             if status.message and status.message != before.message:
                 print_progress(status.message)
-            # `code` is set while nearby pairing waits for the user to compare digits.
             if status.code and status.code != before.code:
                 yes = await _ask_about_code(status.name, status.code)
                 with suppress(NotFoundError):  # the comparison has ended, and `pair` reports why

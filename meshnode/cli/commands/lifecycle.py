@@ -146,7 +146,6 @@ def _config(config: Config, options: argparse.Namespace) -> Config:
 
 
 def _watch_sighup() -> asyncio.Event:
-    """Return an event that SIGHUP sets."""
     requested = asyncio.Event()
     hangup = getattr(signal, "SIGHUP", None)  # absent on Windows
     if hangup is not None:

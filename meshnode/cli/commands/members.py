@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-from datetime import UTC, datetime
 from typing import Any
 
 from meshnode.api.times import TIME_FORMS, parse_time
@@ -14,6 +13,7 @@ from meshnode.cli.output import print_many, print_one, print_result, print_table
 from meshnode.cli.passphrase import RECOVERY, recovery_from_options
 from meshnode.cli.prompts import LAST_AUTHORITY_WARNING, require_yes
 from meshnode.errors import MeshError
+from meshnode.model.formatting import time_text
 from meshnode.runtime.site_lookup import find_member_view
 
 _SITE = argument("site", metavar="DEVICE", help="the device: name or id")
@@ -69,10 +69,8 @@ def _seen(view: MemberView) -> str:
 
 def _minute(at_ms: int) -> str:
     """Format a time in UTC. A peer's timestamp may be outside the range of dates."""
-    try:
-        return datetime.fromtimestamp(at_ms / 1000, UTC).strftime("%Y-%m-%d %H:%MZ")
-    except (ValueError, OverflowError, OSError):
-        return f"{at_ms} ms"
+    day, _, time = time_text(at_ms).partition("T")
+    return f"{day} {time[:5]}Z" if time else f"{at_ms} ms"
 
 
 @_SITE

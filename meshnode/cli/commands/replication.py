@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import math
 import sys
 from collections.abc import Sequence
 from typing import Any
@@ -14,7 +13,7 @@ from meshnode.api.views.common import WaitResult
 from meshnode.api.views.metrics import MetricView, Sample, exposition
 from meshnode.api.views.replication import SyncStateView
 from meshnode.cli import connect
-from meshnode.cli.arguments import ONLY_TABLE, argument, flag, one_of
+from meshnode.cli.arguments import ONLY_TABLE, argument, flag, number, one_of
 from meshnode.cli.commands.status import mismatch_lines
 from meshnode.cli.output import (
     cell,
@@ -26,26 +25,11 @@ from meshnode.cli.output import (
     print_warnings,
     printable,
 )
-from meshnode.errors import UsageError
 from meshnode.model.formatting import pluralize
 
 _PEER_COLUMNS = ("short", "name", "state", "role", "linked", "transport", "address", "behind", "ahead", "via", "note")
 BEHIND = 2  # exit code
-_DEFAULT_TIMEOUT_S = 60.0  # seconds
 _POLL_S = 0.2  # polling interval while the node starts
-_STATE_COLUMNS = (
-    "peer",
-    "name",
-    "path",
-    "linked",
-    "cursor",
-    "staged",
-    "next inbound",
-    "behind",
-    "lag ms",
-    "requests",
-    "again",
-)
 _PEER = argument("--peer", metavar="DEVICE", help="show only this device, given by name, id or public key")
 
 
@@ -70,7 +54,7 @@ def run_peers(options: argparse.Namespace) -> None:
     flag("--all", "wait for every device that is not retired (the default)"),
     flag("--live", "wait only for connected devices; at least one must connect"),
 )
-@argument("--timeout", type=float, default=_DEFAULT_TIMEOUT_S, metavar="S", help="timeout in seconds (default: 60)")
+@number("--timeout", float, 0, default=60.0, metavar="S", help="timeout in seconds (default: 60)")
 def run_wait(options: argparse.Namespace) -> int:
     """Wait until all devices, and the adopted files of this device, are up to date.
 
@@ -78,8 +62,6 @@ def run_wait(options: argparse.Namespace) -> int:
     On timeout, list the devices that are behind. If the node is not running yet, wait for it to start.
     Differences between the devices' table definitions are listed too, but do not change the exit code.
     """
-    if not math.isfinite(options.timeout) or options.timeout < 0:
-        raise UsageError("--timeout takes a number of seconds")
     result = connect.run(_wait(options))
     if options.as_json:
         print_one(result, options.output)
@@ -125,7 +107,7 @@ def run_sync_state(options: argparse.Namespace) -> None:
     if options.as_json:
         print_many(states, options.output)
         return
-    print_table([_state_row(state) for state in states], _STATE_COLUMNS)
+    print_table([_state_row(state) for state in states])
     for state in states:
         for line in _state_details(state):
             print(f"{state.short} {line}")

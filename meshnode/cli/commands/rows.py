@@ -15,7 +15,7 @@ from meshnode.api.json_values import to_json_builtins
 from meshnode.api.times import TIME_FORMS, parse_time
 from meshnode.api.views.common import CellView, ClockView, RowExplanation, RowView, TableView
 from meshnode.cli import connect
-from meshnode.cli.arguments import KEY, TABLE, Arguments, argument, flag
+from meshnode.cli.arguments import KEY, TABLE, Arguments, argument, flag, number
 from meshnode.cli.columns import find_key, find_optional_table, find_table, parse_fields
 from meshnode.cli.output import (
     JsonRows,
@@ -27,7 +27,7 @@ from meshnode.cli.output import (
     print_warnings,
     print_with,
 )
-from meshnode.errors import NotFoundError, UsageError
+from meshnode.errors import NotFoundError
 from meshnode.model.formatting import clock_text
 from meshnode.model.tokens import is_internal
 
@@ -124,7 +124,7 @@ def _author(clock: ClockView, names: dict[str, str]) -> dict[str, str]:
 
 
 @TABLE
-@argument("--limit", type=int, metavar="N", help="show at most N rows (default: all)")
+@number("--limit", int, 0, metavar="N", help="show at most N rows (default: all)")
 @argument("--where", metavar="SQL", help="show only the rows that match this SQL condition")
 @argument("--order", metavar="COLUMNS", help="sort by these comma-separated columns; `COLUMN desc` sorts descending")
 @argument("--at", metavar="TIME", help=f"show the table as it was at this time: {TIME_FORMS}")
@@ -136,8 +136,6 @@ async def run_rows(options: argparse.Namespace) -> None:
     Rows are sorted by key. JSON output without --where, --order or --at keeps the order of the encoded keys, in which
     shorter text comes first.
     """
-    if options.limit is not None and options.limit < 0:
-        raise UsageError("--limit must not be negative")
     # Naming the command lets it capture an adopted file's latest writes first, which past rows need.
     async with connect.open_for_rows(options, "rows" if options.at else "") as operations:
         table = await find_table(operations, options.table)
@@ -226,15 +224,13 @@ def run_query(options: argparse.Namespace) -> None:
 
 
 @argument("table", metavar="TABLE", nargs="?", help="only changes to this table (default: all tables)")
-@argument("--since", type=int, metavar="SEQ", help="first replay all changes after this `seq`")
+@number("--since", int, 0, metavar="SEQ", help="first replay all changes after this `seq`")
 async def run_watch(options: argparse.Namespace) -> None:
     """Print changes as they happen, one JSON object per line, until interrupted or the node stops.
 
-    `seq` is this node's change number, `op` is the operation, and `columns` holds the changed values. If --since is
+    `seq` is this device's change number, `op` is the operation, and `columns` holds the changed values. If --since is
     older than the retained changes, every row is printed instead.
     """
-    if options.since is not None and options.since < 0:
-        raise UsageError("--since must not be negative")
     async with connect.open_for_reading(options) as operations:
         table = await find_optional_table(operations, options.table)
         async for change in operations.changes(since=options.since, table=table):

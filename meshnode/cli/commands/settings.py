@@ -29,9 +29,9 @@ from meshnode.features.settings.receipt_text import path_warning, receipt_lines
 from meshnode.home.config import SETTINGS, Config, find_setting, with_settings
 from meshnode.home.config_encoding import decode_config
 from meshnode.home.config_toml import (
+    BOOLEAN_WORDS,
     find_config_errors,
     parse_config_text,
-    parsed_value,
     parsed_values,
     setting_description,
 )
@@ -215,4 +215,9 @@ def _policy_value(setting: str, values: list[str]) -> Any:
         return values
     if len(values) != 1:
         raise UsageError(f"{setting} takes one value")
-    return values[0] if default is None else parsed_value(setting, values[0])  # the node reports an unknown setting
+    if isinstance(default, bool):
+        if values[0].lower() not in BOOLEAN_WORDS:
+            raise UsageError(f"{setting} must be true or false, not {values[0]!r}")
+        return BOOLEAN_WORDS[values[0].lower()]
+    is_number = values[0].isascii() and values[0].isdigit() and len(values[0]) < 10
+    return int(values[0]) if is_number else values[0]  # the setting's own validation reports anything else

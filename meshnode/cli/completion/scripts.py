@@ -11,7 +11,7 @@ from importlib.resources import files
 
 from meshnode.cli.help.command_tree import Command, all_commands, build_command_tree
 from meshnode.cli.registry import COMMANDS
-from meshnode.features.doctor.checks import CHECKS
+from meshnode.features.doctor.service import CHECKS
 from meshnode.home.config import POLICY, SETTINGS
 from meshnode.model.policy import TableClass
 

@@ -21,7 +21,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from meshnode.api.interface import Operations
 from meshnode.api.views.common import Status
-from meshnode.control.dashboard_view import DashboardView
+from meshnode.control.address import DashboardView
 from meshnode.control.http_server import loopback_listener, serve_http
 from meshnode.control.requests import http_status
 from meshnode.control.web.display.badges import State, badge_of

@@ -16,7 +16,7 @@ from meshnode.api.views.doctor import FAIL, FindingView, worst
 from meshnode.control.responses import unless_stopped
 from meshnode.control.web.live import Hub, RefreshTrigger
 from meshnode.errors import MeshError
-from meshnode.features.doctor.checks import CHECKS, select_checks
+from meshnode.features.doctor.service import CHECKS, select_checks
 from meshnode.util.log_events import LogEvent, log_event
 
 LOG = logging.getLogger("meshnode.dashboard")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypeVar, cast
@@ -17,8 +17,6 @@ from meshnode.home.database_file import DatabaseFile, database_of
 from meshnode.home.directory import Home
 
 T = TypeVar("T")
-
-MAX_LISTED = 5  # names listed in one finding; the rest are counted
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,11 +88,6 @@ def warned(check: str, found: str, todo: str) -> FindingView:
 
 def failed(check: str, found: str, todo: str) -> FindingView:
     return FindingView(check=check, verdict=FAIL, found=_line(found), todo=_line(todo))
-
-
-def format_list(names: Sequence[str]) -> str:
-    more = len(names) - MAX_LISTED
-    return ", ".join(names[:MAX_LISTED]) + (f" and {more} more" if more > 0 else "")
 
 
 def or_passed(check: str, findings: Iterable[FindingView], summary: str) -> list[FindingView]:

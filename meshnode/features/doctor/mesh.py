@@ -9,10 +9,10 @@ from meshnode.api.views.common import PeerView, Status
 from meshnode.api.views.discovery import DiscoverView
 from meshnode.api.views.doctor import FindingView
 from meshnode.api.views.members import MemberView, only_authority
-from meshnode.features.doctor.context import DiagnosticContext, failed, format_list, or_passed, passed, warned
+from meshnode.features.doctor.context import DiagnosticContext, failed, or_passed, passed, warned
 from meshnode.home.config import DISABLED, ENABLE_HINT
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, SKEW_MS
-from meshnode.model.formatting import date_text, pluralize, transport_text
+from meshnode.model.formatting import date_text, first_names, pluralize, transport_text
 
 FRESH_MS = 24 * 3_600_000  # older clock offsets are ignored
 
@@ -115,13 +115,13 @@ def _link_findings(status: Status, discovery: DiscoverView) -> list[FindingView]
         found = f"cannot use the sync folder {status.folder_problem}"
         findings.append(warned("links", found, "check that it is mounted, writable and not full; sync then resumes"))
     if by_folder:
-        return findings + passed("links", f"not connected, using the sync folder: {format_list([*by_folder.values()])}")
+        return findings + passed("links", f"not connected, using the sync folder: {first_names([*by_folder.values()])}")
     if relayed:
-        summary = f"every device is connected or up to date through another: {format_list([*relayed.values()])}"
+        summary = f"every device is connected or up to date through another: {first_names([*relayed.values()])}"
     elif members:
         paths = [f"{names[peer.short]} {path}" for peer in peers if (path := transport_text(peer.transport))]
         summary = f"connected to {len(members)} of {pluralize(len(members), 'device')}"
-        summary += f": {format_list(paths)}" if paths else ""
+        summary += f": {first_names(paths)}" if paths else ""
     else:
         summary = "no other devices yet; add one with `meshnode invite`"
     return or_passed("links", findings, summary)
@@ -162,4 +162,4 @@ def _invites(status: Status) -> Iterator[FindingView]:
         yield warned("membership", found, "run `meshnode invite` to create a new one and remove the expired ones")
     if asking := [each.short for each in status.asking]:
         todo = f"run `meshnode invite approve {asking[0]}`, or refuse with `deny`"
-        yield warned("membership", f"waiting for approval to join: {format_list(asking)}", todo)
+        yield warned("membership", f"waiting for approval to join: {first_names(asking)}", todo)

@@ -12,10 +12,11 @@ from ipaddress import ip_address
 
 from meshnode.api.views.doctor import FindingView
 from meshnode.errors import ConfigError, MeshError
-from meshnode.features.doctor.context import MAX_LISTED, DiagnosticContext, failed, format_list, passed, warned
+from meshnode.features.doctor.context import DiagnosticContext, failed, passed, warned
 from meshnode.home.interfaces import make_wifi_guard, select_interfaces
 from meshnode.home.iroh_settings import missing_extra, read_relay_token
 from meshnode.limits import DATAGRAM_BYTES
+from meshnode.model.formatting import first_names
 from meshnode.model.transports import (
     HYPERSWARM_CONNECTING,
     HYPERSWARM_ON,
@@ -30,6 +31,7 @@ from meshnode.net.mdns.multicast import multicast_paths, multicast_problems
 
 IPV6_MTU = 1280  # the minimum for IPv6, in bytes (RFC 8200 §5)
 # What brings an interface into use, by the setting that its reason names. Real networks come before virtual ones.
+MAX_LISTED = 5  # unused interfaces that get a finding of their own
 _ADVICE = {
     "trusted_ssids": "if you trust this network, add its name to `trusted_ssids`",
     "announce_on_unknown_networks": "if you trust this network, set `announce_on_unknown_networks` to true",
@@ -91,12 +93,12 @@ def evaluate_interfaces(every: Sequence[InterfaceFacts], *, is_private: bool = F
     for interface in skipped[:MAX_LISTED]:
         findings += passed("interfaces", _describe(interface))
     if skipped[MAX_LISTED:]:
-        findings += passed("interfaces", f"also not used: {format_list([each.name for each in skipped[MAX_LISTED:]])}")
+        findings += passed("interfaces", f"also not used: {first_names([each.name for each in skipped[MAX_LISTED:]])}")
     has_network = any(not each.loopback for each in used)
     if has_network or is_private:  # a node that listens only on loopback needs none
         return findings
     advice = [todo for setting, todo in _ADVICE.items() if any(setting in each.reason for each in skipped)]
-    todo = (advice or [_ADVICE[ALLOW]])[0].format(format_list([each.name for each in skipped if DENY in each.reason]))
+    todo = (advice or [_ADVICE[ALLOW]])[0].format(first_names([each.name for each in skipped if DENY in each.reason]))
     return [*findings, warned("interfaces", "no network interface is available for discovering other devices", todo)]
 
 
@@ -177,9 +179,9 @@ async def check_iroh(context: DiagnosticContext) -> list[FindingView]:
     if not relays:
         return passed("iroh", f"on without relays, so only direct paths work; {discovery}")
     if relay is None:
-        return passed("iroh", f"enabled but not running; relays: {format_list(relays)}; {discovery}")
+        return passed("iroh", f"enabled but not running; relays: {first_names(relays)}; {discovery}")
     if not relay:
-        found = f"no relay has answered ({format_list(relays)}), so devices behind NAT cannot connect"
+        found = f"no relay has answered ({first_names(relays)}), so devices behind NAT cannot connect"
         return [warned("iroh", found, _relay_advice(relays))]
     return passed("iroh", f"on, with the relay {relay}; {discovery}")
 

@@ -12,19 +12,11 @@ from meshnode.api.views.doctor import FindingView
 from meshnode.api.views.replication import SyncStateView
 from meshnode.engine.members.membership import load_membership
 from meshnode.features.adoption.status import schema_gaps
-from meshnode.features.doctor.context import (
-    CheckSkippedError,
-    DiagnosticContext,
-    failed,
-    format_list,
-    or_passed,
-    passed,
-    warned,
-)
+from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext, failed, or_passed, passed, warned
 from meshnode.features.mismatches.comparison import UPGRADE
 from meshnode.features.status import files
 from meshnode.limits import SKEW_MS
-from meshnode.model.formatting import date_text, pluralize
+from meshnode.model.formatting import date_text, first_names, pluralize
 from meshnode.model.verdict import UNRESOLVED_KEY, key_mismatch_message
 from meshnode.store.log.watermarks import HELD, REJECTED
 from meshnode.store.sqlite import meta, migrations
@@ -76,7 +68,7 @@ async def check_held(context: DiagnosticContext) -> list[FindingView]:
     findings += [_rejected_finding(each, context.now_ms) for each in rejected]
     others = [each for each in status.lagging if each.reason not in (HELD, REJECTED)]
     if others:
-        gaps = format_list([f"{each.table} from {each.name or each.site[:8]} ({lag_reason(each)})" for each in others])
+        gaps = first_names([f"{each.table} from {each.name or each.site[:8]} ({lag_reason(each)})" for each in others])
         todo = "run `meshnode request-sync` to request missing changes; `meshnode status` shows the progress"
         findings.append(warned("held", f"some changes are not applied yet: {gaps}", todo))
     return or_passed("held", findings, "no changes are waiting or known to be missing")
@@ -158,7 +150,7 @@ async def check_notices(context: DiagnosticContext) -> list[FindingView]:
             kinds[notice.kind] += notice.count
     if not kinds:
         return passed("notices", "none")
-    found = format_list([f"{kind} ×{count}" for kind, count in kinds.most_common()])
+    found = first_names([f"{kind} ×{count}" for kind, count in kinds.most_common()])
     return [warned("notices", found, "run `meshnode status` for details")]
 
 

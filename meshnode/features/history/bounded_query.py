@@ -53,7 +53,7 @@ _START: Final = f"import sys; sys.path[:] = sys.argv[1:]; from {__name__} import
 
 async def run_bounded(files: Sequence[DatabaseFile], sql: str, params: Params, limits: QueryLimits) -> Result:
     """Run a SELECT in the first of `files` that has its tables. Raises UsageError beyond a limit."""
-    command = _child_command()
+    command = verifier_pool.command(_START)
     if command is None:  # a frozen program cannot start another Python
         return await _run_here(files, sql, params, limits)
     if all(hasattr(file.sqlite.Connection, "setlimit") for file in files):  # SQLCipher's module has none
@@ -74,7 +74,7 @@ def find_pages(runtime: Runtime, search: Search, at_ms: int | None) -> Generator
     """Return the pages of the current or past rows. Read and close them on one thread, off the event loop."""
     at_ms = None if at_ms is None else checked_time("at_ms", at_ms)
     file, sql = runtime.storage.file, search.condition.sql
-    if not _may_grow(sql.lower()) or (command := _child_command()) is None:
+    if not _may_grow(sql.lower()) or (command := verifier_pool.command(_START)) is None:
         return matching_pages(RowSource(file, runtime.storage.open_reader, runtime.membership), search, at_ms)
     # A stopped node's database may be in a read-only folder, where SQLite must open it as immutable.
     open_reader = partial(file.reader, immutable=not runtime.running and file.is_immutable)
@@ -110,11 +110,6 @@ class Job(NamedTuple):
     sql: str  # for error messages
     modules: Sequence[ModuleType]  # the SQLite libraries that it uses
     results: Callable[[], Iterable[Any]]
-
-
-def _child_command() -> list[str] | None:
-    """Return the child's command line, or None in a frozen program."""
-    return verifier_pool.command(_START)
 
 
 async def _ask_child(command: list[str], job: Job) -> Any:

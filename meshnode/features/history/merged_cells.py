@@ -40,7 +40,6 @@ class MergedCells:
         self._columns = history.table.merged_columns
 
     def is_write_back(self, event: Event) -> bool:
-        """Return whether an event writes the result of a merge."""
         write = self._reader.write_of(event) if self._columns else None
         return write is not None and any(map(write.is_write_back, write.cells))
 

@@ -347,7 +347,6 @@ class UndoPlan(RevertPlan):
         return self._update_across_renames(cells, current) if cells else None
 
     def _row_after_transaction(self, before: PastRow) -> PastRow:
-        """Return a row as the transaction left it."""
         cells = [(rank, {name: before.values.get(name)}) for name, rank in before.state.columns.items()]
         written = self.history.events_in(before.key_bytes, self._transaction)
         row = self.history.replay(merge_events(None, cells), written)

@@ -24,7 +24,7 @@ from meshnode.model.site import SiteKey
 from meshnode.runtime.bootstrap import JoinedMesh, check_name, join_view
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import named_sites
-from meshnode.util.tasks import cancel_and_wait, shielded
+from meshnode.util.tasks import racing, shielded
 
 if TYPE_CHECKING:
     from meshnode.features.pairing.nearby_protocol import CodeComparison
@@ -147,13 +147,9 @@ class JoinService:
 
     async def _unless_closed(self, handshake: Awaitable[tuple[JoinedMesh, str]]) -> tuple[JoinedMesh, str]:
         """Run the handshake, and raise ClosedError if the node closes first."""
-        pairing, closing = asyncio.ensure_future(handshake), asyncio.ensure_future(self._runtime.closing.wait())
-        try:
-            await asyncio.wait([pairing, closing], return_when=asyncio.FIRST_COMPLETED)
+        async with racing(handshake, self._runtime.closing.wait()) as (pairing, _):
             self._runtime.check_open()
             return pairing.result()
-        finally:
-            await cancel_and_wait(*(each for each in (pairing, closing) if not each.done()))
 
     async def _check_ready(self, confirmed: _Confirmed) -> None:
         """Raise UsageError if joining needs a confirmation that was not given, or would lose something."""

@@ -63,7 +63,6 @@ class MemberService:
         return await await_acknowledgements(record, self._queries.members, self._runtime.storage.changed)
 
     async def leave(self, *, timeout_s: float = LEAVE_S) -> LeaveView:
-        """Retire this device permanently, and wait until the connected peers know or `timeout_s` has passed."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
         await self._runtime.storage.write(lambda engine: check_can_leave(engine.context))

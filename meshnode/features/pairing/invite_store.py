@@ -100,6 +100,10 @@ def remove_expired(tx: Tx, now_ms: int) -> None:
     tx.execute("DELETE FROM meshnode_invites WHERE expires_ms < ?", (now_ms,))
 
 
+def open_count(tx: Tx, now_ms: int) -> int:
+    return sum(invite.open(now_ms) for invite in _read_all(tx))
+
+
 def expired_count(tx: Tx, now_ms: int) -> int:
     """Count the invites that were open until they expired."""
     return sum(invite.expires_ms < now_ms and invite.open(invite.expires_ms) for invite in _read_all(tx))

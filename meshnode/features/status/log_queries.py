@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -28,9 +28,6 @@ from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableNumbers
 
-if TYPE_CHECKING:  # read-only commands do not load the engine
-    from meshnode.runtime.engine import Engine
-
 NOTICE_PAGE = 256  # notices read at a time for one follower
 PAGE_BYTES: Final = 1 * MIB  # event bytes per page; hex encoding doubles this
 _VERDICT_OF: Final = dict(zip((event_log.APPLIED, event_log.HELD, event_log.UNRESOLVED), VERDICTS, strict=True))
@@ -44,7 +41,6 @@ class LogService:
     async def events(
         self, query: EventQuery = ALL_EVENTS, *, after: int = 0, before: int | None = None, limit: int = EVENTS_PER_PAGE
     ) -> EventPage:
-        """Return a page of the events after the log position `after` or, to page backward, before `before`."""
         if before is not None and after:
             raise UsageError("pass either `after` or `before`, not both")
         read, start = (event_page, after) if before is None else (event_page_back, before)
@@ -77,19 +73,15 @@ class LogService:
                 await self._runtime.storage.changed.wait(changed, self._runtime.poll_s)
 
     async def acknowledge(self, ids: Sequence[int] | None = None) -> AcknowledgedView:
-        return AcknowledgedView(
-            acknowledged=await self._runtime.storage.write(lambda engine: _acknowledge(engine, ids))
-        )
+        return AcknowledgedView(acknowledged=await self._runtime.storage.transact(lambda _, tx: _acknowledge(tx, ids)))
 
 
-def _acknowledge(engine: Engine, ids: Sequence[int] | None) -> int:
-    with engine.context.transaction() as tx:
-        if ids is None:
-            return notices.acknowledge_all(tx)
-        missing = [number for number in ids if not notices.acknowledge(tx, number)]
-        if missing:  # raising rolls back the others
-            raise NotFoundError(f"no notice {missing[0]}: run `meshnode notices --all` to list them")
-        return len(ids)
+def _acknowledge(tx: Tx, ids: Sequence[int] | None) -> int:
+    if ids is None:
+        return notices.acknowledge_all(tx)
+    if missing := [number for number in ids if not notices.acknowledge(tx, number)]:  # raising rolls back the others
+        raise NotFoundError(f"no notice {missing[0]}: run `meshnode notices --all` to list them")
+    return len(ids)
 
 
 def _check_kind(kind: str | None) -> None:

@@ -65,7 +65,7 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
         mismatches_more=max(len(mismatches) - MISMATCHES_SHOWN, 0),
         files=file_views(tx, home.path, mesh.membership),
         blobs=blobs_view(tx),
-        open_invites=len(invite_store.list_open(tx, mesh.now_ms)),
+        open_invites=invite_store.open_count(tx, mesh.now_ms),
         expired_invites=invite_store.expired_count(tx, mesh.now_ms),
         asking=approval.candidates(tx, mesh.now_ms),
         conflicts=ConflictCounts(certain=certain, possible=possible),

@@ -14,7 +14,7 @@ import pytest
 from support.command import meshnode
 from support.memory_node import MemoryNode
 
-from meshnode.control.dashboard_view import login_page_path
+from meshnode.control.address import login_page_path
 from meshnode.control.server import ControlServer, DashboardPort
 from meshnode.control.web import dashboard, guard
 from meshnode.errors import ConfigError

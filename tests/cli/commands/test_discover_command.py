@@ -22,8 +22,8 @@ async def test_members_non_members_and_interfaces_have_separate_sections(home: H
     parts = dict(part.partition(":\n")[::2] for part in shown.out.split("\n\n"))
     assert "docker0" in parts["Interfaces"]
     assert "allow_interfaces" in parts["Interfaces"]
-    assert "linked at 10.0.0.2:4747" in parts["Members"]
-    assert PEER.short in parts["Members"]
+    assert "linked at 10.0.0.2:4747" in parts["Devices in the mesh"]
+    assert PEER.short in parts["Devices in the mesh"]
     assert "10.0.0.9:4747" in parts["Addresses in the setting `peers`"]
     assert "wrong-port" in parts["Devices outside the mesh (never dialed)"]
     assert "desk-0a0b0c0d" in parts["This device's own announcement"]

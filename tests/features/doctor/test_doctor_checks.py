@@ -466,7 +466,7 @@ def test_each_interface_is_described() -> None:
     said = [each.found for each in findings]
     assert said[:2] == ["eth0: used, multicast works, MTU 1500", "lo: used (loopback), multicast works, MTU 65536"]
     assert said[2] == "veth0: not used (of a container network)"
-    assert said[-1] == "also not used: veth5, veth6, veth7"
+    assert said[-1] == "also not used: veth5, veth6 and veth7"
     assert {each.verdict for each in findings} == {"pass"}
 
 

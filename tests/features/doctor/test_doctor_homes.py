@@ -37,10 +37,10 @@ from meshnode import Home, Node
 from meshnode.api.views.common import Status
 from meshnode.api.views.doctor import DoctorView, worst
 from meshnode.errors import ConfigError, DamagedError, NotAllowedError, UsageError
-from meshnode.features.doctor.checks import CHECKS, Check, diagnose
 from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.database import DISK_LOW_BYTES, WAL_LONG_BYTES, evaluate_database, scan_database
 from meshnode.features.doctor.ports import process_at
+from meshnode.features.doctor.service import CHECKS, Check, diagnose
 from meshnode.home.config import Config
 from meshnode.home.database_file import database_of
 from meshnode.home.lock import locks_file
@@ -164,7 +164,7 @@ DAMAGE: dict[str, tuple[Callable[[Path], None], str, str]] = {  # damage, failin
     "settings that are no TOML": (put("config.toml", b"port = [\n"), "config", "invalid TOML"),
     "settings with a wrong name": (put("config.toml", b"prot = 4747\n"), "config", "did you mean 'port'?"),
     "settings that are a folder": (folder_for_config, "config", "cannot read"),
-    "a key of another kind": (put("site.key", b"\xa1 no key"), "key", "is not a site key"),
+    "a key of another kind": (put("site.key", b"\xa1 no key"), "key", "is not a device key"),
     "a key gone": (without("site.key"), "key", "restore it"),
     "the key of another": (foreign_key, "key", "matching key and database"),
     "an incarnation gone": (without("incarnation"), "identity", "incarnation file is missing"),
@@ -454,7 +454,7 @@ async def test_crashing_check_does_not_stop_the_others(path: Path, monkeypatch: 
         raise ZeroDivisionError("oh")
 
     checks = (Check("disk", broken), *(check for check in CHECKS if check.name != "disk"))
-    monkeypatch.setattr("meshnode.features.doctor.checks.CHECKS", checks)
+    monkeypatch.setattr("meshnode.features.doctor.service.CHECKS", checks)
     home = Home(path)
     view = await diagnose(DiagnosticContext(home, 0, home.config), ["disk", "config"])
     assert [(each.check, each.verdict) for each in view.findings] == [("disk", "fail"), ("config", "pass")]

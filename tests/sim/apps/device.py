@@ -88,7 +88,7 @@ class Device:
     async def answer(self, is_connected: Callable[[], Awaitable[bool]]) -> bool:
         """Say that the file is a copy of the mesh's data, if the node has asked. Return whether it had."""
         problem = " ".join(file.problem for file in await self.node.adopted_files())
-        asked = "--existing" in problem and ("connect the other members" not in problem or await is_connected())
+        asked = "--existing" in problem and ("connect the other devices" not in problem or await is_connected())
         if asked:
             await self.node.adopt_file(self.file, existing="copy")
         return asked

@@ -21,7 +21,7 @@ _KINDS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class State:
-    kind: str  # good, busy, warn, bad, idle
+    kind: str  # good, busy, info, warn, bad, idle
     text: str
 
 

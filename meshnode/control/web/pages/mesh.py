@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Final
 
 from starlette.requests import Request
@@ -22,17 +21,11 @@ from meshnode.model.formatting import pluralize
 LINES: Final = 12  # most warnings, and most tables, that are shown
 
 
-@dataclass(frozen=True, slots=True)
-class Attention:
-    kind: str  # bad, warn, info
-    text: str
-
-
 async def _overview(web: Web, query: Query) -> Context:
     status = await web.reads.status()
     attention = list(attention_of(status))
     if len(attention) > LINES:
-        attention[LINES:] = [Attention("warn", f"And {len(attention) - LINES} more: see `meshnode doctor`.")]
+        attention[LINES:] = [State("warn", f"And {len(attention) - LINES} more: see `meshnode doctor`.")]
     adopted = {table_text(file.schema, name) for file in status.files for name in file.tables}
     everything = await web.reads.tables()
     tables = [each for each in everything if each.table not in adopted]
@@ -67,21 +60,21 @@ def table_state(table: TableView, status: Status) -> State:
     return badge_of(SYNCING if is_behind or any(peer.state == SYNCING for peer in status.peers) else UP_TO_DATE)
 
 
-def attention_of(status: Status) -> Iterator[Attention]:
+def attention_of(status: Status) -> Iterator[State]:
     """Yield the node's problems, worst first, and then advice and progress."""
     for problem in problems(status):
-        yield Attention("bad" if problem.is_severe else "warn", problem.text)
+        yield State("bad" if problem.is_severe else "warn", problem.text)
     if status.discovery not in ("on", "off"):  # any other value says why it is degraded
-        yield Attention("warn", f"Discovery: {status.discovery}")
+        yield State("warn", f"Discovery: {status.discovery}")
     for warning in status.warnings:
         if warning != status.clock_warning:  # already listed as a problem
-            yield Attention("info", sentence(warning))
+            yield State("info", sentence(warning))
     if status.retired:  # a retired device no longer syncs, so it has no progress to show
         return
     if status.blobs.missing and not status.blobs.problem:
-        yield Attention("info", f"{download_text(status)}.")
+        yield State("info", f"{download_text(status)}.")
     for line in progress_lines(status, LINES):
-        yield Attention("info", line)
+        yield State("info", line)
 
 
 async def request_sync(web: Web, request: Request, form: Form) -> Response:
