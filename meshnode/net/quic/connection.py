@@ -154,6 +154,7 @@ class Connection:
     async def open_stream(self) -> SideStream:
         if self.opened_by_us:
             self._write(_CONTROL, b"")  # a later stream implicitly opens this one for the peer
+            self._wake()
         return await self._side_streams.open()
 
     @property
@@ -183,6 +184,7 @@ class Connection:
             self._control_backlog += data
         else:
             self._write(_CONTROL, data)
+            self._wake()
         if self.control_unacknowledged > self._config.control_bytes:
             self.close(CloseCode.LIMIT, "too much unread data on the control stream")
 
@@ -277,14 +279,13 @@ class Connection:
                 self.sink.moved()
 
     def _write(self, stream_id: int, data: bytes) -> None:
-        """Queue bytes on a stream and schedule their transmission. Does nothing once the connection is closing."""
+        """Queue bytes on a stream for the next transmission. Does nothing once the connection is closing."""
         if self.ending is not None or self.quic.ending is not None:
             return
         try:
             self.quic.send_stream_data(stream_id, data)
         except QuicError:  # the peer stopped the stream during this wake-up
             self.close(CloseCode.PROTOCOL_ERROR, "a required stream was closed")
-        self._wake()
 
     def _wake(self) -> None:
         self._owner.schedule(self)

@@ -39,7 +39,7 @@ _RECORDS: Final = (
     " SELECT position, record, record_id, signer, schema, name, raw FROM meshnode_schema_records WHERE position {0} ?"
     " ORDER BY position"
 )
-_LAST_POSITIONS: Final = [f"SELECT max(position) FROM meshnode_{name}" for name in ("records", "schema_records")]  # noqa: S608
+_LAST: Final = "SELECT max(position) FROM meshnode_records UNION SELECT max(position) FROM meshnode_schema_records"
 
 
 class RecordFilter(NamedTuple):
@@ -241,7 +241,7 @@ def newest_of(tx: Tx, site_no: int, after: int, limit: int, *, after_ms: int = -
 
 def records_after(tx: Tx, position: int, allowed: RecordFilter = MEMBERSHIP_RECORDS) -> FrameContent:
     """Return the next records that the filter allows (profile §9)."""
-    if all((fetch_cached(tx, query)[0][0] or 0) <= position for query in _LAST_POSITIONS):
+    if all((last or 0) <= position for (last,) in fetch_cached(tx, _LAST)):
         return FrameContent([], [], position, exhausted=True)
     content = FrameContent.after(position)
     with closing(tx.execute(_RECORDS.format(">"), (position, position))) as rows:

@@ -237,18 +237,13 @@ def has_older_frames(tx: Tx, stream: Stream) -> bool:
 
 def frame_sizes(tx: Queryable, stream: Stream) -> dict[int, int]:
     """Return the size in bytes of each staged frame, by frame number. Damaged rows do not raise."""
-    rows = tx.execute(
-        "SELECT no, length(frame) FROM meshnode_staged WHERE site_no = ? AND path = ? AND typeof(no) = 'integer'",
-        stream.key,
-    )
-    return {no: size or 0 for no, size in rows}
+    sql = "SELECT no, length(frame) FROM meshnode_staged WHERE site_no = ? AND path = ? AND typeof(no) = 'integer'"
+    return {no: size or 0 for no, size in tx.execute(sql, stream.key)}
 
 
 def count_attempt(tx: Tx, stream: Stream, from_no: int) -> None:
-    tx.execute(
-        "UPDATE meshnode_staged SET attempts = attempts + 1 WHERE site_no = ? AND path = ? AND no >= ?",
-        (*stream.key, from_no),
-    )
+    sql = "UPDATE meshnode_staged SET attempts = attempts + 1 WHERE site_no = ? AND path = ? AND no >= ?"
+    tx.execute(sql, (*stream.key, from_no))
 
 
 def remove_staged(tx: Tx, stream: Stream, up_to_no: int | None = None) -> None:

@@ -200,7 +200,7 @@ class Tx:
 def fetch_cached(tx: Queryable, query: str, parameters: Parameters = ()) -> Rows:
     """Return the rows of a small query, from memory if the writer has read them before (`query_cache`)."""
     cache = tx.queries if isinstance(tx, Tx) else None
-    rows = None if cache is None else cache.results(query).get(parameters)
+    rows = None if cache is None else cache.get(query, parameters)
     if rows is None:
         rows = tuple(tx.execute(query, parameters))
         if cache is not None:

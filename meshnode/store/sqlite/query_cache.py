@@ -1,7 +1,7 @@
 """Cache the write connection's queries of small bookkeeping tables, which nearly every transaction repeats.
 
-A cached query reads at most one table, whose name starts with `meshnode_`. Its results are dropped when a statement
-that names the table changes a row. All results are dropped after any other change: a commit by another connection, a
+A cached query reads only tables whose names start with `meshnode_`. Its results are dropped when a statement that
+names one of them changes a row. All results are dropped after any other change: a commit by another connection, a
 rollback, a schema change, or a write by a trigger, which SQLite counts in `total_changes` but not in `rowcount`.
 """
 
@@ -27,12 +27,13 @@ _CHANGES_NOTHING: Final = ("SELECT", "BEGIN", "COMMIT", "SAVEPOINT", "RELEASE")
 class QueryCache:
     def __init__(self, connection: Any) -> None:
         self._connection = connection
-        self._tables: dict[str, dict[str, dict[Parameters, Rows]]] = {}  # the results by table and query
+        self._results: dict[str, dict[Parameters, Rows]] = {}  # by query
+        self._readers: dict[str, set[str]] = {}  # the queries of each table
         self._total_changes = 0  # the count of changed rows that the results reflect
         self._data_version = 0
 
     def clear(self) -> None:
-        self._tables.clear()
+        self._results.clear()
         self._total_changes = self._connection.total_changes
 
     def begin(self) -> None:
@@ -41,14 +42,16 @@ class QueryCache:
         if self._data_version != before:
             self.clear()
 
-    def results(self, query: str) -> dict[Parameters, Rows]:
+    def get(self, query: str, parameters: Parameters) -> Rows | None:
         if self._connection.total_changes != self._total_changes:  # a statement has failed, or is still running
             self.clear()
-        (table,) = _tables_in(query) or ("",)
-        return self._tables.setdefault(table, {}).setdefault(query, {})
+        return self._results[query].get(parameters) if query in self._results else None
 
     def store(self, query: str, new: Mapping[Parameters, Rows]) -> None:
-        results = self.results(query)
+        if (results := self._results.get(query)) is None:
+            results = self._results[query] = {}
+            for table in _tables_in(query):
+                self._readers.setdefault(table, set()).add(query)
         for parameters, rows in new.items():
             if len(results) >= _RESULTS:
                 results.clear()
@@ -66,10 +69,11 @@ class QueryCache:
         elif changes:
             self._total_changes += changes
             for table in _tables_in(sql):
-                if kept in (queries := self._tables.pop(table, {})):
-                    self._tables[table] = {kept: queries[kept]}
+                for query in self._readers.get(table, ()):
+                    if query != kept:
+                        self._results.pop(query, None)
 
 
 @lru_cache(maxsize=1024)
-def _tables_in(sql: str) -> frozenset[str]:
-    return frozenset(re.findall(r"(?<!INDEXED BY )\bmeshnode_\w+", sql))
+def _tables_in(sql: str) -> list[str]:
+    return re.findall(r"\bmeshnode_\w+", sql)
