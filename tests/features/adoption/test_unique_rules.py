@@ -284,3 +284,21 @@ def test_work_is_linear_in_the_rows(tmp_path, monkeypatch, ids, guid):
     read, unpack = [], base_rows.unpack
     monkeypatch.setattr(base_rows, "unpack", lambda data: read.append(None) or unpack(data))
     assert rows_read(80) < 4.5 * rows_read(20)
+
+
+@pytest.mark.parametrize("editor", [0, 1])
+@pytest.mark.parametrize("edit", ["name = NULL", "deleted = 1"])
+def test_two_equal_rows_stay_one_when_an_edit_gives_up_their_unique_value(tmp_path, editor, edit):
+    schema = """CREATE TABLE tag (id INTEGER PRIMARY KEY, name, deleted DEFAULT 0);
+    CREATE UNIQUE INDEX live_names ON tag (name) WHERE NOT deleted;
+    CREATE TABLE note (id INTEGER PRIMARY KEY, tag REFERENCES tag, text)"""
+    notes = "SELECT text FROM note JOIN tag ON tag.id = tag ORDER BY 1"
+    pair = with_profile(tmp_path, schema, None)
+    for device in pair:
+        device.do(f"INSERT INTO tag (name) VALUES ('work'); INSERT INTO note SELECT NULL, id, {device.number} FROM tag")
+    assert agreed(pair, "SELECT count(*) FROM tag") == [(1,)]
+    pair[editor].do(f"UPDATE tag SET {edit}")
+    pair[editor].settle()
+    assert pair[editor].query(notes) == [(1,), (2,)]
+    assert agreed(pair, "SELECT count(*) FROM tag") == [(1,)]
+    assert (agreed(pair, notes), open_conflicts(*pair)) == ([(1,), (2,)], [])

@@ -8,6 +8,7 @@
 | Has lost a dense id or a number       | Its author              | Renumbers it (`renumbering.py`)       |
 | Was renumbered without a write        | The write's author      | Repeats it (`missed_writes.py`)       |
 | Is merged into a row that differs     | Each value's author     | Carries it over (`merged_rows.py`)    |
+| Is a duplicate that an edit set free  | The edit's author       | Moves it onto its former stand-in     |
 | Has lost a value to a default         | The value's author      | Repeats it (`initial_values.py`)      |
 | Is invalid after two valid edits      | The later edit's author | Writes its own version of what broke  |
 | Has a value under a column's old name | The value's author      | Writes it under the column's new name |
@@ -134,6 +135,8 @@ class Repairs:
             for reference in unmet:
                 if cells := self._follow_parent(row, base, reference, renamed):
                     wanted.setdefault(row, {}).update(cells)
+            if key := self._former_stand_in(row, base):
+                wanted[row] = key
         for row, new_id in self._new_ids(verdicts):
             column = workspace.tables[row[0]].key_names[0]
             wanted.setdefault(row, {})[column] = new_id
@@ -222,6 +225,21 @@ class Repairs:
             return {}
         self._followed.add((row, reference.cell))
         return moves.pointing_to(workspace, table, reference, parent)
+
+    def _former_stand_in(self, row: RowId, base: BaseRow) -> Values | None:
+        """Return the key of the row that stood for a duplicate, if this device's edit of both has ended their clash.
+
+        Setting their unique value to null would otherwise turn what the user sees as one row into two.
+        """
+        workspace, table, before = self._workspace, self._workspace.tables[row[0]], self._before[row]
+        if base.hidden or before is None or before.hidden is not Hidden.DUPLICATE or before.rival is None:
+            return None
+        stored, rival = (store_rows.load(workspace.tx, table, key) for key in (row[1], before.rival))
+        if not (stored and rival and rival.whole) or differing(stored.values, rival.values, table.app.columns):
+            return None
+        edited = differing(before.values, stored.values, table.app.claimed)
+        is_own_edit = bool(edited) and stored.newest(edited)[SITE_OF_RANK] == workspace.context.site
+        return {name: rival.values[name] for name in table.key_names} if is_own_edit and self._can_repair(row) else None
 
     def _new_ids(self, verdicts: Mapping[RowId, Verdict]) -> Iterator[tuple[RowId, int]]:
         workspace = self._workspace
