@@ -4,8 +4,7 @@ Merging two heads against a common ancestor is not enough: merges get merged aga
 writes name their *parents*. An edit names the write whose value it changed. A write-back names the latest edits in it.
 Following those links from a losing head, as far as the winner's ancestry, gives each missing edit exactly once.
 
-An undo or a decision is an edit too, called an *inverse* (`inverses.py`). Two devices can make the same one. Such
-*twins* count once, and concurrent inverses that disagree are a conflict.
+Two devices can make the same inverse. Such *twins* count once, and concurrent inverses that disagree are a conflict.
 
 Any other write, such as an insert or a migration, sets a value rather than changing one. Nothing is merged across it,
 unless both sides have set the same value, and that is not a sum which may hold an increment.

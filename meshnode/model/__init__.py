@@ -6,6 +6,8 @@ The packages above this one use its terms without defining them again:
 - A *reading* is a value of the hybrid logical clock (HLC) as one integer. An event's *rank* is its clock, site id and
   event id as bytes, and the highest rank wins a cell.
 - A *group* is one author's events in one table. A table's *horizon* is the clock below which it accepts no events.
+- A *watermark* is the clock up to which none of a group's events is missing.
+- The *replay budget* is the age beyond which a raw table's events no longer replicate.
 - A *changeset* is the events of one transaction, which recognize each other by a *mark* in their clocks.
 - A write *includes* the earlier writes that its author had seen. An event's *ancestry* says which, in one *claim* per
   column.

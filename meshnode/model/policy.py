@@ -1,7 +1,6 @@
 """The replication policy: table classes, the opt-in for raw tables, and their replay budget (profile §8.7).
 
 The policy is checked in both directions: before an event is staged or resent, and before a received one is applied.
-The *replay budget* is the age beyond which a raw table's events no longer replicate.
 """
 
 from __future__ import annotations

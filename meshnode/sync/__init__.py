@@ -1,15 +1,13 @@
 """Delivery to and from one peer as a sans-I/O state machine: bytes and time go in, effects come out.
 
-`session.py` routes frames to `sender.py` and `receiver.py`, and `effects.py` lists what it returns.
+`session.py` routes frames to `sender.py` and `receiver.py`, and `effects.py` lists what it returns. `wire` defines
+the terms for streams.
 
-- A stream is a sequence of numbered frames within an *epoch*. A frame is *staged* (stored) before it is sent, and
-  *settled* when the peer acknowledges its number and digest. *Genesis* is the beginning of the log.
 - *Live* frames carry this node's newest writes ahead of a long backlog.
 - An *offer* lists other authors' events by id, and the peer asks for those that it lacks. It is delayed if the peer is
   connected to the author.
 - A *cycle* is the periodic check for anything to send or retry.
-- A *watermark* claims that a node has applied a *group*, one author's events in one table, up to an HLC. A receiver
-  that has been sent everything may adopt the claim, which is how watermarks pass through relays.
+- A receiver that has been sent everything *adopts* the sender's watermarks, which is how they pass through relays.
 - An HLC is beyond the *skew bound* if it is too far in the future.
 
 A driver (`features.replication` over QUIC, `tests/support/pair.py` in memory) follows these rules:

@@ -1,1 +1,4 @@
-"""Runs the node as a service under systemd, launchd or the Windows Task Scheduler."""
+"""Runs the node as a service under systemd, launchd or the Windows Task Scheduler.
+
+A `manager` is one platform's files and commands, which `installer` applies. `supervisor` restarts a crashed node.
+"""

@@ -1,4 +1,4 @@
-"""Applications that share this device's running node and keep their own database."""
+"""Applications that share this device's running node (`app`), and keep their own database current (`follower`)."""
 
 from meshnode.util.moved_modules import install_aliases
 

@@ -19,9 +19,6 @@ current state  `catch_up`       the events of the current rows, ahead of their h
 The last two are only shortcuts. They move no cursor past their events, and a receiver ignores duplicates, so
 forgetting what went ahead costs bandwidth and loses nothing.
 
-- A frame is *staged* (stored) before it is sent, and *settled* once acknowledged.
-- An *epoch* is one run of frame numbers. *Genesis* is the start of the log.
-- A *catch-up* sends the current state, and then the history. Each batch reports its *phase*: the stage, and how far
-  that has come. An adopted file takes the whole state for one changeset, named by `state_mark`.
-- The *replay budget* is the age beyond which a raw table's events may no longer be sent.
+`wire` defines the terms for streams. A *catch-up* sends the current state, and then the history. Each batch reports its
+*phase*: the stage, and how far that has come. An adopted file takes the state for one changeset, named by `state_mark`.
 """

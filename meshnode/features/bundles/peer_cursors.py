@@ -10,7 +10,6 @@ this *probe* in its bundles until one is acknowledged. A device that has never h
 
 That covers any rollback, but only between two devices. If either the lost or the new events came through a third, the
 author's published pauses reveal the lost ones (`store/log/pauses.py`), whose clocks are then sent as probes too.
-A *pause* is a range of clocks in which a device's store has never had an event of its own.
 """
 
 from __future__ import annotations

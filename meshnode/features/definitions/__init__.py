@@ -1,1 +1,1 @@
-"""Publishing the definitions of this device's tables, and creating the tables that other members define."""
+"""Table definitions: `service` publishes this device's, and has `follow` create the tables that members define."""

@@ -1,1 +1,1 @@
-"""Finding the differences between the tables of this device and those of the other members."""
+"""The differences between this device's tables and the other members'. `report` lists what `comparison` finds."""

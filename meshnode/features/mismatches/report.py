@@ -1,8 +1,4 @@
-"""List the mismatches between this device's tables and the definitions that active members published.
-
-A definition has a `file` if the table is *adopted* from an application's own database. It is `raw` if devices must opt
-in to replicating the table.
-"""
+"""List the mismatches between this device's tables and the definitions that active members published."""
 
 from __future__ import annotations
 

@@ -1,7 +1,5 @@
 """Decide when to sign a progress report and which reports each peer needs. No I/O.
 
-To *refresh* is to sign a new report of our own if its content has changed.
-
 A node has one `Gossip` for all its connections. In each round, its driver runs `next_job` through
 `features.progress.report_jobs.update_reports`, passes the result to `finished`, and sends every peer its `frame_for`.
 """

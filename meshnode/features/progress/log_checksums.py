@@ -1,9 +1,7 @@
 """Count, checksum and newest clock of each group in the log.
 
-A *chunk* is a fixed range of log positions.
-
-Sums of full chunks are cached. Positions are never reused, so a full chunk can only lose events, and its cached sums
-are valid while its event count is unchanged. Appending to the log costs nothing extra.
+Sums are cached by *chunk*, a fixed range of log positions. Positions are never reused, so a full chunk can only lose
+events, and its sums are valid while its event count is unchanged. Appending to the log costs nothing extra.
 """
 
 from __future__ import annotations

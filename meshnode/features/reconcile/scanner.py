@@ -1,7 +1,5 @@
 """Scan the log and the rows once, to build range trees and a sparse index of the items (profile §15).
 
-There is one tree for each *set*: EVENTS, ROWS and FROZEN rows.
-
 The scan reads one snapshot on the caller's thread. It keeps two bytes per item, its leaf number, and the location of
 every 32nd item. Listing a range rereads only the slices that contain its items.
 """

@@ -2,7 +2,7 @@
 
 `network.py` owns the connections, and gives each a `session_driver.py`. `mesh.py` joins their state with the stored
 one in a snapshot, from which `peer_status.py` computes the lag and `stream_report.py` describes the streams.
-`meshnode.sync` defines the terms for streams and watermarks.
+`wire` defines the terms for streams, and `net` those for connections.
 
 - Lag is stated from the peer's side: it is *behind* by what it lacks, and *ahead* by what this node lacks.
 - A group's *gap* is the time between the watermarks of two devices.

@@ -1,7 +1,4 @@
-"""The configuration in effect, compared with the file now and at startup.
-
-A *live* setting can change while the node runs. The others need a restart.
-"""
+"""The configuration in effect, compared with the file now and at startup."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 The store may have received events for a row since the file last saw it. The captured change is signed after those, so
 the engine cannot tell that they are concurrent. The base can, because it has the clock of each write that the file
-shows. Every other write is *unseen*.
+shows. Every other write is unseen.
 
 The row's history is read only to find that a value is generated, or to guess a winner. After compaction there may
 therefore be another conflict or another winner, but no value is lost.
