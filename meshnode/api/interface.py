@@ -161,7 +161,7 @@ class Operations:
     async def acknowledge(self, ids: Sequence[int] | None = None) -> AcknowledgedView:
         """Hide these notices (default: all) until they recur. Raises NotFoundError for an unknown ID."""
 
-    @operation("discovery", reads=True, waits=True)
+    @operation("status", reads=True, waits=True)
     async def discover(self, *, seconds: float) -> DiscoverView:
         """Scan for `seconds`, and return the members and non-members found, with each member's dial state.
 

@@ -44,7 +44,6 @@ if TYPE_CHECKING:
     from meshnode.features.retention.service import RetentionService
     from meshnode.features.settings.reload import LiveConfig
     from meshnode.features.settings.service import ConfigSource, SettingsService
-    from meshnode.features.status.discovery_report import DiscoveryService
     from meshnode.features.status.log_queries import LogService
     from meshnode.features.status.service import StatusService
     from meshnode.features.status.wait import WaitService
@@ -294,7 +293,7 @@ class Services:
     def members(self) -> MemberService:
         from meshnode.features.members.service import MemberService
 
-        return MemberService(self._runtime, self.mesh, self.member_queries, self._node)
+        return MemberService(self._runtime, self.mesh, self._node)
 
     @cached_property
     def pairing(self) -> PairingService:
@@ -362,12 +361,6 @@ class Services:
         from meshnode.features.status.log_queries import LogService
 
         return LogService(self._runtime)
-
-    @cached_property
-    def discovery(self) -> DiscoveryService:
-        from meshnode.features.status.discovery_report import DiscoveryService
-
-        return DiscoveryService(self._runtime, self.mesh, self.config.effective)
 
     @cached_property
     def doctor(self) -> DoctorService:

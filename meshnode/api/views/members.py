@@ -61,6 +61,11 @@ class LeaveView(View, frozen=True, kw_only=True):
     told: tuple[str, ...] = ()  # members notified, which will relay it to the others
 
 
+def is_only_authority(views: Sequence[MemberView]) -> bool:
+    """Return whether this device is the only authority and has a member that it could promote."""
+    return (only := only_authority(views)) is not None and only.own
+
+
 def only_authority(views: Sequence[MemberView]) -> MemberView | None:
     """Return the sole authority if there is exactly one and the mesh has other active members, else None."""
     authorities = [view for view in views if view.seniority is not None]  # only authorities have a seniority

@@ -112,9 +112,8 @@ async def _import(options: argparse.Namespace, path: Path, spool_key: bytes | No
     last: IntakeView | None = None
     async with connect.open_for_writing(options, "import-events") as operations:
         with progress(path.name, "changes") as advance:
-            async for view in operations.import_events(path, spool_key=spool_key):
-                last = view
-                advance(view.bytes, view.size, view.events)
+            async for last in operations.import_events(path, spool_key=spool_key):
+                advance(last.bytes, last.size, last.events)
     if last is None or not last.done:
         raise TransportError("the node stopped before the bundle was imported: import it again")
     return last

@@ -26,6 +26,7 @@ from meshnode.home.config import Config, with_overrides
 from meshnode.home.directory import Home
 from meshnode.home.lock import acquire_lock, acquire_lock_or, busy_text
 from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.tasks import racing
 
 if TYPE_CHECKING:
     from meshnode.node.node import Node
@@ -123,13 +124,11 @@ async def _up(options: argparse.Namespace) -> None:
         notify("READY=1", os.environ)  # for systemd, if it started the node
         if status.retired:
             log_event(LOG, logging.WARNING, LogEvent.RETIRED, reason=RETIRED_HERE)
-        stopped, closed = asyncio.ensure_future(stop.wait()), asyncio.ensure_future(node.wait_closed())
-        done, _ = await asyncio.wait({stopped, closed}, return_when=asyncio.FIRST_COMPLETED)
-        notify("STOPPING=1", os.environ)
-        for task in (stopped, closed, reloading):
-            task.cancel()
-        if closed in done:
-            closed.result()  # re-raises the error that stopped the node
+        async with racing(stop.wait(), node.wait_closed()) as (_, closed):
+            notify("STOPPING=1", os.environ)
+            reloading.cancel()
+            if closed.done():
+                closed.result()  # re-raises the error that stopped the node
 
 
 def _config(config: Config, options: argparse.Namespace) -> Config:

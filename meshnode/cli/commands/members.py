@@ -6,7 +6,7 @@ import argparse
 from typing import Any
 
 from meshnode.api.times import TIME_FORMS, parse_time
-from meshnode.api.views.members import MemberView, RecordView, only_authority
+from meshnode.api.views.members import MemberView, RecordView, is_only_authority, only_authority
 from meshnode.cli import connect
 from meshnode.cli.arguments import YES, argument, flag
 from meshnode.cli.output import print_many, print_one, print_result, print_table, print_warnings, printable
@@ -130,7 +130,7 @@ def run_retire(options: argparse.Namespace) -> None:
     alone = not options.and_whom_it_let_in  # refuse if devices that it admitted would lose their membership
     authority_warning = f" {LAST_AUTHORITY_WARNING}" if only_authority(views) == member else ""
     own_warning = " This is the local device: `meshnode leave` delivers its pending writes first." if member.own else ""
-    warnings = connect.run(_warnings(options, member.site, at_ms, alone=alone))
+    warnings = _warnings(options, member.site, at_ms, alone=alone)
     print_warnings(warnings)
     require_yes(
         options,
@@ -155,12 +155,11 @@ def run_retire(options: argparse.Namespace) -> None:
         )
 
 
-async def _warnings(options: argparse.Namespace, site: str, at_ms: int | None, *, alone: bool) -> list[str]:
-    async with connect.open_for_reading(options) as operations:
-        try:
-            return (await operations.preview_retirement(site, at_ms=at_ms, alone=alone)).warnings
-        except MeshError as error:  # an older running node has no preview; a lost device must still be retired
-            return [f"could not check whether this retirement loses data: {error}"]
+def _warnings(options: argparse.Namespace, site: str, at_ms: int | None, *, alone: bool) -> list[str]:
+    try:
+        return connect.read(options, lambda node: node.preview_retirement(site, at_ms=at_ms, alone=alone)).warnings
+    except MeshError as error:  # an older running node has no preview; a lost device must still be retired
+        return [f"could not check whether this retirement loses data: {error}"]
 
 
 @YES
@@ -170,8 +169,8 @@ def run_leave(options: argparse.Namespace) -> None:
     A running node first delivers its pending writes to connected devices, then waits until they acknowledge the
     retirement.
     """
-    sole_authority = only_authority(connect.read(options, lambda node: node.members()))
-    warning = f" {LAST_AUTHORITY_WARNING}" if sole_authority is not None and sole_authority.own else ""
+    is_last = is_only_authority(connect.read(options, lambda node: node.members()))
+    warning = f" {LAST_AUTHORITY_WARNING}" if is_last else ""
     require_yes(options, f"Leave the mesh permanently? This device can rejoin only with a new identity.{warning}")
     view = connect.write(options, "leave", lambda node: node.leave())
     if options.as_json:

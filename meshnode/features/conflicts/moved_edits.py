@@ -2,6 +2,7 @@
 
 A key change replicates as a delete and an insert, so the edits conflict with a delete. A chosen edit is written to the
 new key, because restoring the old one would make a second copy. This needs ancestry, to tell what each edit had seen.
+A conflict about a cell also stays under the old key, and its choice is written to the new one.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from meshnode.features.conflicts.causes import Causes
 from meshnode.merge.heads import Kind as WriteKind
 from meshnode.merge.heads import RowHeads, Write
 from meshnode.merge.rows import RowState
+from meshnode.model import conflict
 from meshnode.model.conflict import Kind
 from meshnode.model.hlc import Rank
 from meshnode.model.tokens import without_internal
@@ -56,6 +58,32 @@ def find(workspace: Workspace, causes: Causes, entries: Sequence[Conflict]) -> M
     if any(_has_inserted_separately(heads, each.write.site, move) for each in entries):
         return None
     return MovedRow(workspace, row, state, heads, new)
+
+
+def find_cell(workspace: Workspace, causes: Causes, entry: Conflict) -> RowId | None:
+    """Return the shown row to which a conflict's cell has moved, or None. A later edit of the cell also gives None."""
+    table, state = workspace.tables.get(entry.row[0]), row_states.get(workspace.tx, *entry.row)
+    if entry.kind is not Kind.CELL or table is None or state is None or state.exists:
+        return None
+    key = key_changes.trace(workspace, table, entry.row[1])
+    if not isinstance(key, bytes) or causes.is_missing((table.no, key)):
+        return None
+    stored = store_rows.load(workspace.tx, table, key)
+    if stored is None or not stored.whole or entry.column not in table.app.columns:
+        return None
+    value = stored.values.get(entry.column)
+    # A value that neither side wrote is a later edit.
+    return (
+        (table.no, key) if any(side.kept and conflict.same_value(side.value, value) for side in entry.sides) else None
+    )
+
+
+def write_cell(workspace: Workspace, entry: Conflict, cells: Values | None, moved: RowId) -> list[LocalChange]:
+    """Return the changes that write the chosen cells to the row `moved`. Raises UsageError."""
+    # The decision must travel in an event of the old key, so that key is deleted again. `mark` pairs the delete with
+    # the write, so that other devices still see a key change.
+    delete = workspace.tables[moved[0]].change(queries.key_of(entry.row[1]), None)
+    return key_changes.mark(workspace, moved, delete, write_version(workspace, moved, cells))
 
 
 def _is_signed_edit(entry: Conflict) -> bool:

@@ -29,7 +29,7 @@ from meshnode.features.adoption.sync.base_rows import BaseRow, Role
 from meshnode.features.adoption.sync.bindings import BoundTable, read_binding
 from meshnode.features.adoption.sync.repairing import repairs
 from meshnode.features.adoption.sync.workspace import Workspace, mesh_schema
-from meshnode.features.conflicts import moved_cells, moved_edits, resolution, ruled_cell, versions
+from meshnode.features.conflicts import moved_edits, resolution, ruled_cell, versions
 from meshnode.features.conflicts.causes import Causes
 from meshnode.model.ancestry import Ranges
 from meshnode.model.conflict import Kind, Side, Status, same_value
@@ -307,9 +307,9 @@ class Plan:
         if workspace is None:
             return resolution.changes_for(context, self._tx, entry, cells)
         # If the row's key has changed since the conflict, write the choice under the new key.
-        if moved := moved_cells.find_row(workspace, causes, entry):
+        if moved := moved_edits.find_cell(workspace, causes, entry):
             self._moved[entry.row] = moved
-            return moved_cells.write_choice(workspace, entry, cells, moved)
+            return moved_edits.write_cell(workspace, entry, cells, moved)
         return file_resolution.write_version(workspace, entry.row, cells, entry.detail.deleted_row)
 
     def _check_version(self, pick: Pick) -> None:

@@ -1,7 +1,7 @@
 """Checking the store against the event log, and repairing it.
 
 `check.py` runs the checks, which collect `findings.py`. `repair.py` corrects what it can in place. Otherwise
-`database_rebuild.py` replaces the file with one that `salvage.py` builds from the readable pages. `store.tables`
+`database_rebuild.py` replaces the file with one that `salvage.py` builds from the readable pages. `adoption`
 defines base, capture and checkout.
 
 - A row's *state*, or its *clocks*, are the ranks of its last delete and of the write that won each column.

@@ -12,7 +12,7 @@ from meshnode.engine.conflicts import revoked_shares
 from meshnode.engine.members.authority import check_can_leave
 from meshnode.errors import MembershipError
 from meshnode.features.members import administration
-from meshnode.features.members.queries import MemberQueries, await_acknowledgements
+from meshnode.features.members.queries import await_acknowledgements
 from meshnode.features.replication.mesh import Mesh
 from meshnode.model.site import site_text
 from meshnode.runtime.runtime import Runtime
@@ -22,10 +22,9 @@ _POLL_S = 1.0
 
 
 class MemberService:
-    def __init__(self, runtime: Runtime, mesh: Mesh, queries: MemberQueries, node: Operations) -> None:
+    def __init__(self, runtime: Runtime, mesh: Mesh, node: Operations) -> None:
         self._runtime = runtime
         self._mesh = mesh
-        self._queries = queries
         self._node = node
 
     async def vouch(
@@ -51,7 +50,7 @@ class MemberService:
     ) -> RecordView:
         key = await administration.recovery_signer(recovery, passphrase)
         # The preview warns of the writes that would be reverted, so it must run before the retirement reverts them.
-        preview = await self._queries.preview_retirement(subject, at_ms=at_ms, alone=alone)
+        preview = await self._node.preview_retirement(subject, at_ms=at_ms, alone=alone)
         await self._runtime.files.flush()  # a recent SQL write may build on an edit that is about to be revoked
         await self._runtime.finish_merges()
         record = await self._runtime.write_membership(
@@ -60,7 +59,7 @@ class MemberService:
         shares = await self._runtime.storage.read(lambda tx: notices.latest(tx, -1, kind=revoked_shares.KIND))
         warnings = (*preview.warnings, *(f"in {each.table}, {each.sample}" for each in shares))
         record = msgspec.structs.replace(record, warnings=warnings)
-        return await await_acknowledgements(record, self._queries.members, self._runtime.storage.changed)
+        return await await_acknowledgements(record, self._node.members, self._runtime.storage.changed)
 
     async def leave(self, *, timeout_s: float = LEAVE_S) -> LeaveView:
         loop = asyncio.get_running_loop()

@@ -23,7 +23,7 @@ from meshnode.limits import (
 )
 from meshnode.model.site import SiteKey
 from meshnode.net.transport.link import Link
-from meshnode.util.tasks import cancel_and_wait
+from meshnode.util.tasks import racing
 from meshnode.wire.frames import PairHello
 
 _REFUSAL = "pairing refused"  # the same for every refusal with code 2, so that it reveals nothing
@@ -153,20 +153,18 @@ async def _admit(
 async def _wait_for_decision(frames: FrameStream, store: InviteStore, invite_id: bytes, until: float) -> bool:
     """Return whether the user decided before `until`. The joiner may disconnect, but must not send a frame."""
     clock = asyncio.get_running_loop().time
-    incoming = asyncio.ensure_future(frames.next())
-    decision: asyncio.Future[bool] | None = None
-    try:
+
+    async def is_decided() -> bool:
         while clock() < until:
-            decision = asyncio.ensure_future(store.decided(invite_id, min(_POLL_S, until - clock())))
-            await asyncio.wait({incoming, decision}, return_when=asyncio.FIRST_COMPLETED)
-            if incoming.done():
-                incoming.result()  # raises if the connection closed
-                raise ProtocolError("unexpected pairing frame")
-            if decision.result():
+            if await store.decided(invite_id, min(_POLL_S, until - clock())):
                 return True
         return False
-    finally:
-        await cancel_and_wait(incoming, decision)
+
+    async with racing(frames.next(), is_decided()) as (incoming, decision):
+        if incoming.done():
+            incoming.result()  # raises if the connection closed
+            raise ProtocolError("unexpected pairing frame")
+        return decision.result()
 
 
 async def run_joiner(

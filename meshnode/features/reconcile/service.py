@@ -101,15 +101,14 @@ class Verification:
 
         Retry if the connection was replaced, as happens when both sides dial at once.
         """
-        for tries_left in reversed(range(TRIES)):
+        for _ in range(TRIES - 1):
             driver = self._network.driver_to(self._site)
             try:
                 return await self._compare_once(repair=repair)
             except TransportError:
-                replaced = driver is not None and driver.link.closed and await self._wait_for_reconnect()
-                if not tries_left or not replaced:
+                if not (driver is not None and driver.link.closed and await self._wait_for_reconnect()):
                     raise
-        raise AssertionError("the last try returns or raises")
+        return await self._compare_once(repair=repair)
 
     async def _wait_for_reconnect(self) -> bool:
         async def is_connected() -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -20,8 +20,6 @@ from meshnode.api.views.discovery import (
 from meshnode.features.discovery.dial_state import DialAddress, DialReason, DialState
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.replication.peer_status import MeshSnapshot, PeerState
-from meshnode.features.settings.effective_config import EffectiveConfig
-from meshnode.features.status.service import mdns_off_reason
 from meshnode.home.interfaces import select_interfaces
 from meshnode.model.formatting import pluralize
 from meshnode.model.membership import Member
@@ -46,35 +44,24 @@ OFFLINE_MESSAGE = "this device is offline"
 RETIRED = "not dialed: the device is retired"
 
 
-class DiscoveryService:
-    def __init__(self, runtime: Runtime, mesh: Mesh, config: Callable[[], Awaitable[EffectiveConfig]]) -> None:
-        self._runtime = runtime
-        self._mesh = mesh
-        self._config = config
+async def scan_network(runtime: Runtime, mesh: Mesh, mdns_off: str, seconds: float) -> tuple[DiscoverySnapshot, str]:
+    """Return the scan result, and the reason if dialing is disabled. `mdns_off` says why mDNS is off."""
+    from meshnode.features.discovery.snapshot import DiscoverySnapshot, MeshKeys, browse_once
 
-    async def discover(self, *, seconds: float) -> DiscoverView:
-        self._runtime.check_open()
-        scan, disabled_reason = await self._scan(seconds)
-        return await self._mesh.read(lambda mesh: discover_view(scan, mesh, disabled_reason))
+    if mesh.network is not None:
+        scan = await mesh.network.finder.look(seconds)
+        return replace(scan, isolation_reason=mdns_off or scan.isolation_reason), ""
+    if runtime.running:  # running, but set offline
+        interfaces = select_interfaces(mesh.settings.config)
+        return DiscoverySnapshot(OFFLINE_MESSAGE, interfaces, isolation_reason=OFFLINE_MESSAGE), OFFLINE_MESSAGE
 
-    async def _scan(self, seconds: float) -> tuple[DiscoverySnapshot, str]:
-        """Return the scan result, and the reason if dialing is disabled."""
-        from meshnode.features.discovery.snapshot import DiscoverySnapshot, MeshKeys, browse_once
+    def read(tx: Tx) -> MeshKeys:
+        own = meta.read_bytes(tx, meta.SITE)
+        membership = runtime.membership(tx)
+        return MeshKeys(meta.read_bytes(tx, meta.MESH_ID), own, membership.key_of)
 
-        if self._mesh.network is not None:
-            scan = await self._mesh.network.finder.look(seconds)
-            return replace(scan, isolation_reason=mdns_off_reason(await self._config()) or scan.isolation_reason), ""
-        if self._runtime.running:  # running, but set offline
-            interfaces = select_interfaces(self._mesh.settings.config)
-            return DiscoverySnapshot(OFFLINE_MESSAGE, interfaces, isolation_reason=OFFLINE_MESSAGE), OFFLINE_MESSAGE
-
-        def read(tx: Tx) -> MeshKeys:
-            own = meta.read_bytes(tx, meta.SITE)
-            membership = self._runtime.membership(tx)
-            return MeshKeys(meta.read_bytes(tx, meta.MESH_ID), own, membership.key_of)
-
-        keys = await self._runtime.storage.read(read)
-        return await browse_once(self._runtime.home.config, seconds, keys), NOT_RUNNING
+    keys = await runtime.storage.read(read)
+    return await browse_once(runtime.home.config, seconds, keys), NOT_RUNNING
 
 
 async def discover_without_node(config: Config, seconds: float) -> DiscoverView:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from meshnode.api.views.common import PeerView, Status
+from meshnode.api.views.discovery import DiscoverView
 from meshnode.api.views.metrics import MetricView
 from meshnode.api.views.replication import SyncStatus
 from meshnode.features.conflicts import grouping
@@ -114,6 +115,14 @@ class StatusService:
             folder_problem=self._mesh.folder_problem,
             folder_unread=sorted(self._mesh.folder_inbox.unread) if self._mesh.folder_inbox else [],
         )
+
+    async def discover(self, *, seconds: float) -> DiscoverView:
+        from meshnode.features.status.discovery_report import discover_view, scan_network  # `status` does without it
+
+        self._runtime.check_open()
+        mdns_off = mdns_off_reason(await self._config()) if self._mesh.network else ""
+        scan, disabled_reason = await scan_network(self._runtime, self._mesh, mdns_off, seconds)
+        return await self._mesh.read(lambda mesh: discover_view(scan, mesh, disabled_reason))
 
     async def metrics(self) -> list[MetricView]:
         storage, path = self._runtime.storage, self._runtime.home.database_path

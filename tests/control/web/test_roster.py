@@ -10,6 +10,7 @@ import segno
 from support.crowd import Crowd, crowd, member
 from support.dashboard import peer
 
+from meshnode.api.views.members import is_only_authority
 from meshnode.api.views.pairing import InvitedView
 from meshnode.control.web.display import roster
 from meshnode.control.web.display.qr import QUIET, qr_of
@@ -63,9 +64,9 @@ def test_non_authority_is_directed_to_the_authorities(own: dict[str, object], wh
 
 def test_sole_authority_is_detected() -> None:
     desk, lap = Crowd([peer(0)]).members_now
-    assert roster.is_only_authority([desk, lap])
-    assert not roster.is_only_authority([desk])
-    assert not roster.is_only_authority([desk, msgspec.structs.replace(member(peer(0)), seniority=2)])
+    assert is_only_authority([desk, lap])
+    assert not is_only_authority([desk])
+    assert not is_only_authority([desk, msgspec.structs.replace(member(peer(0)), seniority=2)])
 
 
 async def test_invite_states_are_cached_and_bounded() -> None:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from meshnode.api.views.common import Status
-from meshnode.api.views.members import MemberView, only_authority
+from meshnode.api.views.members import MemberView
 from meshnode.control.web.display.badges import State
 from meshnode.control.web.display.texts import shown
 from meshnode.model.formatting import first_names
@@ -96,9 +96,3 @@ def cannot_edit_reason(member: MemberView, members: Sequence[MemberView]) -> str
     if member.seniority is not None and member.seniority < own.seniority:
         return "That authority is senior to this device, so it cannot be changed from here."
     return ""
-
-
-def is_only_authority(members: Sequence[MemberView]) -> bool:
-    """Return whether this device is the only authority and has a member that it could promote."""
-    only = only_authority(members)
-    return only is not None and only.own

@@ -7,7 +7,7 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
-from meshnode.api.views.members import RecordView
+from meshnode.api.views.members import RecordView, is_only_authority
 from meshnode.control.web.display import roster
 from meshnode.control.web.display.qr import qr_of
 from meshnode.control.web.display.texts import shown
@@ -174,7 +174,7 @@ async def _members(web: Web, query: Query) -> Context:
         "able": not roster.cannot_manage_reason(members),
         "chosen": query.get("device", ""),
         "warnings": (await web.reads.status()).warnings,
-        "lonely": roster.is_only_authority(members),
+        "lonely": is_only_authority(members),
     }
 
 
