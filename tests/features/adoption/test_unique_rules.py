@@ -1,7 +1,7 @@
 """A profile's `unique` rules hide or merge rows, whether the schema declares them or not."""
 
 import pytest
-from support.working_copies import adopted, agreed, open_conflicts, sync, used_separately, with_profile
+from support.working_copies import adopted, agreed, listed, open_conflicts, sync, used_separately, with_profile
 
 from meshnode.codec import cbor
 from meshnode.features.adoption.sync import base_rows
@@ -286,10 +286,10 @@ def test_work_is_linear_in_the_rows(tmp_path, monkeypatch, ids, guid):
     assert rows_read(80) < 4.5 * rows_read(20)
 
 
-@pytest.mark.parametrize("editor", [0, 1])
+@pytest.mark.parametrize(("editor", "has_conflict"), [(0, False), (1, False), (0, True)])
 @pytest.mark.parametrize("edit", ["name = NULL", "deleted = 1"])
-def test_two_equal_rows_stay_one_when_an_edit_gives_up_their_unique_value(tmp_path, editor, edit):
-    schema = """CREATE TABLE tag (id INTEGER PRIMARY KEY, name, deleted DEFAULT 0);
+def test_two_equal_rows_stay_one_when_an_edit_gives_up_their_unique_value(tmp_path, editor, edit, has_conflict):
+    schema = """CREATE TABLE tag (id INTEGER PRIMARY KEY, name, colour, deleted DEFAULT 0);
     CREATE UNIQUE INDEX live_names ON tag (name) WHERE NOT deleted;
     CREATE TABLE note (id INTEGER PRIMARY KEY, tag REFERENCES tag, text)"""
     notes = "SELECT text FROM note JOIN tag ON tag.id = tag ORDER BY 1"
@@ -297,8 +297,12 @@ def test_two_equal_rows_stay_one_when_an_edit_gives_up_their_unique_value(tmp_pa
     for device in pair:
         device.do(f"INSERT INTO tag (name) VALUES ('work'); INSERT INTO note SELECT NULL, id, {device.number} FROM tag")
     assert agreed(pair, "SELECT count(*) FROM tag") == [(1,)]
+    for device in pair if has_conflict else ():
+        device.do(f"UPDATE tag SET colour = {device.number}")
+    sync(*pair)
     pair[editor].do(f"UPDATE tag SET {edit}")
     pair[editor].settle()
     assert pair[editor].query(notes) == [(1,), (2,)]
     assert agreed(pair, "SELECT count(*) FROM tag") == [(1,)]
-    assert (agreed(pair, notes), open_conflicts(*pair)) == ([(1,), (2,)], [])
+    assert agreed(pair, notes) == [(1,), (2,)]
+    assert [{each.ours.value, each.theirs.value} for each in listed(pair)] == [{1, 2}] * has_conflict

@@ -14,7 +14,9 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping
 
-from meshnode.engine.apply.local_changes import LocalChange
+from msgspec.structs import replace
+
+from meshnode.engine.apply.local_changes import LocalChange, View
 from meshnode.engine.conflicts import conflict_store
 from meshnode.errors import UsageError
 from meshnode.features.adoption import file_conflicts
@@ -90,6 +92,8 @@ class _Mover:
                 self._refuse(row, "another row has the new one")
             else:
                 delete = table.change(stored.values, None)
+                if repeats := _repeated_conflicts(self._workspace, row):
+                    delete = replace(delete, view=View(settles=repeats))
                 writes = self._write_whole(row, stored, moved, values)
                 changes[row] = key_changes.mark(self._workspace, moved, delete, writes)
                 changes[moved] = []  # reserves the new key, and tells the caller that it changes too
@@ -153,12 +157,20 @@ class _Mover:
 
 def _has_conflict(workspace: Workspace, row: RowId) -> bool:
     """Return whether the user has yet to decide about one of a row's values, or has decided to leave it hidden."""
-    if any(each.status is Status.OPEN for each in conflict_store.watched(workspace.tx, *row)):
+    listed = {each.id for each in conflict_store.watched(workspace.tx, *row) if each.is_open}
+    if listed - _repeated_conflicts(workspace, row):
         return True
     # A duplicate leaves nothing to decide: an equal or merged row stands for it.
     found = (each for each in file_conflicts.of_row(workspace.tx, row) if each.detail.kind != Hidden.DUPLICATE)
     # An open conflict that hides the row does not count, because the move is what ends it.
     return any((each.status is Status.OPEN) != bool(each.active) for each in found)
+
+
+def _repeated_conflicts(workspace: Workspace, row: RowId) -> frozenset[bytes]:
+    """Return the IDs of a hidden duplicate's conflicts that its stand-in has too, and which can so end with the row."""
+    found = [each for each in conflict_store.watched(workspace.tx, *row) if each.is_open]
+    listed = {each.id: conflict_store.get(workspace.tx, each.joined) for each in found if each.joined}
+    return frozenset(each for each, other in listed.items() if other and other.row != row)
 
 
 def _children(workspace: Workspace, row: RowId, old: Values, new: Values) -> Iterator[tuple[RowId, Reference]]:
