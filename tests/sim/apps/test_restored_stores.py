@@ -131,14 +131,15 @@ def test_a_deleted_row_that_only_an_absent_member_has_returns_with_a_conflict(sc
     assert play(script, devices=3, schema=schema).findings == []
 
 
-@pytest.mark.parametrize("is_own", [False, True])
-def test_a_value_that_was_cleared_without_a_base_returns_with_a_conflict(is_own):
+@pytest.mark.parametrize(("is_own", "clock_error_ms"), [(False, 0), (True, 0), (False, -120_000)])
+def test_a_value_that_was_cleared_without_a_base_returns_with_a_conflict(is_own, clock_error_ms):
     async def script(mesh):
         a, b = mesh.members
         await mesh.execute(a, "INSERT INTO t0 (id) VALUES ('k')")
         await act(mesh, b, "sync")
         await mesh.execute(b if is_own else a, "UPDATE t0 SET a = 'v1'")
         await act(mesh, b, "sync")
+        mesh.sandbox.clock_errors_ms[b.home] = clock_error_ms
         await act(mesh, b, "cut", "rebuild")
         await mesh.execute(b, "UPDATE t0 SET a = NULL")
         await mesh.execute(a, "UPDATE t0 SET b = 'v2'")

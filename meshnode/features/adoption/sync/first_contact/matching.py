@@ -143,8 +143,7 @@ class Matcher:
         unchanged = (name for name in changed if written_ms(stored.newest([name])) <= cutoff_ms)
         unsigned.written = [name for name in unchanged if not _has_had(events, name, own.get(name))]
         unsigned.unproven = [name for name in unsigned.unproven if name not in unsigned.written]
-        had_values = {name for x in events if x.hlc.physical <= note.written_ms for name in x.columns or ()}
-        unsigned.cleared = [name for name in changed if own.get(name) is None and (lacks_history or name in had_values)]
+        unsigned.cleared = [name for name in changed if own.get(name) is None]
         base.kept.update({name: base.mesh_row.get(name) for name in unsigned.written})
 
     def _is_signed(self, workspace: Workspace, row: RowId, note: Note) -> bool:
