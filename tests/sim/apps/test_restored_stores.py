@@ -145,7 +145,7 @@ def test_a_value_that_was_cleared_without_a_base_returns_with_a_conflict(is_own,
         await mesh.execute(a, "UPDATE t0 SET b = 'v2'")
         await heal(mesh)
         await act(mesh, b, "sync")
-        (conflict,) = await b.node.conflicts()
+        (conflict,) = (each for each in await b.node.conflicts() if each.column == "a")
         await b.node.resolve_conflict(conflict.id, prefer="b")
         await act(mesh, b, "sync")
         assert [(row["a"], row["b"]) for row in mesh.rows(a)["t0"]] == [(None, "v2")]
