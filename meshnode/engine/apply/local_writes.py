@@ -58,7 +58,7 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, c
     """
     key = context.key
     if key is None:
-        raise UsageError("cannot write: this device's site key is not loaded")
+        raise UsageError("cannot write: this device's key is not loaded")
     if context.membership.retired(key.site) is not None:
         raise MembershipError(RETIRED_HERE)
     names = [(change.schema, change.table) for change in changes]
@@ -267,7 +267,7 @@ def _check_origin(change: LocalChange, destination: ReplicatedTable, site: bytes
     """Raise UsageError if the row's key names another device as its origin, the only one that may write it."""
     if not may_sign(site, change.key):
         raise UsageError(
-            f"only its origin can change a row of table {destination.text!r}: {ORIGIN} must be this device's site id "
+            f"only its origin can change a row of table {destination.text!r}: {ORIGIN} must be this device's id "
             f"{site_text(site)}, not {quoted(change.key[ORIGIN])}"
         )
 

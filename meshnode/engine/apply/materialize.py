@@ -290,7 +290,7 @@ class Materializer:
                 continue
             drifting = held.ignored_since(self._tx, entry.no or 0, now_ms - SCHEMA_DRIFT_MS, now_ms)
             if drifting:
-                sample = f"peers keep writing columns that this table does not have: {', '.join(drifting)[:300]}"
+                sample = f"other devices keep writing columns that this table lacks: {', '.join(drifting)[:300]}"
                 self._context.record_notice(self._tx, "schema-drift", None, sample, table=entry.text)
 
     def _note_changes(
@@ -347,7 +347,7 @@ class Materializer:
 
     def _note_withheld(self, entry: TableEntry, write: MergedRow) -> None:
         self.withheld.append((entry, write))
-        sample = f"row {_key_text(write)} is withheld: {withholding.describe(write.reason)}"
+        sample = f"row {_key_text(write)} is rejected: {withholding.describe(write.reason)}"
         self._context.record_notice(self._tx, "withheld", None, sample, table=entry.text)
 
     def _note_resurrected(self, entry: TableEntry, write: MergedRow) -> None:
@@ -357,7 +357,7 @@ class Materializer:
             self._tx, "resurrected", None, f"{row} was deleted, then recreated by a later write", table=entry.text
         )
         if _may_be_partial(entry, write.merge.state):
-            sample = f"{row} was recreated and may lack values from before the horizon {clock_text(entry.horizon)}"
+            sample = f"{row} was recreated and may lack values before the history cutoff {clock_text(entry.horizon)}"
             self._context.record_notice(self._tx, "partial", None, sample, table=entry.text)
 
 
@@ -378,7 +378,7 @@ def _conflict_candidates(destination: ReplicatedTable, ranked: Ranked) -> Applie
 def report_lost_row(context: Context, tx: Tx, destination: ReplicatedTable, write: MergedRow) -> None:
     """Record that a row is back without some values, which were evicted while it was hidden (profile §5)."""
     names = ", ".join(write.lost)[:100]
-    sample = f"row {_key_text(write)} was restored without the values of {names}: their events were evicted"
+    sample = f"row {_key_text(write)} was restored without the values of {names}: their changes were evicted"
     context.record_notice(tx, "partial", None, sample, table=destination.text)
 
 

@@ -275,7 +275,7 @@ def _note_partial(context: Context, tx: Tx, entry: TableEntry, destination: Repl
         or _was_reverted(update.before.tombstone, after.tombstone)
     ):
         key, horizon = key_text(cbor.decode_untrusted(update.key_bytes)), clock_text(entry.horizon)
-        sample = f"row {key} was rebuilt and may lack values from before the horizon {horizon}"
+        sample = f"row {key} was rebuilt and may lack values from before the history cutoff {horizon}"
         context.record_notice(tx, "partial", None, sample, table=entry.text)
         update.partial = True
 

@@ -252,7 +252,7 @@ class Rematerializer:
         """Return a row's change feed entry, or None if readers see no difference. Report withheld or partial rows."""
         was_visible = write.merge.existed and update.reason is None
         if write.reason is not None:
-            sample = f"row {key_text(update.key)} is withheld: {withholding.describe(write.reason)}"
+            sample = f"row {key_text(update.key)} is rejected: {withholding.describe(write.reason)}"
             self._context.record_notice(self._tx, "withheld", None, sample, table=self._entry.text)
         op = self._operation(update, write)
         is_visible = write.reason is None and update.after.exists

@@ -74,7 +74,7 @@ def request_lost_events(context: Context, tx: Tx, stream: Stream) -> None:
     request_site(context, tx, stream.no, context.site)
     # The record of sent frames may be lost too, so conflict detection must assume that any peer has any event.
     bundles.mark_exported(tx, context.next_position - 1)
-    text = "this device is missing some of its own writes; requested them from the peer"
+    text = "this device is missing some of its own writes; requested them from another device"
     context.record_notice(tx, "rolled-back", stream.peer, text)
 
 

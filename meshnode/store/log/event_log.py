@@ -32,7 +32,7 @@ _RANK: Final = struct.Struct(">QQ16sq")  # the clock, the site and the id prefix
 APPLIED: Final = 0
 HELD: Final = 1
 UNRESOLVED: Final = 2
-RECOVERY_HINT: Final = "`meshnode check --repair` skips the event and requests it from peers"
+RECOVERY_HINT: Final = "`meshnode check --repair` skips the change and requests it from other devices"
 _NEWEST_SCAN_ROWS: Final = 256  # events scanned by `newest_outside`
 
 # Skips rows with damaged clocks, so that damage stops only the operations that need that row.

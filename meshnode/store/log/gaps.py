@@ -38,10 +38,10 @@ def cause(tx: Tx, membership: Membership, own: bytes, tables: Iterable[TableEntr
         return "tables that it opted into came without their history"
     member = membership.by_site.get(own)
     if member is not None and member.vouched_at.physical > since_ms:
-        return "it joined later, possibly through a compacted member"
+        return "it joined later, possibly through a device that had compacted"
     # Before a gap's `exact_from_ms`, the remaining events may give the wrong rows.
     if any(gap.exact_from_ms >= since_ms for table in tables for gap in history_gaps.left_by_members(tx, table)):
-        return "a member dropped events before they reached it"
+        return "a device dropped changes before they reached it"
     if history_gaps.is_arriving(tx):
         return "the history of a catch-up has not all arrived"
     return ""

@@ -86,7 +86,7 @@ def test_a_resurrection_below_the_horizon_is_partial(tmp_path: Path) -> None:
     bench.deliver([bench.event(2, 1, {"id": 1}, {"a": 1}), bench.event(2, 2, {"id": 1}, None)])
     bench.engine.set_horizon("main", "t", Hlc(TestTime().now_ms + 10, 0))
     bench.deliver([bench.event(2, 11, {"id": 1}, {"b": 1})])
-    assert "horizon" in bench.notices()["partial"].sample
+    assert "history cutoff" in bench.notices()["partial"].sample
     assert bench.get({"id": 1}) == {"a": None, "b": 1, "c": None}
 
 

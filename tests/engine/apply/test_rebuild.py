@@ -79,7 +79,7 @@ def test_cells_below_the_horizon_are_kept_and_their_events_ignored(tmp_path: Pat
     assert rebuild(bench) == 1
     assert bench.get({"id": 1}) == {"a": "old"}
     assert "row id=1 was rebuilt" in bench.notices()["partial"].sample
-    assert "horizon (" not in bench.notices()["partial"].sample
+    assert "cutoff (" not in bench.notices()["partial"].sample
     bench.sql("DELETE FROM meshnode_rows")  # no frozen state remains, and events below the horizon are ignored
     rebuild(bench)
     assert bench.rows() == {}

@@ -417,7 +417,7 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # facts, verdict and expected t
         run(rows.check_streams),
         Scene(streams=[changed(STREAM, stuck=True, why=RECOVERY_HINT)]),
         "fail",
-        "skips the event",
+        "skips the change",
     ),
     "a stuck stream": (
         run(rows.check_streams),

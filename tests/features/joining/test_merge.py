@@ -183,7 +183,7 @@ async def test_other_members_need_confirmation_and_their_writes_come_along(tmp_p
         await b.set_online(True)
         await until(b, lambda: has_row(b, "wide"))
         text = await invite(a)
-        with pytest.raises(UsageError, match=r"other members \('c'\).*no longer sync.*leave_members"):
+        with pytest.raises(UsageError, match=r"other devices \('c'\).*no longer sync.*leave_members"):
             await b.join(text)
 
         await b.join(text, leave_members=True)

@@ -128,7 +128,7 @@ async def test_retiring_warns_if_a_member_compacted_the_replaced_value_before_se
         await mesh.partition(a, b)
         await mesh.wait_synced()
         (warning,) = (await a.retire("lost", at_ms=cutoff)).warnings
-        assert "a member dropped events" in warning
+        assert "a device dropped changes" in warning
         await until(a, lambda: notices(a))
 
 
