@@ -60,11 +60,11 @@ class LocalNode(Operations, TableAccess):
         return await self._services.adoption.adopt(*tables, own_numbers=own_numbers, table_class=table_class)
 
     async def wait_synced(self, peer: str | None = None, *, timeout_s: float = 60.0) -> WaitResult:
-        """Wait until this node and `peer` (default: every member) have all of each other's events.
+        """Wait until this node and `peer` (default: every member) have all of each other's changes.
 
         A member counts as synced only if it has connected since this node came online, or a connected member relays
         its signed progress report. After `timeout_s` seconds, raises a BehindError that says who is behind and why.
-        Raises NotFoundError if no member has the name or site ID `peer`.
+        Raises NotFoundError if no member has the name or device ID `peer`.
         """
         await self._services.network_ready.wait()
         await self._services.load("waiting")
