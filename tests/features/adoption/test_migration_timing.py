@@ -202,3 +202,18 @@ def test_a_row_that_waits_through_two_migrations_follows_its_deleted_parent(tmp_
     migrate(b, CENTS, stopped=True)
     migrate(b, CENTS, 2)
     assert agreed(members, "SELECT * FROM t") == [("c", 20_000, None)]
+
+
+@pytest.mark.parametrize("pair", ["ancestry"], indirect=True)
+def test_restoring_an_edit_that_lost_to_a_migration_keeps_an_earlier_loser(pair):
+    a, b = pair
+    for mine, theirs, then in [(11, 21, ""), (12, 22, "PRAGMA user_version = 1")]:
+        b.do(f"UPDATE t SET price = {mine} WHERE id = 1")
+        b.settle()
+        a.time.now_ms += 60_000
+        a.do(f"UPDATE t SET price = {theirs} WHERE id = 1")
+        a.settle()
+        a.do(then)
+        sync(a, b)
+    migrate(b, "SELECT 1")
+    assert contested(pair) >= {11, 12, 22}

@@ -79,7 +79,8 @@ def _restore_edit(workspace: Workspace, conflict: Conflict) -> list[LocalChange]
     if stored is None or workspace.merge_rules(table).get(column or "") is MergeRule.SUM:
         return []  # two devices with one result may each have added to it
     # A lost value had lost before it was signed, whatever its rank.
-    ranks = [each.rank for each in whole_rows.history(workspace.tx, *row)]
+    events = whole_rows.history(workspace.tx, *row)
+    ranks = [each.rank for each in events]
     if loser.rank not in ranks or winner.rank not in ranks:
         return []
     if _is_filler(workspace, conflict, stored, loser, winner):
@@ -88,6 +89,8 @@ def _restore_edit(workspace: Workspace, conflict: Conflict) -> list[LocalChange]
     is_shown = winner.rank == (stored.latest if column is None else stored.state.columns.get(column))
     if not (is_shown and conflict.certain and loser.site == site and loser.kept and may_write(workspace.context)):
         return []
+    if any(each.rank > loser.rank and each.site == site and column in (each.columns or ()) for each in events):
+        return []  # this device has a later value, whose write would replace this one without a conflict
     if _is_filler(workspace, conflict, stored, winner, loser):
         if column is None and (loser.is_write or _has_other_writes(workspace, conflict, stored, winner)):
             return []
