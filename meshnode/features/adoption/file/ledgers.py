@@ -68,8 +68,11 @@ _NAME_COLUMNS: Final = (
     *((name,) for name in ("version_num", "migration_name", "migration_id", "migrationid", "version_id", "version")),
     *((name,) for name in ("name", "migration", "revision", "hash", "filename", "script", "v", "value")),
 )
+_VERSION_SETTING: Final = re.compile(r"(\w+ )?(db|database|schema) ?(version|ver|revision)( major| minor| number)?")
+_OF_SETTINGS: Final = re.compile(r"meta|config|setting|system|info|propert|pref|option")
 _LABEL_CHARS: Final = 100
 _SAMPLE_ROWS: Final = 64
+_SETTINGS: Final = 1000  # the rows that are searched for a version
 
 
 def has_tool_name(name: str) -> bool:
@@ -120,6 +123,22 @@ def may_be_ledger(db: sqlite3.Connection, table: str) -> bool:
     if name in _OTHER_TOOLS:
         return True
     return not has_tool_name(name) and bool(_LOOKS_LIKE_LEDGER.search(name)) and _is_ledger(db, table)
+
+
+def version_setting(db: sqlite3.Connection, table: str) -> str:
+    """Return the column or row in which a table seems to keep the schema's version, such as `db_version`, or ""."""
+    columns = [*_column_types(db, table)]
+    # The name of a setting is in one of the first columns.
+    starts = ", ".join(f"substr({quote(name)}, 1, {_LABEL_CHARS})" for name in columns[:3])
+    rows = db.execute(f"SELECT {starts} FROM main.{quote(table)} NOT INDEXED LIMIT {_SETTINGS}").fetchall()  # noqa: S608
+    names = [value for row in rows for value in row if isinstance(value, str)]
+    if not _OF_SETTINGS.search(fold_case(table)):  # elsewhere, a row may describe something else that has a version
+        names = columns if len(rows) == 1 else []
+    elif "version" in map(fold_case, names):
+        return "version"
+    else:
+        names += columns
+    return next((name for name in names if _VERSION_SETTING.fullmatch(" ".join(split_words(name)))), "")
 
 
 def find_queries(db: sqlite3.Connection, options: FileOptions) -> list[str]:
