@@ -285,12 +285,20 @@ async def listed_once(state: State) -> Findings:
         for one, other in combinations(listed, 2):
             if not ({one.kind, other.kind} <= {"write", "value", "incomplete"} and _subject(one) == _subject(other)):
                 continue
+            if one.kind == other.kind == "write" and _cleared(one) != _cleared(other):
+                continue  # two devices have cleared different cells of a row that a third has deleted
             if _parents_meant(state, one) and _parents_meant(state, one).isdisjoint(_parents_meant(state, other)):
                 continue  # the references are equal, but lead to two rows that had one id
             if any((each.kind, each.table, each.key) == ("id", one.table, one.key) for each in listed):
                 state.excuse("two rows with one id have the same conflict, on one card")
             else:
                 yield Finding(f"{device.name} lists both the {describe(one)} and the {describe(other)}")
+
+
+def _cleared(conflict: ConflictView) -> set[str]:
+    """Return the columns of an edit against a delete, if it has only cleared them."""
+    edits = [each.value for each in (conflict.ours, conflict.theirs) if isinstance(each.value, dict)]
+    return {name for cells in edits if all(each is None for each in cells.values()) for name in cells}
 
 
 def _parents_meant(state: State, conflict: ConflictView) -> set[frozenset[Row]]:
