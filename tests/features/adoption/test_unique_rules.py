@@ -4,6 +4,8 @@ import pytest
 from support.working_copies import adopted, agreed, listed, open_conflicts, sync, used_separately, with_profile
 
 from meshnode.codec import cbor
+from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.apply.local_writes import write_changes
 from meshnode.features.adoption.sync import base_rows
 from meshnode.features.retention import eviction
 
@@ -306,3 +308,16 @@ def test_two_equal_rows_stay_one_when_an_edit_gives_up_their_unique_value(tmp_pa
     assert agreed(pair, "SELECT count(*) FROM tag") == [(1,)]
     assert agreed(pair, notes) == [(1,), (2,)]
     assert [{each.ours.value, each.theirs.value} for each in listed(pair)] == [{1, 2}] * has_conflict
+
+
+def test_a_value_that_was_carried_over_is_carried_over_again_when_it_is_written_again(two):
+    a, b = two
+    a.do(FETCH.format("first"))
+    b.do(FETCH.format("second"))
+    b.settle()
+    ((_, insert),) = b.own_log()
+    assert agreed(two, TITLES) == [("second",)]
+    for title in ("third", "second"):  # as the decisions on a conflict in the hidden row do
+        change = LocalChange(insert.schema, insert.table, insert.key, {"title": title})
+        b.transact(lambda context, tx, change=change: write_changes(context, tx, [change]))
+        assert agreed(two, TITLES) == [(title,)]

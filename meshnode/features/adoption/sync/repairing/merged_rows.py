@@ -43,6 +43,7 @@ from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.merge.rules import CONFLICT, merge_values
 from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.hlc import Rank
 from meshnode.model.schema_records import MergeRule
 from meshnode.model.tokens import without_internal
 from meshnode.store.tables import token_keys, whole_rows
@@ -229,9 +230,21 @@ class RowMerge:
         return view.changes()
 
     @cached_property
-    def _handled_digests(self) -> set[bytes]:
-        cells = (each for each in self._hidden.history(MERGED) if type(each) is bytes)
-        return {cell[at : at + _DIGEST_BYTES] for cell in cells for at in range(0, len(cell), _DIGEST_BYTES)}
+    def _marks(self) -> dict[bytes, Rank]:
+        """The digest of each handled value, with the rank of its latest mark."""
+        stored, events = self._hidden.stored, whole_rows.history(self._workspace.tx, *self._hidden.row)
+        cells = [(each.rank, (each.columns or {}).get(MERGED)) for each in events]
+        cells.append((stored.newest([MERGED]), stored.values.get(MERGED)))
+        marks = ((rank, cell) for rank, cell in cells if type(cell) is bytes)
+        return {
+            cell[at : at + _DIGEST_BYTES]: rank for rank, cell in marks for at in range(0, len(cell), _DIGEST_BYTES)
+        }
+
+    def _is_handled(self, name: str) -> bool:
+        """Return whether the hidden row's value is marked. One that is written again needs a new mark."""
+        stored = self._hidden.stored
+        mark = self._marks.get(_digest(name, stored.values.get(name)))
+        return mark is not None and mark >= stored.newest([name])
 
     @cached_property
     def _unhandled(self) -> list[str]:
@@ -244,11 +257,7 @@ class RowMerge:
             if self._is_sum(name):  # any amount that it has added counts, even if the two rows are equal
                 if value != (self._ancestor(name) or 0):
                     names.append(name)
-            elif (
-                name in changed
-                and not self._is_obsolete(name, value)  # the shown row has a later value that replaces it
-                and _digest(name, value) not in self._handled_digests
-            ):
+            elif name in changed and not self._is_obsolete(name, value) and not self._is_handled(name):
                 names.append(name)
         return names
 
@@ -293,9 +302,7 @@ class RowMerge:
         if self._is_sum(name):  # rows that began with the same amount count it once
             return history[0] if same_value(history[0], self._shown.history(name)[0]) else None
         known = (
-            each
-            for each in history[::-1]
-            if _digest(name, each) in self._handled_digests or self._shown.has_had(name, each)
+            each for each in history[::-1] if _digest(name, each) in self._marks or self._shown.has_had(name, each)
         )
         return next(known, None)
 
@@ -328,8 +335,8 @@ class RowMerge:
         shown row has taken. Unique ones are written here too, so that the hidden row stays the later of the two.
         """
         values = self._hidden.stored.values
-        digests = {name: _digest(name, values.get(name)) for name in self._table.app.columns}
-        handled = b"".join(each for name, each in digests.items() if name in names or each in self._handled_digests)
+        marked = (name for name in self._table.app.columns if name in names or self._is_handled(name))
+        handled = b"".join(_digest(name, values.get(name)) for name in marked)
         sums = {name: self._ancestor(name) or 0 for name in names if self._is_sum(name)}
         claimed = {name: values[name] for name in written if name in self._table.app.claimed}
         return replace(self._table.change(values, {**claimed, **sums, MERGED: handled}), view=View(edits=[*sums]))
