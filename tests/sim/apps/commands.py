@@ -48,6 +48,8 @@ def _record_choice(
     if chosen.site == other.site and getattr(conflict, conflict.shown, None) is chosen:
         chosen, other = other, chosen  # `prefer` chooses the side that lost
     kept = history.on_side(conflict, chosen)
+    # A reference to a row without a tag may mean any such row, unless a write names the very key that was chosen.
+    kept = {each for each in kept if getattr(each.cell.value, "key", None) == (chosen.value,)} or kept
     is_decided = chosen.site != other.site or conflict.shown != "neither"
     history.reject(conflict, *[other] if is_decided else [chosen, other], sparing=kept if is_decided else set())
     # Choosing a cell's value decides against all the others that were listed for that cell.
