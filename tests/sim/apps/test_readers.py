@@ -1,9 +1,12 @@
-"""`wait` on a reader whose application has written to the file."""
+"""A reader whose application writes to the file, or migrates it."""
+
+import asyncio
 
 import pytest
 
 from meshnode.errors import BehindError
 from sim.apps.scenarios import TEXT_KEYS, act, play
+from sim.apps.schema import Schema, Table
 
 pytestmark = pytest.mark.slow
 
@@ -36,3 +39,16 @@ def test_wait_fails_until_the_edit_is_undone_or_the_device_may_write(edit, undo)
         assert (result.complete, result.warnings) == (True, [])
 
     assert play(script, "reader", schema=TEXT_KEYS).findings == []
+
+
+def test_a_migrated_value_does_not_stay_in_a_row_that_was_inserted_again():
+    async def script(mesh):
+        a, _ = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('k', 'v1')")
+        await act(mesh, a, "sync", "migrate")
+        for statement in ("DELETE FROM t0", "INSERT INTO t0 (id, tag) VALUES ('k', 'v2')"):
+            await mesh.execute(a, statement)
+            await asyncio.sleep(3)
+
+    schema = Schema([Table("text", ("t0", "t0"))] * 2, [("derive", "t0")])
+    assert play(script, "reader", "migrations", schema=schema).findings == []

@@ -49,6 +49,12 @@ class Comparison:
         self.clocks = store_rows.shown_clocks(workspace.tx, self._table, base, stored)
         self._replaced: set[str] = set()  # the columns whose unseen write needs no conflict
 
+    @property
+    def missed_delete(self) -> bool:
+        """Whether the file shows only writes from before the row's last delete."""
+        tombstone = self._stored.state.tombstone
+        return tombstone is not None and all(clock < tombstone for clock in self.clocks.values())
+
     def unseen(self, names: Iterable[str]) -> dict[str, Rank]:
         """Return the store's writes in these columns that a write by the file must not include."""
         writes = ((name, self._rank(name)) for name in names if name not in self._replaced and not is_internal(name))
