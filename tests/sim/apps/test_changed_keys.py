@@ -100,3 +100,16 @@ def test_a_row_that_was_inserted_separately_under_the_old_key_stays_there():
         assert [row[:2] for row in rows(mesh)] == [(1, "v3"), (2, "v1")]
 
     assert play(script, schema=TEXT_KEYS).findings == []
+
+
+def test_a_null_that_has_lost_stays_listed_after_a_key_change_and_a_concurrent_edit():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag, b) VALUES ('k', 'v1', 'v2')")
+        for writes in (("b = NULL", "b = 'v3'"), ("id = 'new'", "a = 'v4'")):
+            await act(mesh, a, "sync", "cut")
+            for device, assignment in zip((a, b), writes, strict=True):
+                await mesh.execute(device, f"UPDATE t0 SET {assignment}")
+                await asyncio.sleep(1)
+
+    assert play(script, schema=TEXT_KEYS).findings == []
