@@ -224,7 +224,9 @@ class Mesh:
                         states.append(self.history.rows(db))
             for table in self.schema.profile.with_local:
                 db.execute(f"UPDATE {table} SET {LOCAL} = 'on {device.name}' WHERE id = (SELECT max(id) FROM {table})")
-            if self.schema.profile.dangling(db) and not self.has("dangling"):  # it keeps stated references itself
+            # It keeps stated references itself. SQLite overlooks a REPLACE that deletes the new row's own parent.
+            is_dangling = self.schema.profile.dangling(db) or db.execute("PRAGMA foreign_key_check").fetchone()
+            if is_dangling and not self.has("dangling"):
                 db.execute("ROLLBACK")
                 return
             try:
