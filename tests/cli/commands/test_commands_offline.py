@@ -92,10 +92,9 @@ async def test_status_watch_and_wait(home: Path) -> None:
     assert (await meshnode("wait", "--all", "--timeout", "1", home=home)).code == 0
     live = await meshnode("wait", "--live", "--timeout", "2", home=home)
     assert live.code == 2
-    assert [line[:33] for line in live.err.splitlines()] == [
-        "meshnode: waiting for a node to s",
-        "meshnode: the node is not running",
-    ]
+    waiting, result = live.err.splitlines()
+    assert waiting.startswith("meshnode: waiting for a node to start")
+    assert result.startswith("meshnode: not up to date: the node is not running")
 
 
 async def test_wait_asks_a_node_that_starts_meanwhile(home: Path) -> None:
