@@ -250,6 +250,7 @@ class Image:
     membership: Membership
 
 
+@pytest.mark.full
 def test_power_loss_before_any_statement_leaves_a_consistent_state(tmp_path: Path) -> None:
     """Copy the database and WAL before each statement. Each copy must open, check clean and converge.
 

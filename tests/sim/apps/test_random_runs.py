@@ -16,6 +16,7 @@ from sim.watch import EXCUSE
 
 ROOT = Path(__file__).parents[3]
 EVERYDAY_PLANS = [plan_of(seed) for seed in EVERYDAY_SEEDS]
+LONG_SEEDS = (15, 285)  # each takes over a minute
 ACCIDENT_PLANS = [plan_of(seed, tier=ACCIDENTS) for seed in (2, 7, 9, 12)]
 
 # None of these lets a value be lost or return.
@@ -40,7 +41,11 @@ def test_a_short_run_passes():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("plan", EVERYDAY_PLANS, ids=lambda plan: plan.seed)
+@pytest.mark.parametrize(
+    "plan",
+    [pytest.param(each, marks=[pytest.mark.full] if each.seed in LONG_SEEDS else []) for each in EVERYDAY_PLANS],
+    ids=lambda plan: plan.seed,
+)
 def test_an_everyday_run_passes(plan):
     outcome = run(plan)
     assert not outcome.findings, outcome.text
