@@ -153,7 +153,7 @@ def test_a_purge_has_a_progress_notice_and_one_final_count(bench: Bench) -> None
     assert TAKING_BACK not in bench.notices()
     notice = bench.notices()["taken-back"]
     assert (notice.count, notice.site) == (1, site_key(2).site)
-    assert notice.sample.endswith(f": {late} events")
+    assert notice.sample.endswith(f": {late} changes")
 
 
 def test_a_short_purge_finishes_at_once_without_a_progress_notice(bench: Bench) -> None:

@@ -113,7 +113,7 @@ def test_scattered_damage_leaves_a_working_device(home, db, seed):
         data[at : at + size] = chance.randbytes(size)
     db.write_bytes(data)
     result = call(home, "check", "--repair")
-    assert " events, " in result.out, result
+    assert " changes, " in result.out, result
     done(home, "put", TABLE, "id=new", "title=t")
     assert query(home, "SELECT class FROM meshnode_tables WHERE name = 'diary'") == [("private",)]
 
