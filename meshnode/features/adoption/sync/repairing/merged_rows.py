@@ -43,6 +43,7 @@ from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.merge.rules import CONFLICT, merge_values
 from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.event import Event
 from meshnode.model.hlc import Rank
 from meshnode.model.schema_records import MergeRule
 from meshnode.model.tokens import without_internal
@@ -63,8 +64,12 @@ class _Side:
         self._initial = self._table.profile.defaults
 
     @cached_property
+    def events(self) -> list[Event]:
+        return whole_rows.history(self._tx, *self.row)
+
+    @cached_property
     def _writes(self) -> list[Values]:
-        return [dict(each.columns) for each in whole_rows.history(self._tx, *self.row) if each.columns]
+        return [dict(each.columns) for each in self.events if each.columns]
 
     def history(self, name: str) -> list[Any]:
         """Return the logged values of a cell, starting with the one that it was inserted with."""
@@ -232,8 +237,8 @@ class RowMerge:
     @cached_property
     def _marks(self) -> dict[bytes, Rank]:
         """The digest of each handled value, with the rank of its latest mark."""
-        stored, events = self._hidden.stored, whole_rows.history(self._workspace.tx, *self._hidden.row)
-        cells = [(each.rank, (each.columns or {}).get(MERGED)) for each in events]
+        stored = self._hidden.stored
+        cells = [(each.rank, (each.columns or {}).get(MERGED)) for each in self._hidden.events]
         cells.append((stored.newest([MERGED]), stored.values.get(MERGED)))
         marks = ((rank, cell) for rank, cell in cells if type(cell) is bytes)
         return {

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from meshnode.engine.apply.local_changes import LocalChange, View
 from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference, Values, differing
@@ -92,7 +93,8 @@ class _Mover:
                 self._refuse(row, "another row has the new one")
             else:
                 delete = table.change(stored.values, None)
-                if repeats := _repeated_conflicts(self._workspace, row):
+                conflicts = _open_conflicts(self._workspace, row)
+                if repeats := frozenset(each.id for each in conflicts if _is_repeat(self._workspace, each)):
                     delete = replace(delete, view=View(settles=repeats))
                 writes = self._write_whole(row, stored, moved, values)
                 changes[row] = key_changes.mark(self._workspace, moved, delete, writes)
@@ -157,8 +159,7 @@ class _Mover:
 
 def _has_conflict(workspace: Workspace, row: RowId) -> bool:
     """Return whether the user has yet to decide about one of a row's values, or has decided to leave it hidden."""
-    listed = {each.id for each in conflict_store.watched(workspace.tx, *row) if each.is_open}
-    if listed - _repeated_conflicts(workspace, row):
+    if not all(_is_repeat(workspace, each) for each in _open_conflicts(workspace, row)):
         return True
     # A duplicate leaves nothing to decide: an equal or merged row stands for it.
     found = (each for each in file_conflicts.of_row(workspace.tx, row) if each.detail.kind != Hidden.DUPLICATE)
@@ -166,11 +167,14 @@ def _has_conflict(workspace: Workspace, row: RowId) -> bool:
     return any((each.status is Status.OPEN) != bool(each.active) for each in found)
 
 
-def _repeated_conflicts(workspace: Workspace, row: RowId) -> frozenset[bytes]:
-    """Return the IDs of a hidden duplicate's conflicts that its stand-in has too, and which can so end with the row."""
-    found = [each for each in conflict_store.watched(workspace.tx, *row) if each.is_open]
-    listed = {each.id: conflict_store.get(workspace.tx, each.joined) for each in found if each.joined}
-    return frozenset(each for each, other in listed.items() if other and other.row != row)
+def _open_conflicts(workspace: Workspace, row: RowId) -> list[Conflict]:
+    return [each for each in conflict_store.watched(workspace.tx, *row) if each.is_open]
+
+
+def _is_repeat(workspace: Workspace, conflict: Conflict) -> bool:
+    """Return whether a hidden duplicate's conflict is listed under its stand-in, so that a move may end it."""
+    listed = conflict_store.get(workspace.tx, conflict.joined) if conflict.joined else None
+    return listed is not None and listed.row != conflict.row
 
 
 def _children(workspace: Workspace, row: RowId, old: Values, new: Values) -> Iterator[tuple[RowId, Reference]]:
