@@ -69,10 +69,10 @@ _NAME_COLUMNS: Final = (
     *((name,) for name in ("name", "migration", "revision", "hash", "filename", "script", "v", "value")),
 )
 _VERSION_SETTING: Final = re.compile(r"(\w+ )?(db|database|schema) ?(version|ver|revision)( major| minor| number)?")
-_OF_SETTINGS: Final = re.compile(r"meta|config|setting|system|info|propert|pref|option")
+_SETTINGS_TABLE: Final = re.compile(r"meta|config|setting|system|info|propert|pref|option")
 _LABEL_CHARS: Final = 100
 _SAMPLE_ROWS: Final = 64
-_SETTINGS: Final = 1000  # the rows that are searched for a version
+_SETTINGS_ROWS: Final = 1000  # the rows that are searched for a version
 
 
 def has_tool_name(name: str) -> bool:
@@ -130,9 +130,9 @@ def version_setting(db: sqlite3.Connection, table: str) -> str:
     columns = [*_column_types(db, table)]
     # The name of a setting is in one of the first columns.
     starts = ", ".join(f"substr({quote(name)}, 1, {_LABEL_CHARS})" for name in columns[:3])
-    rows = db.execute(f"SELECT {starts} FROM main.{quote(table)} NOT INDEXED LIMIT {_SETTINGS}").fetchall()  # noqa: S608
+    rows = db.execute(f"SELECT {starts} FROM main.{quote(table)} NOT INDEXED LIMIT {_SETTINGS_ROWS}").fetchall()  # noqa: S608
     names = [value for row in rows for value in row if isinstance(value, str)]
-    if not _OF_SETTINGS.search(fold_case(table)):  # elsewhere, a row may describe something else that has a version
+    if not _SETTINGS_TABLE.search(fold_case(table)):  # elsewhere, a row may describe something else that has a version
         names = columns if len(rows) == 1 else []
     elif "version" in map(fold_case, names):
         return "version"

@@ -50,7 +50,7 @@ class Comparison:
         self._replaced: set[str] = set()  # the columns whose unseen write needs no conflict
 
     @property
-    def missed_delete(self) -> bool:
+    def shows_deleted_row(self) -> bool:
         """Whether the file shows only writes from before the row's last delete."""
         tombstone = self._stored.state.tombstone
         return tombstone is not None and all(clock < tombstone for clock in self.clocks.values())

@@ -319,7 +319,7 @@ class _RowSigner:
             # If a user may have typed them, the row waits like any that a reader has edited.
             migrated = payload.keys() & unsigned.unproven
             payload = {name: value for name, value in payload.items() if name not in migrated}
-            if not self._comparison.missed_delete:  # no writer will convert a row that is gone
+            if not self._comparison.shows_deleted_row:  # no writer will convert a row that is gone
                 decided = [name for name in decided if name not in migrated or self._comparison.unseen([name])]
         values = {**base.values, **{name: own.get(name) for name in decided}}
         # The other values stay in this file only. Note the store's as seen, or a checkout would overwrite them.

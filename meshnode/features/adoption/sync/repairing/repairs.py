@@ -8,7 +8,7 @@
 | Has lost a dense id or a number       | Its author              | Renumbers it (`renumbering.py`)       |
 | Was renumbered without a write        | The write's author      | Repeats it (`missed_writes.py`)       |
 | Is merged into a row that differs     | Each value's author     | Carries it over (`merged_rows.py`)    |
-| Is a duplicate that an edit set free  | The edit's author       | Moves it onto its former stand-in     |
+| Is a duplicate that no longer clashes | The edit's author       | Moves it onto its former stand-in     |
 | Has lost a value to a default         | The value's author      | Repeats it (`initial_values.py`)      |
 | Is invalid after two valid edits      | The later edit's author | Writes its own version of what broke  |
 | Has a value under a column's old name | The value's author      | Writes it under the column's new name |
