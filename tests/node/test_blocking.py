@@ -264,25 +264,30 @@ table = node.table("t")
 node.add_table("t", {"id": "TEXT"}, {})
 node.on_changes(lambda change: None)
 node.put("t", {"id": "a"}, {})
-print("runs", flush=True)
+try:
+    print("runs", flush=True)
+    if sys.argv[3] == "waits":
+        next(table.changes())
+except KeyboardInterrupt:
+    # Unhandled, its exit status would be -2 or 1: CPython forgets it when another thread then defines a dataclass.
+    raise SystemExit(130)
+raise SystemExit(3)
 """
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("end", "code"), [("raise SystemExit(3)", 3), ("next(table.changes())", -signal.SIGINT)], ids=["ends", "Ctrl-C"]
-)
+@pytest.mark.parametrize(("end", "code"), [("ends", 3), ("waits", 130)], ids=["ends", "Ctrl-C"])
 def test_a_program_exits_without_closing_the_node(tmp_path: Path, end: str, code: int) -> None:
     program = subprocess.Popen(
-        [sys.executable, "-c", PROGRAM + end, str(tmp_path / "n"), str(free_port())],
+        [sys.executable, "-c", PROGRAM, str(tmp_path / "n"), str(free_port()), end],
         stderr=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
     )
     assert program.stdout is not None
     assert program.stdout.readline() == "runs\n"
-    if code < 0:
+    if end == "waits":
         program.send_signal(signal.SIGINT)
     _, errors = program.communicate(timeout=PATIENCE_S)
-    assert (program.returncode, errors.count("Traceback")) == (code, int(code < 0)), errors
+    assert (program.returncode, errors.count("Traceback")) == (code, 0), errors
     assert (tmp_path / "n" / "lock").read_bytes() == b""  # released, not only dropped
