@@ -1,4 +1,4 @@
-"""Histories in which a file migrates a row that another device has deleted, and that has been written since."""
+"""Histories in which a key is deleted and inserted again, while another device deletes or migrates its row."""
 
 import asyncio
 
@@ -76,3 +76,24 @@ def test_an_offline_migration_does_not_discard_a_third_devices_edit_of_a_deleted
         assert "v3" in [each.ours.value["b"] for each in await c.node.conflicts()]
 
     assert play(script, "migrations", devices=3, schema=TEXT_KEYS).findings == []
+
+
+def test_an_insert_over_a_hidden_row_keeps_its_equal_values_against_a_delete():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await act(mesh, a, "cut")
+        await mesh.execute(a, "INSERT INTO t0 (id, u) VALUES ('other', 'x')")
+        await asyncio.sleep(1)
+        await mesh.execute(b, "INSERT INTO t0 (id, u, price) VALUES ('k', 'x', 20)")
+        await asyncio.sleep(3)
+        mesh.cut(c)
+        await mesh.execute(c, DELETE)
+        await mesh.connect([a, b])
+        await asyncio.sleep(5)
+        assert shown(mesh, a) == set()
+        await mesh.execute(a, "INSERT INTO t0 (id, a, price) VALUES ('k', 'v1', 20)")
+        await asyncio.sleep(1)
+        await mesh.execute(c, "INSERT INTO t0 (id, b) VALUES ('k', 'v2')")
+        await act(mesh, a, "sync")
+
+    assert play(script, devices=3, schema=TEXT_KEYS).findings == []

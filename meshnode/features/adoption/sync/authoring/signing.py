@@ -431,7 +431,7 @@ class _RowSigner:
         to_merge = self._edits_to_merge(unsigned, stored)
         changed = {*differing(own, stored.values, syncable), *without_event, *to_merge}
         changed.difference_update(self._record_sum_conflicts(unsigned, stored, own))
-        payload: Values = {}
+        payload = self._repeated_by_insert(unsigned, stored, own, syncable)
         for cells in (*self._edited_groups(unsigned, own), *self._added_groups(unsigned, stored, own)):
             changed.difference_update(cells)
             if self._comparison.group_wins(unsigned, cells):
@@ -453,6 +453,18 @@ class _RowSigner:
             elif self._comparison.cell_wins(unsigned, name, value):
                 payload[name] = value
         return payload, [name for name in syncable if name not in defaults and name not in postponed]
+
+    def _repeated_by_insert(self, unsigned: Unsigned, stored: StoreRow, own: Values, syncable: list[str]) -> Values:
+        """Return the inserted cells that the store has already, as in a row that the file hides.
+
+        They are signed all the same, or a concurrent delete of the store's row would remove them without a conflict.
+        """
+        if unsigned.action is not Action.INSERT or not is_writer(self._workspace.context):
+            return {}
+        table, rules = self._table, self._workspace.merge_rules(self._table)
+        names = (name for name in syncable if name in unsigned.written and name not in self._outcome.postponed)
+        chosen = (name for name in names if name not in rules and not is_initial(table, own, name))
+        return {name: own.get(name) for name in chosen if not differing(own, stored.values, group_of(table, name))}
 
     def _is_unset_null(self, unsigned: Unsigned, stored: StoreRow, name: str) -> bool:
         """Return whether the file's null only means that a new or found row never had a value, and is not signed."""
