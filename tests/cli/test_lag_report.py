@@ -36,17 +36,14 @@ def test_a_peer_that_has_everything_needs_no_line() -> None:
 def test_one_line_for_each_side_with_the_largest_gap() -> None:
     groups = [group("behind", 120_000), group("ahead", 5_999, "s.t", "lap"), group("behind", 1)]
     assert lines(groups_behind=3, groups_ahead=1, groups=groups) == [
-        "nas: behind, 3 gaps, largest: notes from desk, 2 min",
-        "nas: ahead of this device, 1 gap, largest: s.t from lap, 5 s",
+        "nas: 2 min behind in the changes to notes from desk",
+        "nas: 5 s ahead in the changes to s.t from lap",
     ]
 
 
-def test_unreported_progress_is_labelled() -> None:
-    groups = [group("behind", None), group("ahead", None, "t")]
-    assert lines(groups_behind=12, groups_ahead=1, groups=groups) == [
-        "nas: behind, 12 gaps, largest: notes from desk, no progress reported",
-        "nas: ahead of this device, 1 gap, largest: t from desk, nothing applied here",
-    ]
+def test_a_table_without_reported_progress_is_not_called_a_gap() -> None:
+    groups = [group("behind", None), group("ahead", None, "t"), group("behind", 3_000, "u")]
+    assert lines(groups_behind=2, groups_ahead=1, groups=groups) == ["nas: 3 s behind in the changes to u from desk"]
 
 
 def test_peer_with_all_events_but_no_confirmation_is_not_called_behind() -> None:
@@ -57,7 +54,7 @@ def test_peer_with_all_events_but_no_confirmation_is_not_called_behind() -> None
 def test_disconnected_peer_shows_the_age_of_its_report() -> None:
     told_ms = time.time_ns() // 1_000_000 - 3 * 3_600_000 - 60_000
     peer = replace(PEER, groups_behind=1, groups=[group("behind", 0)], told_ms=told_ms)
-    assert list(peer_lines([peer])) == ["nas: behind, 1 gap, largest: notes from desk, 0 s (as of 3 h ago)"]
+    assert list(peer_lines([peer])) == ["nas: 0 s behind in the changes to notes from desk (as of 3 h ago)"]
 
 
 @pytest.mark.parametrize(
@@ -109,6 +106,11 @@ def test_local_lag_includes_the_reason() -> None:
     ]
 
 
+def test_a_momentary_gap_does_not_contradict_up_to_date() -> None:
+    current = replace(status(lagging("missing", 5), lagging("hole", 60_000)), state="up to date")
+    assert [line.partition(":")[0] for line in progress_lines(current, 5)] == ["Table t is behind lap by 1 min"]
+
+
 def test_a_few_groups_have_a_line_and_the_others_are_counted() -> None:
     shown = list(progress_lines(status(*[lagging("hole", 1)] * 7, more=10), 5))
     assert (len(shown), shown[-1]) == (6, "And 12 more gaps: see `meshnode status --output json`.")
@@ -130,7 +132,7 @@ async def test_status_shows_lag_as_text_and_json(tmp_path: Path) -> None:
     home.write_incarnation(bytes(16))
     async with ControlServer(LateNode(), home):
         shown = await meshnode("status", home=home.path)
-        assert "nas: behind, 1 gap, largest: notes from a\\x1b[0m, 4 s" in shown.out.splitlines()
+        assert "nas: 4 s behind in the changes to notes from a\\x1b[0m" in shown.out.splitlines()
         assert "nas\\x1b[31m reported later changes" in shown.out
         as_json = (await meshnode("status", "--output", "json", home=home.path)).json
     [listed] = as_json["peers"][0]["groups"]

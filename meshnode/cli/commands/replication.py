@@ -14,7 +14,7 @@ from meshnode.api.views.metrics import MetricView, Sample, exposition
 from meshnode.api.views.replication import SyncStateView
 from meshnode.cli import connect
 from meshnode.cli.arguments import ONLY_TABLE, argument, flag, number, one_of
-from meshnode.cli.commands.status import mismatch_lines
+from meshnode.cli.commands.status import mismatch_lines, peer_row
 from meshnode.cli.output import (
     cell,
     print_confirmation,
@@ -27,7 +27,7 @@ from meshnode.cli.output import (
 )
 from meshnode.model.formatting import pluralize
 
-_PEER_COLUMNS = ("short", "name", "state", "role", "linked", "transport", "address", "behind", "ahead", "via", "note")
+_PEER_COLUMNS = ("id", "name", "state", "role", "connection", "address", "behind", "ahead", "via", "note")
 BEHIND = 2  # exit code
 _POLL_S = 0.2  # polling interval while the node starts
 _PEER = argument("--peer", metavar="DEVICE", help="show only this device, given by name, id or public key")
@@ -39,13 +39,14 @@ def run_peers(options: argparse.Namespace) -> None:
     `behind` counts the changes here that a device has not acknowledged. `ahead` counts what it has reported but this
     device has not received. For a disconnected device, `via` names the device that relayed its signed progress report.
 
-    `transport` is `lan` for the QUIC endpoint, `hyperswarm` for a Hyperswarm tunnel, and `direct` or `relayed` for
-    iroh.
+    `connection` (in JSON, `transport`) is `lan` for the QUIC endpoint, `hyperswarm` for a Hyperswarm tunnel, and
+    `direct` or `relayed` for iroh.
     """
     peers = connect.read(options, lambda node: node.peers())
-    if not options.as_json:
-        peers.sort(key=lambda peer: peer.retired)
-    print_many(peers, options.output, _PEER_COLUMNS)
+    if options.as_json:
+        print_many(peers, options.output)
+    else:
+        print_table([peer_row(peer) for peer in sorted(peers, key=lambda peer: peer.retired)], _PEER_COLUMNS)
     if note := connect.unreachable_note(options):
         print_note(note)
 

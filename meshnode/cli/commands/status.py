@@ -8,7 +8,7 @@ import shlex
 import time
 from collections.abc import Iterable, Iterator
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from meshnode.api.states import UP_TO_DATE, file_state, is_delivered
 from meshnode.api.views.common import (
@@ -115,26 +115,17 @@ def _state(status: Status) -> str:
 
 
 def _print_peers(status: Status) -> None:
-    rows = [
-        {
-            "id": peer.short,
-            "name": peer.name,
-            "state": peer.state,
-            "connection": transport_text(peer.transport),
-            "detail": _detail(peer),
-        }
-        for peer in status.peers
-        if not peer.retired
-    ]
-    if rows:
+    if rows := [peer_row(peer) for peer in status.peers if not peer.retired]:
         print()
-        # Without the node's control socket its connections are unknown, so leave out the state column.
-        print_table(rows, () if status.reachable else ("id", "name", "detail"))
+        # Without the node's control socket its connections are unknown, so leave out their columns.
+        print_table(rows, ("id", "name", *(("state", "connection") if status.reachable else ()), "detail"))
 
 
-def _detail(peer: PeerView) -> str:
-    """Join a peer's remaining work and the reason for a stall, leaving out an empty or repeated one."""
-    return "; ".join(filter(None, dict.fromkeys((peer.detail, peer.note))))
+def peer_row(peer: PeerView) -> dict[str, object]:
+    """Return a peer's fields for a table. `detail` has its remaining work and the reason for a stall."""
+    detail = "; ".join(filter(None, dict.fromkeys((peer.detail, peer.note))))
+    fields = {name: value for name, value in asdict(peer).items() if value is not None}
+    return {**fields, "id": peer.short, "connection": transport_text(peer.transport), "detail": detail}
 
 
 def peer_lines(peers: Iterable[PeerView]) -> Iterator[str]:
@@ -146,21 +137,21 @@ def peer_lines(peers: Iterable[PeerView]) -> Iterator[str]:
             reported = UP_TO_DATE if is_delivered(peer) else "not in sync"
             yield f"{name}: {reported}, reported through {peer.via} {_ago(peer.reported_ms)}"
         # Watermarks trail acknowledgements even in a healthy mesh, so a gap alone is not reported.
-        if peer.groups_behind and peer.behind:
-            largest = _largest_gap(peer, "behind", "no progress reported")
-            yield f"{name}: behind, {pluralize(peer.groups_behind, 'gap')}{largest}{age}"
-        if peer.groups_ahead and peer.state != UP_TO_DATE:
-            largest = _largest_gap(peer, "ahead", "nothing applied here")
-            yield f"{name}: ahead of this device, {pluralize(peer.groups_ahead, 'gap')}{largest}{age}"
+        if peer.behind and (gap := _largest_gap(peer, "behind")):
+            yield f"{name}: {gap}{age}"
+        if peer.state != UP_TO_DATE and (gap := _largest_gap(peer, "ahead")):
+            yield f"{name}: {gap}{age}"
 
 
-def _largest_gap(peer: PeerView, side: str, nothing: str) -> str:
-    """Describe the largest gap in which the peer is `behind` or `ahead`. `nothing` is shown if its size is unknown."""
-    group = next((each for each in peer.groups if each.side == side), None)
-    if group is None:
-        return ""
-    size = nothing if group.gap_ms is None else span(group.gap_ms)
-    return f", largest: {group.table} from {group.name or group.site[:8]}, {size}"
+def _largest_gap(peer: PeerView, side: str) -> str:
+    """Describe the largest gap in which the peer is `behind` or `ahead`.
+
+    A gap has no size until a watermark is reported, which takes a while even if the peer lacks nothing.
+    """
+    for group in peer.groups:
+        if group.side == side and group.gap_ms is not None:
+            return f"{span(group.gap_ms)} {side} in the changes to {group.table} from {group.name or group.site[:8]}"
+    return ""
 
 
 def _ago(at_ms: int) -> str:

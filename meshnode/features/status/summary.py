@@ -176,10 +176,13 @@ def progress_lines(status: Status, most_gaps: int) -> Iterator[str]:
         done = f"the current rows ({each.done:,} of {pluralize(each.total, 'change')})"
         part = done if each.phase == "state" else "history; the rows are current"
         yield f"Catching up from {each.name}{'' if each.linked else ' (offline)'}: {each.percent}% of {part}."
-    for lag in status.lagging[:most_gaps]:
+    # A watermark trails the last delivery for a moment, which is no reason to contradict "Up to date".
+    least_ms = 1000 if status.state == states.UP_TO_DATE else 0
+    lagging = [lag for lag in status.lagging if lag.gap_ms is None or lag.gap_ms >= least_ms]
+    for lag in lagging[:most_gaps]:
         gap = "" if lag.gap_ms is None else f" by {span(lag.gap_ms)}"
         yield f"Table {lag.table} is behind {lag.name or lag.site[:8]}{gap}: {states.lag_reason(lag)}."
-    if more := len(status.lagging[most_gaps:]) + status.lagging_more:
+    if more := len(lagging[most_gaps:]) + status.lagging_more:
         yield f"And {pluralize(more, 'more gap')}: see `meshnode status --output json`."
 
 

@@ -198,6 +198,8 @@ async def test_status_peers_digest_invite(home: Home, node: MemoryNode) -> None:
     assert "\x1b" not in shown.out
     peers = await meshnode("peers", home=home.path)
     assert "nas" in peers.out
+    assert peers.out.split()[:5] == ["id", "name", "state", "role", "connection"]
+    assert "null" not in peers.out
     digest = await meshnode("digest", "--output", "json", home=home.path)
     assert digest.json == [{"table": "notes", "digest": "00" * 32, "rows": 0}]
     digest = await meshnode("digest", "notes", "--output", "json", home=home.path)

@@ -44,7 +44,7 @@ async def test_synced_peers_have_no_lag_and_an_offline_peer_lags_by_missed_event
         assert group.gap_ms == missed.hlc[0] - group.told[0] >= 0
     shown = await meshnode("status", home=tmp_path / "a")
     (line,) = [line for line in shown.out.splitlines() if line.startswith("lap: ")]
-    assert line.startswith(f"lap: behind, 1 gap, largest: {TABLE} from desk, ")
+    assert f" behind in the changes to {TABLE} from desk (as of " in line
     assert line.endswith(" ago)")
     status = (await meshnode("status", "--output", "json", home=tmp_path / "a")).json
     assert status["peers"][0]["groups"][0]["told"] == [*group.told]
