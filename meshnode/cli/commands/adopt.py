@@ -120,7 +120,7 @@ def run_adopt(options: argparse.Namespace) -> None:
     With --rows, changes merge. That is right only if the schema or a profile states the application's rules. For a file
     without a profile, a terminal asks which you want, and a script gets rows with a warning.
 
-    To sync rows, the file is backed up, and gets capture triggers, two small tables and WAL mode. Tables that cannot
+    To sync rows, the file is backed up, and gets triggers, two small tables and WAL mode. Tables that cannot
     sync are listed with the reason. Run the command again to add tables, or to answer a question that `status` shows.
 
     A profile states what an application assumes beyond its schema. Known applications get a shipped one, and a further

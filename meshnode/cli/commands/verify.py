@@ -17,19 +17,19 @@ from meshnode.model.formatting import clock_text, pluralize
 from meshnode.model.tokens import is_internal, without_internal
 
 FAULT = 1  # exit code
-_TABLES = ("table", "events", "rows", "differs")
+_TABLES = ("table", "changes", "rows", "differs")
 _ROWS = ("kind", "table", "key", "what")
 
 
 @argument("peer", metavar="DEVICE", help="name or id of a connected device")
 @ONLY_TABLE
-@flag("--repair", "exchange missing events, then compare again")
+@flag("--repair", "exchange missing changes, then compare again")
 def run_verify(options: argparse.Namespace) -> int:
-    """Compare events and rows with a connected device.
+    """Compare changes and rows with a connected device.
 
-    Each difference is classified as a horizon, a schema mismatch, an event in transit, or a fault. The nodes exchange
-    range digests, so a few kilobytes locate one difference among a million events. Events newer than both clocks are
-    excluded. With --repair, the nodes exchange missing events and compare again.
+    Each difference has a kind: `pending` (in transit), `schema` (the tables differ), `policy`, `horizon` (no longer
+    retained) or `fault`. The nodes exchange range digests, so a few kilobytes locate one difference among a million
+    changes. Changes newer than both clocks are excluded.
 
     `--output jsonl` prints one line per differing row, then a final object whose `line` field is `summary`.
     """
@@ -51,7 +51,7 @@ async def _verify(options: argparse.Namespace) -> VerifyReport:
 
 
 def _progress_text(progress: VerifyProgress) -> str:
-    read = f", {progress.items:,} events and rows" if progress.items else ""
+    read = f", {progress.items:,} changes and rows" if progress.items else ""
     return f"{printable(progress.state)}{read} …"
 
 
@@ -73,10 +73,10 @@ def _table_row(table: ComparedTableView) -> dict[str, object]:
     note = f"{table.kind}: {table.note}" if table.kind else ""
     # `above_*` counts the events that were too new for the comparison.
     after_cutoff = [(table.above_here, "here"), (table.above_there, "there")]
-    in_transit = [f"{pluralize(number, 'event')} more {where}, in transit" for number, where in after_cutoff if number]
+    in_transit = [f"{pluralize(number, 'change')} more {where}, in transit" for number, where in after_cutoff if number]
     return {
         "table": table.table,
-        "events": _count_text(table.events_here, table.events_there),
+        "changes": _count_text(table.events_here, table.events_there),
         "rows": _count_text(table.rows_here, table.rows_there),
         "differs": "; ".join(filter(None, [differs, *in_transit, note])),
     }
@@ -97,9 +97,9 @@ def _events(row: ComparedRowView) -> Iterator[str]:
         columns = ", ".join(cell(name) for name in event.columns or () if not is_internal(name))
         does = "deletes" if event.columns is None else f"writes {columns or 'no column'}"
         at = clock_text(event.hlc)
-        yield printable(f"  only {event.where}: event {event.id} of {event.short} at {at} {does}")
+        yield printable(f"  only {event.where}: change {event.id} of {event.short} at {at} {does}")
     if row.events_more:
-        yield f"  and {pluralize(row.events_more, 'event')} more of this row"
+        yield f"  and {pluralize(row.events_more, 'change')} more of this row"
 
 
 def _footnotes(report: VerifyReport) -> Iterator[str]:
@@ -112,7 +112,7 @@ def _footnotes(report: VerifyReport) -> Iterator[str]:
             "sync is in progress; otherwise use --repair or --table"
         )
     if any(row.kind == "fault" and not row.events and not row.events_more for row in report.rows):
-        yield ("some rows differ although both sides have the same events: run `meshnode check --repair` on both")
+        yield ("some rows differ although both sides have the same changes: run `meshnode check --repair` on both")
     if report.tables_more:
         yield f"{pluralize(report.tables_more, 'table')} did not fit into one comparison: select one with --table"
 
@@ -126,9 +126,9 @@ def _verdict(report: VerifyReport) -> str:
     else:
         parts = [", ".join(f"{number} {kind}" for kind, number in report.counts.items()) or "differs"]
     if report.sent_again:
-        parts.append(f"{pluralize(report.sent_again, 'event')} resent")
+        parts.append(f"{pluralize(report.sent_again, 'change')} resent")
     if report.asked_again:
-        parts.append(f"{pluralize(report.asked_again, 'event')} requested")
+        parts.append(f"{pluralize(report.asked_again, 'change')} requested")
     return "; ".join([*parts, f"{pluralize(report.exchanges, 'exchange')} in {report.seconds:.1f} s"])
 
 
@@ -136,7 +136,7 @@ def _equal(tables: Sequence[ComparedTableView]) -> str:
     """Return "equal", qualified by anything that the comparison excluded."""
     in_transit = sum(table.above_here + table.above_there for table in tables)
     not_compared = [f"{table.kind} of {table.table}" for table in tables if table.kind]  # such as "schema of notes"
-    left_out = [f"{pluralize(in_transit, 'event')} in transit" if in_transit else "", ", ".join(not_compared)]
+    left_out = [f"{pluralize(in_transit, 'change')} in transit" if in_transit else "", ", ".join(not_compared)]
     exclusions = "; ".join(filter(None, left_out))
     return f"equal, excluding: {exclusions}" if exclusions else "equal"
 

@@ -487,9 +487,9 @@ def _describe_changes(
     applies_by_text = {
         "switch to WAL mode": file.journal != "wal" and profile.access is Access.LIVE,
         f"add the tables {app_file.NOTES} and {app_file.POSITION}": ("table", app_file.NOTES) not in catalog,
-        f"add capture triggers to {pluralize(len(without_triggers), 'table')}": without_triggers,
+        f"add triggers that record changes to {pluralize(len(without_triggers), 'table')}": without_triggers,
         f"add AUTOINCREMENT to {', '.join(no_autoincrement)}": no_autoincrement,
-        f"take new ids from this device's blocks in {pluralize(len(renumbered), 'table')}": renumbered,
+        f"give new rows in {pluralize(len(renumbered), 'table')} large ids that no other device uses": renumbered,
         f"add an index on the key of {', '.join(unindexed)}": unindexed,
         f"keep paths under {', '.join(new_folders)}, and record that in the view {roots.VIEW}": new_folders,
     }

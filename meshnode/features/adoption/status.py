@@ -163,7 +163,7 @@ def schema_problem(tx: Tx, db: sqlite3.Connection, file: AdoptedFile) -> str:
     for table in schema.describe(db, file.options.tables, file.options.profile)[0]:
         binding = bindings.get(table.name)
         if not setup.is_watched(catalog, table):
-            return f"table {table.name!r} has lost its capture triggers: run the node"
+            return f"table {table.name!r} has lost the triggers that record its changes: run the node"
         if binding is None or binding.scan or (binding.key, binding.columns) != ([*table.key_names], [*table.columns]):
             return f"table {table.name!r} is new or has changed, and is not scanned yet: run the node"
     known = {*file.options.tables, *file.state.local}

@@ -37,7 +37,7 @@ _REASONS: Final = {
     comparison.HORIZON: _Reason(DifferenceKind.HORIZON, "it is no longer retained", "retention"),
     comparison.POLICY: _Reason(DifferenceKind.POLICY, "it is excluded by policy", "replication policy"),
     comparison.SCHEMA: _Reason(DifferenceKind.SCHEMA, "its key does not fit the table", "a missing table"),
-    comparison.WAITED_FOR: _Reason(DifferenceKind.PENDING, "it is still expected", "undelivered events"),
+    comparison.WAITED_FOR: _Reason(DifferenceKind.PENDING, "it is still expected", "undelivered changes"),
 }
 
 
@@ -87,14 +87,14 @@ def _add_event(row: DifferingRow, name: EventName, code: int, *, ours: bool) -> 
     (row.ours if ours else row.theirs).append(name)
     where = "here" if ours else "there"
     if name.state == comparison.DAMAGED:
-        kind, what = DifferenceKind.FAULT, f"an event is unreadable {where}"
+        kind, what = DifferenceKind.FAULT, f"a change is unreadable {where}"
     elif code != comparison.UNEXPLAINED:
         kind = _REASONS[code].kind
-        what = f"an event exists only {where}: {_REASONS[code].of_event} {'there' if ours else 'here'}"
+        what = f"a change exists only {where}: {_REASONS[code].of_event} {'there' if ours else 'here'}"
     elif name.state == comparison.PENDING:
-        kind, what = DifferenceKind.PENDING, f"an event exists only {where}, not delivered yet"
+        kind, what = DifferenceKind.PENDING, f"a change exists only {where}, not delivered yet"
     else:
-        kind, what = DifferenceKind.FAULT, f"an event exists only {where}"
+        kind, what = DifferenceKind.FAULT, f"a change exists only {where}"
     row.add_finding(kind, what)
     return kind
 
@@ -129,11 +129,11 @@ def _explain_row(ours: RowName | None, theirs: RowName | None, codes: Iterable[i
     if causes:
         return max(causes).kind, f"the rows differ because of {max(causes).of_row}"
     if any(each.set == comparison.FROZEN for each in versions):
-        return DifferenceKind.HORIZON, "the rows differ and depend on events below a horizon"
+        return DifferenceKind.HORIZON, "the rows differ and depend on changes that are no longer retained"
     if ours is None or theirs is None:
         return DifferenceKind.FAULT, f"the row exists only {'here' if theirs is None else 'there'}, for no known reason"
     if ours.clocks != theirs.clocks:
-        return DifferenceKind.FAULT, "the rows have different clocks although their events match"
+        return DifferenceKind.FAULT, "the rows have different clocks although their changes match"
     states = {ours.state, theirs.state}
     if comparison.MISSING in states:
         where = "here" if ours.state == comparison.MISSING else "there"
@@ -141,7 +141,7 @@ def _explain_row(ours: RowName | None, theirs: RowName | None, codes: Iterable[i
     if comparison.WITHHELD in states:
         where = "here" if ours.state == comparison.WITHHELD else "there"
         return DifferenceKind.SCHEMA, f"the row is withheld {where}: constraints of the table differ"
-    return DifferenceKind.FAULT, "the rows have different values although their events and clocks match"
+    return DifferenceKind.FAULT, "the rows have different values although their changes and clocks match"
 
 
 def schema_note(own: TableDescriptor, theirs: TableDescriptor) -> str:

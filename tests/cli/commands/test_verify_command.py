@@ -21,19 +21,19 @@ from meshnode.home.directory import Home
 async def test_differences_are_listed_and_faults_set_the_exit_code(home: Home, node: MemoryNode) -> None:
     equal = await meshnode("verify", PEER.name, home=home.path)
     assert equal.code == 0
-    assert equal.out.splitlines()[0].split() == ["table", "events", "rows", "differs"]
+    assert equal.out.splitlines()[0].split() == ["table", "changes", "rows", "differs"]
     assert equal.out.splitlines()[-1] == f"nas ({PEER.short}): equal; 3 exchanges in 0.0 s"
     node.complete = False
     fault = await meshnode("verify", PEER.name, "--table", "notes", home=home.path)
     assert fault.code == 1
     assert "1,200 here, 0 there" in fault.out
     assert "\x1b" not in fault.out
-    assert f"only there: event {'ee' * 32} of 83561adb at 1970-01-01T00:00:00.005Z/6 writes ti\\x1btle" in fault.out
+    assert f"only there: change {'ee' * 32} of 83561adb at 1970-01-01T00:00:00.005Z/6 writes ti\\x1btle" in fault.out
     assert "1 fault, 1 horizon" in fault.out
     assert "check --repair" in fault.err
     explained = await meshnode("verify", PEER.name, "--repair", home=home.path)
     assert (explained.code, explained.err) == (0, "")
-    assert "1 horizon; 1 event requested" in explained.out
+    assert "1 horizon; 1 change requested" in explained.out
 
 
 async def test_json_and_jsonl_output(home: Home, node: MemoryNode) -> None:
@@ -50,8 +50,8 @@ def test_equal_is_qualified_when_something_was_excluded() -> None:
     table = ComparedTableView(table="notes", compared=True, equal=True)
     assert verify._equal([table]) == "equal"
     later, other = replace(table, above_there=2), replace(table, kind="schema", note="of another type there")
-    assert verify._table_row(later)["differs"] == "2 events more there, in transit"
-    said = "equal, excluding: 2 events in transit; schema of notes"
+    assert verify._table_row(later)["differs"] == "2 changes more there, in transit"
+    said = "equal, excluding: 2 changes in transit; schema of notes"
     assert verify._equal([later, other]) == said
 
 

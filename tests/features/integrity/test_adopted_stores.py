@@ -27,7 +27,7 @@ def bypass_capture(app, script):
     [
         ("DELETE FROM items", "not signed yet"),
         ("ALTER TABLE items ADD COLUMN more", "not scanned yet"),
-        ("DROP TRIGGER {trigger}", "lost its capture triggers"),
+        ("DROP TRIGGER {trigger}", "lost the triggers that record its changes"),
         ("DELETE FROM meshnode_position", "not compared with the mesh yet"),
     ],
 )

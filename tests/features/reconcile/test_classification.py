@@ -105,23 +105,23 @@ def test_equal_stores_need_one_query(pair: Pair) -> None:
 
 
 FAULTS: dict[str, tuple[Callable[[Bench], object], str, str]] = {
-    "an event": (lambda b: lose(b, "r5"), "r5", "an event exists only {0}"),
-    "a superseded event": (lambda b: lose(b, "r9"), "r9", "an event exists only {0}"),
-    "the newest event": (last_log_row, "r9", "an event exists only {0}"),
+    "an event": (lambda b: lose(b, "r5"), "r5", "a change exists only {0}"),
+    "a superseded event": (lambda b: lose(b, "r9"), "r9", "a change exists only {0}"),
+    "the newest event": (last_log_row, "r9", "a change exists only {0}"),
     "the bytes of an event": (
         lambda b: b.sql("UPDATE meshnode_log SET event = x'00' WHERE position = 4"),
         "?",
-        "an event is unreadable {1}",
+        "a change is unreadable {1}",
     ),
     "a value": (
         lambda b: b.sql("UPDATE t SET b = 'y' WHERE id = 'r3'"),
         "r3",
-        "the rows have different values although their events and clocks match",
+        "the rows have different values although their changes and clocks match",
     ),
     "the type of a value": (
         lambda b: b.sql("UPDATE t SET a = 3.0 WHERE id = 'r3'"),
         "r3",
-        "the rows have different values although their events and clocks match",
+        "the rows have different values although their changes and clocks match",
     ),
     "a row in SQL": (lambda b: b.sql("DELETE FROM t WHERE id = 'r3'"), "r3", "the row is missing from its table {1}"),
     "a row's clocks": (
@@ -136,7 +136,7 @@ FAULTS: dict[str, tuple[Callable[[Bench], object], str, str]] = {
             cbor.encode({"id": "r3"}),
         ),
         "r3",
-        "the rows have different clocks although their events match",
+        "the rows have different clocks although their changes match",
     ),
 }
 
@@ -175,8 +175,8 @@ def test_undelivered_events_are_pending(pair: Pair) -> None:
     other.deliver([own.event(3, 300, {"id": "later"}, {"a": 1})])
     settle(other, own)
     own.deliver([own.event(3, 300, {"id": "later"}, {"a": 1})])
-    assert said(compared(own, other)) == [("new", "pending", "an event exists only here, not delivered yet")]
-    assert said(compared(other, own)) == [("new", "pending", "an event exists only there, not delivered yet")]
+    assert said(compared(own, other)) == [("new", "pending", "a change exists only here, not delivered yet")]
+    assert said(compared(other, own)) == [("new", "pending", "a change exists only there, not delivered yet")]
 
 
 def test_events_after_the_bound_are_excluded_with_their_rows(pair: Pair) -> None:
@@ -186,7 +186,7 @@ def test_events_after_the_bound_are_excluded_with_their_rows(pair: Pair) -> None
     settle(own, other)
     comparison = Compared(own, other).begin()
     # The overwritten row is older on the other side, which reports the same result.
-    assert said(comparison.run()) == [("r3", "pending", "the rows differ because of undelivered events")]
+    assert said(comparison.run()) == [("r3", "pending", "the rows differ because of undelivered changes")]
     assert [each.above for each in comparison.narrowing.own_totals] == [2]
 
 
@@ -195,7 +195,7 @@ def test_requested_events_are_pending(pair: Pair) -> None:
     lose(own, "r5")
     with own.engine.context.transaction() as tx:
         request_site(own.engine.context, tx, own.engine.context.sites.number(tx, other.key.site), site_key(2).site)
-    assert said(compared(own, other)) == [("r5", "pending", "an event exists only there: it is still expected here")]
+    assert said(compared(own, other)) == [("r5", "pending", "a change exists only there: it is still expected here")]
 
 
 def evict(bench: Bench, before: int, *, everything: bool = False) -> None:
@@ -217,8 +217,8 @@ def test_a_horizon_excludes_events_and_separates_frozen_rows(pair: Pair) -> None
     other.sql("UPDATE t SET b = 'y' WHERE id = 'r3'")
     other.sql("UPDATE t SET b = 'y' WHERE id = 'r30'")
     assert said(compared(own, other)) == [
-        ("r30", "fault", "the rows have different values although their events and clocks match"),
-        ("r3", "horizon", "the rows differ and depend on events below a horizon"),
+        ("r30", "fault", "the rows have different values although their changes and clocks match"),
+        ("r3", "horizon", "the rows differ and depend on changes that are no longer retained"),
     ]
 
 
@@ -230,8 +230,8 @@ def test_compaction_explains_only_superseded_events(pair: Pair) -> None:
     sweep.finish()
     lose(other, "r5")
     assert said(compared(own, other)) == [
-        ("r5", "fault", "an event exists only here"),
-        ("r9", "horizon", "an event exists only here: it is no longer retained there"),
+        ("r5", "fault", "a change exists only here"),
+        ("r9", "horizon", "a change exists only here: it is no longer retained there"),
     ]
 
 
@@ -240,7 +240,7 @@ def test_a_forgotten_row_is_a_horizon_difference(pair: Pair, here: bool) -> None
     forget(pair[0 if here else 1].engine.context, "main", "t", {"id": "r5"})
     where, side = ("there", "here") if here else ("here", "there")
     assert said(compared(*pair)) == [
-        ("r5", "horizon", f"an event exists only {where}: it is no longer retained {side}")
+        ("r5", "horizon", f"a change exists only {where}: it is no longer retained {side}")
     ]
 
 
@@ -252,7 +252,7 @@ def test_events_of_a_retired_author_are_a_policy_difference(pair: Pair) -> None:
     keys = [site_key(number).public_key for number in (1, 2, 3, OTHER)]
     other.membership = members(keys, cutoffs={site_key(2).site: Hlc(NOW + 150, 0)})
     assert said(compared(own, other)) == [
-        ("late", "policy", "an event exists only here: it is excluded by policy there")
+        ("late", "policy", "a change exists only here: it is excluded by policy there")
     ]
 
 
@@ -267,7 +267,7 @@ def test_a_table_that_one_side_lacks_has_its_events_compared_and_no_rows(tmp_pat
     assert [each.size for each in comparison.narrowing.own_totals[at].sets] == [3, 0, 0]
     assert schema_note(*comparison.pairs[at]) == "no table there"
     other.sql("DELETE FROM meshnode_log WHERE position = (SELECT max(position) FROM meshnode_log)")
-    assert said(compared(own, other)) == [("u2", "fault", "an event exists only here")]
+    assert said(compared(own, other)) == [("u2", "fault", "a change exists only here")]
 
 
 def test_an_unresolvable_key_is_a_schema_difference(pair: Pair) -> None:
@@ -277,7 +277,7 @@ def test_an_unresolvable_key_is_a_schema_difference(pair: Pair) -> None:
     assert (own.deliver([event]), other.deliver([event])) == (["held"], ["dropped:unresolved-key"])
     settle(own, other)
     found = said(compared(own, other))
-    assert found == [("u", "schema", "an event exists only here: its key does not fit the table there")]
+    assert found == [("u", "schema", "a change exists only here: its key does not fit the table there")]
 
 
 def test_columns_that_only_one_side_has_are_left_out_of_its_rows(pair: Pair) -> None:
@@ -350,7 +350,7 @@ def test_events_that_arrive_during_the_scan_are_pending(pair: Pair) -> None:
     settle(other, own)
     comparison = Compared(own, other).begin()
     own.deliver([event])
-    assert said(comparison.run()) == [("new", "pending", "an event exists only there: it is still expected here")]
+    assert said(comparison.run()) == [("new", "pending", "a change exists only there: it is still expected here")]
 
 
 def test_uncached_item_locations_are_looked_up_again(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:

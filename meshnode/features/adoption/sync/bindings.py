@@ -287,7 +287,7 @@ def bind(
         stated = stated_columns(file.options, table.name)
         _register(context, tx, entry, bound, stated)
         if has_base and table.name in unwatched:
-            sample = "the capture triggers were missing or could be skipped; scanning the table for missed writes"
+            sample = "the triggers that record changes were missing or could be skipped; scanning the table"
             context.record_notice(tx, UNWATCHED, None, sample, table=entry.text)
         binding = _new_binding(table, earlier)
         if has_base and earlier is not None:
