@@ -267,7 +267,8 @@ async def test_a_device_that_forgot_whole_is_told_so(mesh, tmp_path):
     await mesh.heal()
     await eventually(b.versions)
     waited, status = await b.node.wait(timeout_s=0.3), await b.node.status()
-    for text in (waited.reason, status.files[0].problem):
+    diagnosed = " ".join(each.found for each in (await b.node.doctor(["adopted"])).findings)
+    for text in (waited.reason, status.files[0].problem, diagnosed):
         assert "a syncs the whole database 'a.db'" in text
         assert "--whole --existing replace" in text
         assert "--local" not in text
