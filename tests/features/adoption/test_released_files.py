@@ -89,6 +89,31 @@ def test_a_row_that_takes_a_deleted_id_does_not_get_its_children(tmp_path, chang
     assert [album for (album,) in agreed(members, "SELECT album FROM track")] == title
 
 
+@pytest.mark.parametrize(
+    ("old", "change"),
+    [
+        ("'okra'", "DELETE FROM recipe; INSERT INTO recipe (name) VALUES ('Brownies')"),
+        ("'okra'", "SELECT 1"),
+        ("NULL", "DELETE FROM recipe; INSERT INTO recipe (name) VALUES ('Brownies')"),
+    ],
+    ids=["another parent", "the same parent", "no value of its own"],
+)
+def test_a_child_that_takes_a_deleted_id_does_not_get_its_edits(tmp_path, old, change):
+    schema = """CREATE TABLE recipe (id INTEGER PRIMARY KEY, name);
+        CREATE TABLE item (id INTEGER PRIMARY KEY, recipe REFERENCES recipe, name, grams)"""
+    a, b = members = with_profile(tmp_path, schema, None)
+    # The parent's id is large, as all are after the adoption.
+    b.do(f"INSERT INTO recipe VALUES (5000000, 'Gumbo'); INSERT INTO item VALUES (1, 5000000, {old}, 100)")
+    sync(*members)
+    a.release()
+    a.do(f"DELETE FROM item; {change}; UPDATE recipe SET id = 5000000")
+    a.do("INSERT INTO item VALUES (1, 5000000, 'cocoa', 100)")
+    b.do("UPDATE item SET grams = 500")
+    adopt_again(a, b)
+    assert agreed(members, "SELECT grams FROM item WHERE name = 'cocoa'") == [(100,)]
+    assert listed(members)
+
+
 def test_another_file_at_the_path_is_not_compared_with_the_kept_base(tmp_path):
     a, b = members = tasks(tmp_path)
     backup = a.back_up()

@@ -99,13 +99,23 @@ class Capture:
         has_children = any(each.parent == table.app.name for each in references)
         for key, values, _ in last_rows:
             if values and (found := base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(key))):
-                old, likeness = found[1].file_row, Likeness(self._tx, table, [found])
                 # Without children or an unchanged cell, no other device's write can land on the wrong row.
-                is_harmless = not has_children and len(differing(old, values, columns)) == len(columns)
-                if is_harmless or not likeness.shared(old, old) or likeness.is_same_row(old, values):
+                is_harmless = not has_children and len(differing(found[1].file_row, values, columns)) == len(columns)
+                if is_harmless or self._may_be_same_row(found, values):
                     return False
                 self._capture_key(key, values, self._unnoted, is_replaced=True)
         return True
+
+    def _may_be_same_row(self, found: tuple[bytes, BaseRow], values: Values) -> bool:
+        """Judge a row of a released file by its own values, or else by whether its parents are the same rows."""
+        old, likeness = found[1].file_row, Likeness(self._tx, self._table, [found])
+        unchanged = [each for each in self._table.app.references if not differing(old, values, each.columns)]
+        # An equal foreign key proves nothing, because the new row may be a sibling, or the parent's id reused too.
+        blank = dict.fromkeys(name for each in unchanged for name in each.columns if name not in self._table.key_names)
+        if likeness.shared(old | blank, old | blank):
+            return likeness.is_same_row(old | blank, values | blank)
+        parents = (self._workspace.shown_parent(each, values) for each in unchanged)
+        return not any(each and each.unsigned and each.unsigned.action is Action.INSERT for each in parents)
 
     def forget(self, keys: Iterable[bytes]) -> None:
         """Drop the base of rows that left the file without a note, so that the next checkout puts them back."""
