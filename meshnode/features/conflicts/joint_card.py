@@ -92,6 +92,10 @@ class JointCard(Card):
                 by_names.setdefault(tuple(each.name for each in chosen), (chosen, []))[1].append(site)
         for chosen, sites in by_names.values():
             yield self._joined(chosen, sites)
+        # If each device has deleted what another has edited, every side discards an edit.
+        keeps = [each for options in offered for each in options if each.name == "keep"]
+        if len(keeps) == len(offered) and ("keep",) * len(keeps) not in by_names:
+            yield replace(self._joined(keeps, [*self._authors]), label="Keep all these rows", sites=())
         # In one row, such as a text and the time of its edit, the user may still want to merge the text by hand.
         if len(self._rows) == 1:
             effect = f"Sets {self._lead.column} to what you enter, on every device. The other columns stay undecided."

@@ -140,6 +140,17 @@ async def test_a_delete_and_an_edit_in_one_transaction_are_decided_together(tmp_
         assert k.agreed(CENTS) == expected
 
 
+async def test_both_rows_can_be_kept_if_each_device_deleted_what_the_other_edited(tmp_path):
+    async with kitchen(tmp_path, LEDGER, ROWS) as k:
+        sql = "DELETE FROM legs WHERE id = {}; UPDATE legs SET cents = {} WHERE id = {}"
+        await k.apart((sql.format(1, -8, 3), sql.format(3, -200, 1)))
+        (card,) = await k.lap.explain_conflicts(await k.ids())
+        (receipt,) = await k.lap.settle_conflicts(card.conflicts[:1], choice="keep")
+        assert receipt.settled, receipt.text
+        await k.assert_settled()
+        assert k.agreed(CENTS) == [-200, -8, 7, 100]
+
+
 async def test_opposite_decisions_on_two_devices_conflict_in_every_cell():
     async with LocalMesh("desk", "lap") as mesh:
         k = Kitchen(mesh, [])
