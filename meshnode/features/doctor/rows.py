@@ -63,7 +63,8 @@ async def check_held(context: DiagnosticContext) -> list[FindingView]:
     """
     status, tables = await context.status(), await context.tables()
     unusable = {each.table for each in tables if each.unusable}
-    findings = [_held_finding(table, events, table in unusable) for table, events in status.waiting.items()]
+    adoptable = {table for database in status.available for table in database.tables}
+    findings = [_held_finding(table, events, unusable, adoptable) for table, events in status.waiting.items()]
     rejected = [each for each in status.lagging if each.reason == REJECTED]
     findings += [_rejected_finding(each, context.now_ms) for each in rejected]
     others = [each for each in status.lagging if each.reason not in (HELD, REJECTED)]
@@ -88,10 +89,12 @@ def _rejected_finding(group: LaggingView, now_ms: int) -> FindingView:
     return warned("held", found, "see `meshnode notices` for the limit they exceed; requesting them does not help")
 
 
-def _held_finding(table: str, events: int, unusable: bool) -> FindingView:
+def _held_finding(table: str, events: int, unusable: set[str], adoptable: set[str]) -> FindingView:
     found = f"{pluralize(events, 'change')} waiting for table {table}"
-    if unusable:
+    if table in unusable:
         return warned("held", f"{found}, which cannot be used", "see the `schema` check")
+    if table in adoptable:
+        return warned("held", f"{found} of a database that does not sync here", "run `meshnode adopt FILE`")
     return warned("held", f"{found}, which is missing", f"create it with `meshnode table add {table} …`")
 
 

@@ -15,7 +15,14 @@ from unittest.mock import AsyncMock, patch
 import pytest
 from msgspec.structs import replace as changed
 
-from meshnode.api.views.common import ConflictCounts, LaggingView, NoticeView, PeerView, TableView
+from meshnode.api.views.common import (
+    AvailableDatabaseView,
+    ConflictCounts,
+    LaggingView,
+    NoticeView,
+    PeerView,
+    TableView,
+)
 from meshnode.api.views.doctor import FindingView, worst
 from meshnode.api.views.members import MemberView
 from meshnode.api.views.replication import SyncStateView
@@ -69,6 +76,7 @@ class Scene:
     mismatches: Sequence = ()
     mismatches_more: int = 0
     files: Sequence = ()
+    available: Sequence = ()
     conflicts: ConflictCounts = field(default_factory=ConflictCounts)
 
 
@@ -398,6 +406,12 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # facts, verdict and expected t
         "meshnode rehydrate notes",
     ),
     "held events": (run(rows.check_held), replace(TABLES, waiting={"tasks": 4}), "warn", "meshnode table add tasks"),
+    "held for a database that is not adopted here": (
+        run(rows.check_held),
+        replace(TABLES, waiting={"tasks": 4}, available=[AvailableDatabaseView(tables=["tasks"], devices=["nas"])]),
+        "warn",
+        "meshnode adopt FILE",
+    ),
     "held for an unusable table": (
         run(rows.check_held),
         Scene(tables=(changed(TABLE, unusable="UNIQUE"),), waiting={"notes": 4}),
