@@ -74,8 +74,8 @@ Checker = Callable[[State], Findings]
 async def nothing_lost(state: State) -> Findings:
     """A value that no user saw and replaced is shown in its cell, or is in an open conflict about it."""
     history = state.mesh.history
-    kept = history.in_conflicts(each for each in state.every_conflict if each.status == "open")
-    kept.update(*state.shown.values())
+    kept = set[Write]().union(*state.shown.values())  # first, so that the oracle knows the ids of renumbered rows
+    kept |= history.in_conflicts(each for each in state.every_conflict if each.status == "open")
     for write in history.writes:
         if write.kind is not Kind.EDIT or write.rejected or write in kept or state.replaced.possible[write]:
             continue
