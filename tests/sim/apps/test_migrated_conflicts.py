@@ -245,3 +245,27 @@ def test_a_reader_hides_a_row_that_it_has_converted():
         assert [row["id"] for row in mesh.rows(reader)["t0"]] == ["earlier"]
 
     assert play(script, "migrations", "reader", devices=3, schema=TEXT_KEYS).findings == []
+
+
+@pytest.mark.parametrize("edit_is_later", [False, True])
+def test_an_edit_of_a_hidden_row_outlives_a_rename_that_missed_it(edit_is_later):
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v1')")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(a, "INSERT INTO t0 (id, u) VALUES ('other', 'x')")
+        await asyncio.sleep(3)
+        await act(mesh, a, *["migrate"] * edit_is_later)
+        await mesh.execute(b, "UPDATE t0 SET a = 'v2', u = 'x'")
+        await asyncio.sleep(3)
+        await mesh.execute(a, "UPDATE t0 SET b = 'v3' WHERE id = 'other'")  # dates a migration after the edit
+        await asyncio.sleep(3)
+        await act(mesh, a, *["migrate"] * (not edit_is_later), "connect")
+        await asyncio.sleep(10)
+        await act(mesh, b, "migrate", "sync")
+        await mesh.execute(a, "DELETE FROM t0 WHERE id = 'other'")
+        await act(mesh, a, "sync")
+        assert [row["title"] for row in mesh.rows(a)["t0"]] == ["v2"]
+
+    schema = Schema([Table("text", ("t0", "t0"), uniques=("(u)",))] * 2, [("rename", "t0")])
+    assert play(script, "migrations", schema=schema).findings == []

@@ -34,9 +34,10 @@ from meshnode.features.adoption.file.tables import Reference, Rule, Values, diff
 from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.profiles import catalog
 from meshnode.features.adoption.sync import base_rows, key_changes, limits, references, store_rows
+from meshnode.features.adoption.sync.authoring.comparison import Comparison
 from meshnode.features.adoption.sync.authoring.signing import create_row
 from meshnode.features.adoption.sync.authoring.views import FileView
-from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
+from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Hidden, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.repairing import (
     id_clashes,
@@ -368,14 +369,24 @@ class Repairs:
         workspace, table = self._workspace, self._workspace.tables[row[0]]
         renamed = workspace.bindings[table.no].renamed
         stored = store_rows.load(workspace.tx, table, row[1]) if renamed and row not in self._repaired else None
-        if stored is not None and stored.whole and row not in self._changes and may_write(workspace.context):
-            cells = {
-                name: value
-                for name, value in store_rows.carry_over(workspace.tx, table, stored, renamed).items()
-                if stored.newest([renamed[name]])[SITE_OF_RANK] == workspace.context.site
-            }
-            if cells:
-                self._changes[row] = [table.change(stored.values, part) for part in limits.payloads(cells, len(row[1]))]
+        if stored is None or not stored.whole or row in self._changes or not may_write(workspace.context):
+            return
+        site, ranks, before = workspace.context.site, stored.state.columns, self._before[row] or BaseRow({})
+        own = {name: old for name, old in renamed.items() if old in ranks and ranks[old][SITE_OF_RANK] == site}
+        cells = store_rows.carry_over(workspace.tx, table, stored, own)
+        # Where another device has written the new name, decide as signing would have if the file had shown the row.
+        unmoved = before.values.keys() - table.app.columns.keys() if before.hidden else ()
+        missed = {name: before.values[old] for name, old in own.items() if old in unmoved and name not in before.values}
+        comparison = Comparison(workspace, row, before, stored, workspace.now_ms)
+        for name in differing(missed, stored.values, [each for each in missed if each in stored.values]):
+            if comparison.cell_wins(Unsigned(Action.UPDATE, unproven=[name]), name, missed[name]):
+                cells[name] = missed[name]
+        writes = [table.change(stored.values, part) for part in limits.payloads(cells, len(row[1])) if part]
+        view = FileView(workspace, row, stored, writes, before, comparison.unseen(cells.keys() & stored.values.keys()))
+        for name, ours, theirs in comparison.conflicts:
+            view.add_conflict(name, Version.local(site, workspace.now_ms, ours), theirs)
+        if changes := view.changes():
+            self._changes[row] = changes
 
     def _overrule_defaults(self, row: RowId) -> None:
         """Write this device's values again where they have lost to a default that another device inserted."""
