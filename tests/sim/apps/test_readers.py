@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from meshnode.errors import BehindError
+from sim.apps.profiles import Profile
 from sim.apps.scenarios import TEXT_KEYS, act, play
 from sim.apps.schema import Schema, Table
 
@@ -41,7 +42,8 @@ def test_wait_fails_until_the_edit_is_undone_or_the_device_may_write(edit, undo)
     assert play(script, "reader", schema=TEXT_KEYS).findings == []
 
 
-def test_a_migrated_value_does_not_stay_in_a_row_that_was_inserted_again():
+@pytest.mark.parametrize("when_closed", [False, True])
+def test_a_migrated_value_does_not_stay_in_a_row_that_was_inserted_again(when_closed):
     async def script(mesh):
         a, _ = mesh.members
         await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('k', 'v1')")
@@ -50,5 +52,5 @@ def test_a_migrated_value_does_not_stay_in_a_row_that_was_inserted_again():
             await mesh.execute(a, statement)
             await asyncio.sleep(3)
 
-    schema = Schema([Table("text", ("t0", "t0"))] * 2, [("derive", "t0")])
+    schema = Schema([Table("text", ("t0", "t0"))] * 2, [("derive", "t0")], profile=Profile(when_closed=when_closed))
     assert play(script, "reader", "migrations", schema=schema).findings == []

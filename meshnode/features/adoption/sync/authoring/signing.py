@@ -314,13 +314,21 @@ class _RowSigner:
         own = self._in_mesh_form(parents, captured)
         syncable = [name for name in captured if name in table.app.columns and self._can_carry(name, own.get(name))]
         payload, decided = self._changed_cells(unsigned, stored, own, syncable)
-        if unsigned.watched and unsigned.unproven and not is_writer(workspace.context):
-            # A reader's migrated values stay in its file until a writer's arrive, and do not hold up the row.
-            # If a user may have typed them, the row waits like any that a reader has edited.
+        if (
+            unsigned.unproven
+            and (unsigned.watched or unsigned.action is Action.UPDATE)
+            and not is_writer(workspace.context)
+        ):
             migrated = payload.keys() & unsigned.unproven
-            payload = {name: value for name, value in payload.items() if name not in migrated}
-            if not self._comparison.shows_deleted_row:  # no writer will convert a row that is gone
+            # No writer will convert a row that is gone, so its values give way, and any that may be typed are kept.
+            if self._comparison.shows_deleted_row:
+                for name in () if unsigned.watched else migrated:
+                    self._comparison.record(name, payload[name], stored.state.tombstone)
+            elif unsigned.watched:  # they stay in the file until a writer's arrive, and do not hold up the row
                 decided = [name for name in decided if name not in migrated or self._comparison.unseen([name])]
+            else:  # a user may have typed them, so the row waits like any that a reader has edited
+                migrated = set()
+            payload = {name: value for name, value in payload.items() if name not in migrated}
         values = {**base.values, **{name: own.get(name) for name in decided}}
         # The other values stay in this file only. Note the store's as seen, or a checkout would overwrite them.
         for name in captured:
