@@ -289,7 +289,9 @@ async def listed_once(state: State) -> Findings:
                 continue  # two devices have cleared different cells of a row that a third has deleted
             if _parents_meant(state, one) and _parents_meant(state, one).isdisjoint(_parents_meant(state, other)):
                 continue  # the references are equal, but lead to two rows that had one id
-            if any((each.kind, each.table, each.key) == ("id", one.table, one.key) for each in listed):
+            twins = (x for x in state.conflicts[device] if x.kind == "duplicate" and x.ours.value == x.theirs.value)
+            sharing = [*twins, *(each for each in listed if each.kind == "id")]
+            if any((each.table, each.key) == (one.table, one.key) for each in sharing):
                 state.excuse("two rows with one id have the same conflict, on one card")
             else:
                 yield Finding(f"{device.name} lists both the {describe(one)} and the {describe(other)}")
