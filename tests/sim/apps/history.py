@@ -198,8 +198,8 @@ class History:
         """Learn the keys of rows that no file shows, and which rows have become one, as duplicates or by a rule."""
         conflicts = list(conflicts)
         merged = [(x.table, key_of(y.value)) for x in conflicts if x.kind == "duplicate" for y in (x.ours, x.theirs)]
-        for each in conflicts:  # a merged row may have lost its tag before any file showed it under its key
-            if each.column == "tag" and (each.table, key_of(each.key)) in merged:
+        for each in conflicts:  # a merged or moved row may lose its tag before any file shows it under its key
+            if each.column == "tag" and (each.table == "j" or (each.table, key_of(each.key)) in merged):
                 for side in (each.ours, each.theirs):
                     self.identities.see(row_of(each.table, {**each.key, "tag": side.value}))
         for each in conflicts:
