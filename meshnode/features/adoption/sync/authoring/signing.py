@@ -314,11 +314,8 @@ class _RowSigner:
         own = self._in_mesh_form(parents, captured)
         syncable = [name for name in captured if name in table.app.columns and self._can_carry(name, own.get(name))]
         payload, decided = self._changed_cells(unsigned, stored, own, syncable)
-        if (
-            unsigned.unproven
-            and (unsigned.watched or unsigned.action is Action.UPDATE)
-            and not is_writer(workspace.context)
-        ):
+        is_migrated = unsigned.unproven and (unsigned.watched or unsigned.action is Action.UPDATE)
+        if is_migrated and not is_writer(workspace.context):
             migrated = payload.keys() & unsigned.unproven
             # No writer will convert a row that is gone, so its values give way, and any that may be typed are kept.
             if self._comparison.shows_deleted_row:
