@@ -32,7 +32,8 @@ async def put(mesh: Mesh, device: Device, table: str, key: Any, column: str, val
 async def choose(mesh: Mesh, device: Device, conflict: ConflictView, name: str) -> None:
     """Resolve a conflict in favor of a device."""
     async with mesh.deciding(device):
-        listed = await mesh.conflicts(device)
+        # The closed conflicts tell the oracle which rows have been merged.
+        listed = [each for each in await mesh.conflicts(device, everything=True) if each.status == "open"]
         # It may have ended, or got another winner, while the last frames arrived.
         for current in (each for each in listed if each.id == conflict.id):
             chosen, other = sorted((current.ours, current.theirs), key=lambda side: side.name != name)
