@@ -383,8 +383,8 @@ class Repairs:
                 cells[name] = missed[name]
         writes = [table.change(stored.values, part) for part in limits.payloads(cells, len(row[1])) if part]
         view = FileView(workspace, row, stored, writes, before, comparison.unseen(cells.keys() & stored.values.keys()))
-        for name, ours, theirs in comparison.conflicts:
-            view.add_conflict(name, Version.local(site, workspace.now_ms, ours), theirs)
+        for column, ours, theirs in comparison.conflicts:
+            view.add_conflict(column, Version.local(site, workspace.now_ms, ours), theirs)
         if changes := view.changes():
             self._changes[row] = changes
 
