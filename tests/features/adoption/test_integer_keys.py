@@ -3,7 +3,7 @@
 import pytest
 from support.engines import members
 from support.records import site_key
-from support.working_copies import adopted, agreed, devices, sync
+from support.working_copies import adopted, agreed, devices, listed, sync
 
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.features.adoption.file.id_blocks import slot_of
@@ -154,3 +154,14 @@ def test_the_later_of_two_key_forms_is_reported_until_its_device_adopts_again(tm
     b.release(strict=False)
     b.adopt(own_numbers=True)
     assert agreed([a, b], "SELECT id FROM t") == [(1,), (2,)]
+
+
+def test_a_row_that_takes_the_id_of_one_that_replace_removed_does_not_get_its_children(tmp_path):
+    schema = """CREATE TABLE album (id INTEGER PRIMARY KEY, title, slot UNIQUE);
+        CREATE TABLE track (id INTEGER PRIMARY KEY, album REFERENCES album ON DELETE CASCADE)"""
+    a, b = members = adopted(tmp_path, schema, "INSERT INTO album VALUES (1, 'Old', 7)")
+    a.do("REPLACE INTO album VALUES (2, 'Rival', 7); INSERT INTO album VALUES (1, 'Unrelated', 8)")
+    b.do("INSERT INTO track (album) VALUES (1)")
+    sync(*members)
+    assert agreed(members, "SELECT 1 FROM track JOIN album ON album = album.id WHERE title = 'Unrelated'") == []
+    assert listed(members)

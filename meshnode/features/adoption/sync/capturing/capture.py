@@ -74,20 +74,20 @@ class Capture:
         Those had a unique value that one of these rows has now. REPLACE deletes such rows without firing a trigger.
         `moved` has the keys that a row has left or taken in an UPDATE.
         """
-        table, displaced = self._table, []
-        replaced = self._reused_keys(rows, moved)
+        table, displaced = self._table, dict[Key, FileRow]()
+        rows = [row for row in rows if is_trackable(self._workspace, table, row)]
         for row in rows:
-            if not is_trackable(self._workspace, table, row):
-                continue
-            note = row.note or self._unnoted
-            self._capture_key(row.key, row.values, note, is_replaced=row.key in replaced)
             claims = table.checks.claims(row.values) if row.values and table.app.indexes else []
             for claim in filter(None, (index.claim_in(claims) for index in table.app.indexes)):
                 for _, holder in base_rows.rows_with(self._tx, table.no, claim, Role.HOLDER):
                     key = table.app.key_of(holder.file_row)
                     if key != row.key:
-                        displaced.append(FileRow(key, None, Note(note.written_ms)))
-        return displaced
+                        displaced[key] = FileRow(key, None, Note((row.note or self._unnoted).written_ms))
+        replaced = self._reused_keys(rows, moved, displaced)
+        for row in rows:
+            self._capture_key(row.key, row.values, row.note or self._unnoted, is_replaced=row.key in replaced)
+            displaced.pop(row.key, None)
+        return [*displaced.values()]
 
     def read_reused_ids(self, last_rows: Sequence[FileRow]) -> bool:
         """Capture the rows of a released file that have taken a deleted row's id. Return whether more may follow.
@@ -123,17 +123,16 @@ class Capture:
             base_rows.replace(self._tx, (self._table.no, key), base_rows.get(self._tx, (self._table.no, key)), None)
             self._tx.execute("DELETE FROM meshnode_unsigned WHERE table_no = ? AND key = ?", (self._table.no, key))
 
-    def _reused_keys(self, rows: Sequence[FileRow], moved: Collection[Key]) -> set[Key]:
+    def _reused_keys(self, rows: Sequence[FileRow], moved: Collection[Key], displaced: Collection[Key]) -> set[Key]:
         """Return the keys that were deleted and now belong to a different row, rather than to the same one again."""
         table = self._table
-        deleted = [row for row in rows if row.note and row.note.deleted_ms is not None]
+        noted = ((row, row.note) for row in rows if row.note)
+        deleted = [row for row, x in noted if x.deleted_ms is not None or (x.inserted_ms and row.key in displaced)]
         if self._migration is not None or not any(row.values for row in deleted):  # a migration only copies rows
             return set()
         former_rows = []
         changed = []  # the key, old values and new values of each row that came back different
         for row in deleted:
-            if not limits.is_valid_key(row.key):
-                continue
             if holder := base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(row.key)):
                 former_rows.append(holder)
                 _, base = holder
