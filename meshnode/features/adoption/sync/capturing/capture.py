@@ -126,8 +126,11 @@ class Capture:
     def _reused_keys(self, rows: Sequence[FileRow], moved: Collection[Key], displaced: Collection[Key]) -> set[Key]:
         """Return the keys that were deleted and now belong to a different row, rather than to the same one again."""
         table = self._table
-        noted = ((row, row.note) for row in rows if row.note)
-        deleted = [row for row, x in noted if x.deleted_ms is not None or (x.inserted_ms and row.key in displaced)]
+        deleted = [  # a key that lost a unique value and was then inserted has been deleted by REPLACE
+            row
+            for row in rows
+            if row.note and (row.note.deleted_ms is not None or (row.note.inserted_ms and row.key in displaced))
+        ]
         if self._migration is not None or not any(row.values for row in deleted):  # a migration only copies rows
             return set()
         former_rows = []

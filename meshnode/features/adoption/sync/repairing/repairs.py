@@ -377,6 +377,8 @@ class Repairs:
         # Where another device has written the new name, decide as signing would have if the file had shown the row.
         unmoved = before.values.keys() - table.app.columns.keys() if before.hidden else ()
         missed = {name: before.values[old] for name, old in own.items() if old in unmoved and name not in before.values}
+        if not (cells or missed):
+            return
         comparison = Comparison(workspace, row, before, stored, workspace.now_ms)
         for name in differing(missed, stored.values, [each for each in missed if each in stored.values]):
             if comparison.cell_wins(Unsigned(Action.UPDATE, unproven=[name]), name, missed[name]):
