@@ -169,7 +169,7 @@ if TYPE_CHECKING:  # `as` tells type checkers that a name is exported
     from meshnode.node.open_options import Settings as Settings
     from meshnode.node.threaded import BlockingIterator as BlockingIterator
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"
 
 _MODULES = {
     "api.views.adoption": "AdoptedView ReleasedView",
