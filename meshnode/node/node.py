@@ -197,9 +197,9 @@ class Node(LocalNode):
         """
         self.refuse_ended()
         await self._services.load("files")
-        from meshnode.node.database import database, own_file  # these load adoption
+        from meshnode.node.database import database, opening  # these load adoption
 
-        adopted = await own_file.adopt(self, self._services.adoption, path_of(file, "file").absolute(), profile)
+        adopted = await opening.adopt(self, self._services.adoption, path_of(file, "file").absolute(), profile)
         return database.Database(self, adopted)
 
     def on_status(

@@ -323,6 +323,7 @@ def _options(before: FileOptions, request: Request, *, is_new: bool) -> FileOpti
     return replace(
         before,
         schema=request.schema or before.schema,
+        own=before.own or request.creates_tables,
         tables=[name for name in before.tables if name not in request.local],
         flags=overlay(before.flags, Profile(id_block=request.id_block)).with_references(request.references or {}),
         roots={**before.roots, **(request.roots or {})},

@@ -98,6 +98,7 @@ class Session:
         self.ledgers: list[str] = []  # the queries that read the file's version
         self.file_version: FileVersion | None = None  # as prepared; `state.version` follows at the next capture
         self.saw_migration = False  # the node was running when the version changed
+        self.is_declared_migration = False  # the snapshot being captured is the result of `Database.migration`
         self.signed: deque[tuple[Hlc, int]] = deque(maxlen=_SIGNED_KEPT)  # the clock before, and time of, changesets
         self.is_announced = False  # the members know the file's version and tables
         self.schema_generation = 0  # of the members' schema records

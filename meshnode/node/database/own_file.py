@@ -1,9 +1,8 @@
-"""Adopt an application's own file, and keep the node's view of it current for connections and queries."""
+"""Keep the node's view of an application's own file current for connections and queries."""
 
 from __future__ import annotations
 
 import asyncio
-import os
 import sqlite3
 import threading
 import time
@@ -12,20 +11,15 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-import msgspec
-
-from meshnode.errors import MeshError, NotFoundError
+from meshnode.errors import MeshError
 from meshnode.features.adoption.file import app_file, schema, setup
 from meshnode.features.adoption.follower import Follower
-from meshnode.features.adoption.profiles import catalog
 from meshnode.features.adoption.service import AdoptionService
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.working_copy import Step
-from meshnode.home.database_file import DatabaseFile, create_private
+from meshnode.home.database_file import DatabaseFile
 from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.storage import Storage
-from meshnode.store.sqlite import meta
-from meshnode.store.tables import adopted_files
 
 if TYPE_CHECKING:
     from meshnode.node.node import Node
@@ -128,26 +122,3 @@ def _watch_new_tables(db: sqlite3.Connection, session: Session) -> None:
     if names and synced.issubset(schema.application_tables(db)):
         with app_file.transaction(db, write=True):
             setup.watch(db, schema.describe(db, names, session.options.profile)[0])
-
-
-async def adopt(node: Node, adoption: AdoptionService, path: Path, profile: str | os.PathLike[str] | None) -> OwnFile:
-    """Adopt a file, unless it is adopted and this device has passed the same profile before."""
-    storage, home = node.storage, node.home.path
-    name = profile if profile is None or isinstance(profile, str) else Path(profile)
-    passed = None if name is None else msgspec.msgpack.encode((await asyncio.to_thread(catalog.load, name))[0])
-    await asyncio.to_thread(create_private, path)
-    known = await storage.read(lambda tx: adopted_files.find(tx, home, path))
-    if known is None:
-        await node.adopt_file(path, whole=False, dry_run=True)  # refuses a file or a name that syncs whole
-    if known is None or passed not in (None, await storage.read(lambda tx: meta.read(tx, _profile_key(known.no)))):
-        await adoption.adopt_file(path, profile=name, creates_tables=True)
-    file = await storage.read(lambda tx: adopted_files.find(tx, home, path))
-    if file is None:
-        raise NotFoundError(f"{path} was released meanwhile")
-    if passed is not None:
-        await storage.transact(lambda _context, tx: meta.write(tx, _profile_key(file.no), passed))
-    return OwnFile(node, adoption, file.no, path)
-
-
-def _profile_key(file_no: int) -> str:
-    return f"passed_profile_{file_no}"

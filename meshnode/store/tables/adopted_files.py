@@ -99,6 +99,7 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     accepted: tuple[str, ...] = ()  # the patterns in the profile's `create` that this device's user has accepted
     renamed: dict[str, str] = {}  # the replicated names of the tables that the application has renamed
     stated_renames: dict[str, str] = {}  # by the user, from `table` or `table.column` to its new name or to ""
+    own: bool = False  # the application opens the file with `node.database`
     was_empty: bool = False  # the file gets the tables of other members' files
     check_versions: bool = True
     table_class: TableClass | None = None  # the class of the tables that the application adds
@@ -196,6 +197,7 @@ class FileState(msgspec.Struct, kw_only=True):
     recount: list[int] = []  # tables from which REPLACE may have removed rows unnoticed
     erase: bool = False  # the file may have traces of a forgotten row
     version: FileVersion | None = None  # as of the last capture
+    declares_migrations: bool = False  # the application runs its migrations inside `Database.migration`
     waiting: list[int] = []  # tables with rows that wait until the file is migrated
     schema_generation: int = 0  # of the members' schema records, when those rows were last tried
     schema_digest: bytes = b""  # `MeshSchema.digest` at that time
