@@ -22,7 +22,9 @@ from meshnode.limits import IMPORTED_ROW_BYTES
 BLOB_LITERAL: Final = re.compile(r"[xX]'((?:[0-9a-fA-F]{2})*+)'")
 EXACT_FLOAT: Final = 2**53  # a larger float may be a rounded integer
 _NULL_WORDS: Final = frozenset({"null", "none", "na", "n/a", "#n/a", "nan", "\\n", "-"})
-_CODE: Final = re.compile(r"[+(]|.*-$|-?0[0-9]|.*[0-9] [0-9]|[0-9]+[eE][0-9]+$")  # phone numbers, postal codes, hex ids
+_CODE: Final = re.compile(r"[-+(]?0[0-9]|[0-9]+[eE][0-9]+$")  # postal codes, hex ids
+_LIKE_PHONE: Final = re.compile(r"[+＋(]|.*-$|.*[0-9] [0-9]")  # but amounts are written so too: +40, (3), 3-, 1 200
+_AMOUNT: Final = re.compile(r"[+-]?(?:0?\.[0-9]+|[0-9]+\.[0-9]{1,4})")  # +1.5550100 is a phone number
 _TYPES: Final = {"integer": "INTEGER", "large": "INTEGER", "real": "REAL", "blob": "BLOB"}
 
 
@@ -134,6 +136,8 @@ class TypeInference:
         self._options = options
         self._kinds: defaultdict[str, set[str]] = defaultdict(set)
         self._typed = False
+        self._like_phones: dict[str, int] = {}  # by column, the first line with a number that may be a phone number
+        self._amounts: set[str] = set()  # the columns with a number that no phone has
 
     def add(self, row: RawRow) -> None:
         self._typed = row.typed
@@ -143,6 +147,20 @@ class TypeInference:
             is_decided = "text" in kinds and not row.typed
             if not is_decided and (kind := self._kind(value, typed=row.typed)):
                 kinds.add(kind)
+                if kind in ("integer", "large", "real") and name not in self._amounts:
+                    self._note_spelling(name, str(value).strip(), kind, row.line)
+
+    def doubtful(self) -> dict[str, int]:
+        """Return the columns that stay text only because they may hold phone numbers, each with a line of one."""
+        phones = self._like_phones.items()
+        return {name: line for name, line in phones if name not in self._amounts and "text" not in self._kinds[name]}
+
+    def _note_spelling(self, name: str, text: str, kind: str, line: int) -> None:
+        """Note whether a number may be a phone number, or shows that its column holds amounts."""
+        if text.startswith(("-", "−")) or (kind == "real" and _AMOUNT.fullmatch(self._number(text) or "")):
+            self._amounts.add(name)
+        elif _LIKE_PHONE.match(text):
+            self._like_phones.setdefault(name, line)
 
     def table(self, columns: ColumnMatcher) -> TableView:
         """Return the table for the columns that the file named. A key cannot be REAL, so it becomes TEXT."""
@@ -152,6 +170,8 @@ class TypeInference:
         return TableView(table=columns.table.table, key=key, columns=others)
 
     def _type(self, name: str) -> str:
+        if name in self._like_phones and name not in self._amounts:
+            return "TEXT"
         kinds = self._kinds[name]
         types = {_TYPES.get(kind, "TEXT") for kind in kinds} or {"TEXT"}
         if len(types) == 1:
@@ -180,9 +200,12 @@ class TypeInference:
             return "real" if "." in text else "integer"
         if text.lower() in ("true", "false"):
             return "integer"
-        # Without --decimal, either mark makes a number here, so that the check of the file then asks for the flag.
-        number = next(filter(None, (plain_number(text, mark) for mark in self._options.decimal or ".,")), None)
-        # Phone numbers, postal codes and long ids would lose characters as numbers.
+        number = self._number(text)
+        # Postal codes and long ids would lose characters as numbers.
         if number is None or _CODE.match(text) or len(number) > 24:
             return "text"
         return self._kind(int(number), typed=False) if whole_part(number) == number else "real"
+
+    def _number(self, text: str) -> str | None:
+        """Return a plain number. Without --decimal either mark makes one, so that the check then asks for the flag."""
+        return next(filter(None, (plain_number(text, mark) for mark in self._options.decimal or ".,")), None)

@@ -158,6 +158,9 @@ class CheckedFile:
                 self._report.checked = count
                 yield count
         self.table = inference.table(columns)
+        for name, line in inference.doubtful().items():
+            advice = "if it holds amounts, import into a table with a numeric column"
+            self._report.warn(line, f"column {name!r} may hold phone numbers or codes, so it stays text: {advice}")
 
 
 def _converted(row: RawRow | BadRow, converter: Converter) -> tuple[RowChange, int] | BadRow:

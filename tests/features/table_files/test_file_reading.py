@@ -366,3 +366,38 @@ def test_only_the_rows_that_were_checked_are_written(monkeypatch):
     monkeypatch.setattr(checked_file, "KEPT_BYTES", 0)
     with pytest.raises(UnreadableError, match="changed during the import"):
         check_and_shorten()
+
+
+def created(cells, **options):
+    """Return the values of a new table's column, and the warnings."""
+    data = "id;value\n" + "".join(f"r{number};{cell}\n" for number, cell in enumerate(cells))
+    report, chosen = TableImportBuilder("new"), ImportOptions(create=True, key=["id"], **options)
+    file = CheckedFile(io.BytesIO(data.encode()), "file.csv", None, chosen, report)
+    list(file.check())
+    return [row.columns["value"] for batch in file.batches() for _, row in batch], report.view(done=True).warnings
+
+
+@pytest.mark.parametrize(
+    ("cells", "decimal", "amounts"),
+    [
+        (["-12,75", "+40,50"], ",", [-12.75, 40.5]),
+        (["+40", "+0,50", "+1.200,00"], ",", [40, 0.5, 1200]),
+        (["1 200,50", "12,75-"], ",", [1200.5, -12.75]),
+        (["(3.50)", "+4"], None, [-3.5, 4]),
+        (["+40", "-3"], None, [40, -3]),
+    ],
+)
+def test_signed_amounts_make_a_column_of_numbers(cells, decimal, amounts) -> None:
+    assert created(cells, decimal=decimal) == (amounts, [])
+
+
+@pytest.mark.parametrize("cells", [["+15550100", "5550101"], ["+1.5550100"], ["555 010 100"]])
+def test_numbers_that_may_be_phone_numbers_stay_text_with_a_warning(cells) -> None:
+    found, (warning,) = created(cells)
+    assert found == cells
+    assert (warning.line, "column 'value' may hold phone numbers" in warning.message) == (2, True)
+
+
+def test_a_signed_amount_with_a_comma_asks_for_the_decimal_mark() -> None:
+    with pytest.raises(UnreadableError, match="pass --decimal comma"):
+        created(["+40,50"])
