@@ -14,7 +14,7 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from meshnode.errors import ClosedError, MeshError, UsageError
 from meshnode.model.formatting import quoted
-from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.log_events import LogEvent, has_handler, log_event
 
 T = TypeVar("T")
 
@@ -164,12 +164,5 @@ def _report_failed(future: Future[object]) -> None:
 def report_error(error: BaseException, work: str) -> None:
     """Log an error or, if no handler would get it, treat it as an uncaught exception, which Python prints."""
     log_event(logger, logging.ERROR, LogEvent.FAULT, work=work, trace=error)
-    if not (logger.isEnabledFor(logging.ERROR) and _has_handler(logger)):
+    if not (logger.isEnabledFor(logging.ERROR) and has_handler(logger)):
         sys.excepthook(type(error), error, error.__traceback__)
-
-
-def _has_handler(source: logging.Logger) -> bool:
-    """Do what `Logger.hasHandlers` does, without counting the package's `NullHandler`."""
-    if not all(isinstance(handler, logging.NullHandler) for handler in source.handlers):
-        return True
-    return source.propagate and source.parent is not None and _has_handler(source.parent)

@@ -41,6 +41,7 @@ class LogEvent(StrEnum):
     UNSAFE_HOME = "unsafe-home"  # WARNING: the home is on a network file system or in a synced folder: reason, advice
     RETIRED = "retired"  # WARNING: this device is no longer a member: reason
     COLUMN_TYPE = "column-type"  # WARNING: a table was given a type that SQLite treats as numeric: table, reason
+    ROW_SKIPPED = "row-skipped"  # WARNING: a live query or change feed met a row without a required value: reason
     UPGRADING = "upgrading"  # WARNING: a long database migration is running: work, percent
     WORK_WAITS = "work-waits"  # WARNING: a background task could not continue: work, reason
     DATAGRAM_UNREADABLE = "datagram-unreadable"  # DEBUG: an invalid datagram from any source
@@ -74,6 +75,13 @@ def log_event(
     if logger.isEnabledFor(level):
         present = {name: value for name, value in values.items() if value is not None and value != ""}
         logger.log(level, "%s", LogLine(event, present), exc_info=trace)
+
+
+def has_handler(source: logging.Logger) -> bool:
+    """Do what `Logger.hasHandlers` does, without counting the package's `NullHandler`."""
+    if not all(isinstance(handler, logging.NullHandler) for handler in source.handlers):
+        return True
+    return source.propagate and source.parent is not None and has_handler(source.parent)
 
 
 def sanitize(text: str) -> str:

@@ -12,7 +12,9 @@ from meshnode.api.views.history import QueryResult
 from meshnode.errors import UsageError
 from meshnode.features.tables.indexes import Indexes, parse_indexes
 from meshnode.features.tables.live_query import LOOK_S, REST_S
+from meshnode.features.tables.read_cache import ReadCache
 from meshnode.features.tables.row_types import RowType
+from meshnode.features.tables.typed_sql import mentioned_tables
 from meshnode.model.formatting import quoted
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite.database import Tx
@@ -33,10 +35,13 @@ class AppQueries:
     ) -> AsyncIterator[QueryResult]:
         """Repeat `run_query`, which enforces the limits for other processes, whenever any table may have changed."""
         runtime, last_version, last = self._runtime, None, None
+        is_confirmed = True
         while not runtime.closed:
             notified, began = runtime.storage.changed.listen(), time.monotonic()
-            version = _, file_stamps = await runtime.storage.read(self._version)
-            if version != last_version:
+            version = _, file_stamps = await runtime.storage.read(lambda tx: self._version(tx, sql))
+            if version != last_version or not is_confirmed:
+                # A commit changes a file's stamp just before readers can see it, so the next poll runs the query too.
+                is_confirmed = version == last_version or not file_stamps
                 last_version, result = version, await self._node.run_query(sql, params, timeout_s=timeout_s)
                 took_s = time.monotonic() - began
                 if result != last:
@@ -57,6 +62,11 @@ class AppQueries:
             raise UsageError(f"table {quoted(table)} has no column {quoted(min(unknown))}")
         await self._set_indexes(name, parsed)
 
-    def _version(self, tx: Tx) -> tuple[int, list[object]]:
-        home = self._runtime.home.path
-        return queries.last_change(tx), [database_stamp(home / file.path) for file in adopted_files.read_all(tx)]
+    def _version(self, tx: Tx, sql: str) -> tuple[object, list[object]]:
+        """Return the store's counters, and the stamps of the files whose changes those do not cover."""
+        cache, storage = ReadCache.of(tx), self._runtime.storage
+        paths = [self._runtime.home.path / file.path for file in adopted_files.read_all(tx)]
+        if not mentioned_tables(tx, sql) <= {each.text for each in cache.entries}:
+            paths.append(storage.file.path)
+        counters = storage.pool.generation, cache.schema_version, cache.last_change
+        return counters, list(map(database_stamp, paths))

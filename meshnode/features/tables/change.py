@@ -16,10 +16,12 @@ class Change(Generic[T]):
 
     __slots__ = ("_hidden", "_now", "_row_type", "view")
 
-    def __init__(self, row_type: RowType[T], view: ChangeView, now: RowView | None) -> None:
+    def __init__(
+        self, row_type: RowType[T], view: ChangeView, now: RowView | None, *, is_partial: bool = False
+    ) -> None:
         self._row_type = row_type
         # `now` is the current row. What an offline edit has left of a deleted row reads as absent.
-        self._hidden = now is not None and row_type.hides(now)
+        self._hidden = is_partial or (now is not None and row_type.hides(now))
         self._now = None if self._hidden else now
         self.view = view
         """The untyped change, as `Node.changes` yields it."""
@@ -46,12 +48,12 @@ class Change(Generic[T]):
 
     @property
     def exists(self) -> bool:
-        """Whether the row is in the table after this change. False if a delete has left only part of it."""
+        """Whether the row is in the table after this change. False if the row type needs values that it lacks."""
         return self.view.exists and not self._hidden
 
     @property
     def row(self) -> T | None:
-        """The whole row when this change was read, or None if the row is gone.
+        """The whole row when this change was read, or None if the row is gone or its insert has not arrived.
 
         It may include later changes. Raises RowError if it does not fit the row type.
         """

@@ -1,7 +1,7 @@
 """Live queries: a SELECT that is rerun when its result may have changed.
 
-Each has its own thread and read-only connection. SQLite reports which tables it reads. If they are all replicated, the
-change feed decides when to rerun it; otherwise any commit does.
+Each has its own thread and read-only connection. If every table that it reads or names is replicated, the change feed
+decides when to rerun it. Otherwise, as for a view, any commit does.
 """
 
 from __future__ import annotations
@@ -13,10 +13,12 @@ from contextlib import aclosing, closing, nullcontext, suppress
 from typing import Any, Final, NamedTuple, Protocol
 
 from meshnode.errors import BehindError, ClosedError, UsageError
+from meshnode.features.tables.partial_rows import PartialRows
 from meshnode.features.tables.read_cache import ReadCache
 from meshnode.features.tables.row_types import MismatchHandler, Page
 from meshnode.features.tables.sql_query import Params as Params
 from meshnode.features.tables.sql_query import QueryLimits, SqlQuery, short_sql, time_limit
+from meshnode.features.tables.typed_sql import mentioned_tables
 from meshnode.home.database_file import DatabaseFile
 from meshnode.model.profiles import Access
 from meshnode.runtime.storage import Storage
@@ -96,7 +98,7 @@ async def live_rows(
     query: LiveQuery | None = None
     try:
         files = await host._query_files()
-        query = await loop.run_in_executor(thread, LiveQuery, files, sql, params, row, misfit)
+        query = await loop.run_in_executor(thread, LiveQuery, files, sql, params, row, misfit or PartialRows().skip)
         while not host._ended():
             notified, began = changed.listen(), loop.time()
             if opened != (opened := (host.storage, host.storage.pool.generation)):  # as after a join or a rebuild
@@ -158,9 +160,12 @@ class LiveQuery:
     ) -> None:
         self.reads_local_tables = False  # whether it reads an unreplicated table
         self._query = SqlQuery(sql, params, row, limits)
+        self._sql = sql
+        self._reads: frozenset[str] = frozenset()  # the tables and views on which the last result may depend
         self._limits = limits
         self._misfit = misfit
         self._file, *self._other_files = files
+        self._inode = _inode(self._file)
         self._reader = self._file.reader()
         self._last: Page | None = None
         self._version: _VersionCounters | None = None
@@ -185,7 +190,8 @@ class LiveQuery:
 
     def poll(self) -> list[Any] | None:
         """Return the rows, or None if they are unchanged. Raises UsageError if SQLite rejects the query."""
-        if self._stamp_when_closed is not None:  # `poll_and_close` closed the file
+        is_replaced = _inode(self._file) not in (self._inode, None)
+        if is_replaced or self._stamp_when_closed is not None:  # the latter if `poll_and_close` closed the file
             self.reconnect()
         try:
             return self._poll_once()
@@ -200,6 +206,7 @@ class LiveQuery:
     def reconnect(self) -> None:
         """Open the file again, and let the next poll run the query."""
         self._reader.close()
+        self._inode = _inode(self._file)
         self._reader = self._file.reader()
         self._version = self._stamp_when_closed = None
 
@@ -215,9 +222,11 @@ class LiveQuery:
             if self._ended:  # SQLite ignores an interrupt that comes before the statement starts
                 return None
             page = self._run(tx)
-            self.reads_local_tables = not self._query.reads <= {each.text for each in cache.entries}
+            # SQLite does not report a table whose only use is in a USING or NATURAL join.
+            self._reads = self._query.reads | cache.plan(self._sql, lambda: mentioned_tables(tx, self._sql))
+            self.reads_local_tables = not self._reads <= {each.text for each in cache.entries}
             self._version = version
-        if self._last is not None and _rows_equal(self._last.cells, page.cells):
+        if self._last is not None and self._last.names == page.names and _rows_equal(self._last.cells, page.cells):
             return None
         self._last = page
         return list(page.rows(self._misfit))
@@ -246,17 +255,24 @@ class LiveQuery:
         The change feed does not cover unreplicated tables, or what an adopted file hides. For those, or if the feed was
         trimmed, every commit counts.
         """
-        if not self._query.reads <= tables.keys() or before.schema != now.schema:
+        if not self._reads <= tables.keys() or before.schema != now.schema:
             return before != now
         if before.change == now.change:
             return False
-        numbers = [tables[name] for name in self._query.reads]
+        numbers = [tables[name] for name in self._reads]
         marks = ", ".join("?" * len(numbers))
         newest = tx.execute(
             f"SELECT max(seq) FROM meshnode_changes WHERE seq > ? AND table_no IN ({marks})",  # noqa: S608
             (before.change, *numbers),
         ).fetchone()[0]
         return newest is not None or queries.oldest_change(tx) > before.change + 1
+
+
+def _inode(file: DatabaseFile) -> int | None:
+    try:
+        return file.path.stat().st_ino
+    except OSError:
+        return None
 
 
 def _rows_equal(before: Sequence[object], now: Sequence[object]) -> bool:

@@ -49,6 +49,10 @@ MismatchHandler: TypeAlias = Callable[[RowError], object]
 """Called with the error for each row that is skipped because it does not fit the row type."""
 
 
+class MissingValueError(ValueError):
+    """The cause of a RowError if a required field's cell is null or unwritten."""
+
+
 class Page(NamedTuple):
     """Rows as SQLite has returned them, with UNSET for a cell that is unwritten."""
 
@@ -222,7 +226,7 @@ class RowType(Generic[T]):
     def row(self, view: RowView) -> T:
         """Build a typed row. Raises RowError if the stored values do not fit."""
         view = self._with_field_names(view)
-        values = view.flat() | dict.fromkeys(view.cleared if self.fields else (), UNSET)
+        values = view.flat() | dict.fromkeys((*view.cleared, *view.unmaterialized) if self.fields else (), UNSET)
         return self.build(values, view.key)
 
     def build(self, cells: Mapping[str, Any], key_names: Iterable[str]) -> T:
@@ -242,7 +246,8 @@ class RowType(Generic[T]):
                 column, why = pydantic_models.first_problem(error)
                 why = f"not a valid {self.python.__name__}: {why}"
             key = {name: presentable(cells[name]) for name in key_names if name in cells}
-            raise RowError(self.table, column, why, key) from error
+            # If a query leaves out the column, no later event can supply the value.
+            raise RowError(self.table, column, why, key) from (None if column and column not in cells else error)
 
     def build_all(self, names: Sequence[str], rows: Sequence[Sequence[Any]]) -> list[T]:
         """Build rows a column at a time, which is quicker. An error does not say which row has caused it."""
@@ -331,6 +336,6 @@ def _read(field: Field, cell: Any) -> Any:
         return None
     if field.default is not None:
         return field.default()
-    raise ValueError(
+    raise MissingValueError(
         f"the value is {'null' if cell is None else 'unset'}; give the field a default or make it optional"
     )

@@ -13,6 +13,7 @@ from meshnode.api.views.common import Key as Key
 from meshnode.errors import ClosedError, NotFoundError, RegistrationError, RowError, UsageError
 from meshnode.features.tables.change import Change
 from meshnode.features.tables.indexes import Indexes, parse_indexes
+from meshnode.features.tables.partial_rows import PartialRows
 from meshnode.features.tables.pydantic_models import copy_row
 from meshnode.features.tables.read_cache import ReadCache
 from meshnode.features.tables.row_pages import RowPages, row_by_key
@@ -257,6 +258,7 @@ class Table(Generic[T]):
         """
         pages = self._host.change_pages(since=since, table=self.name, with_rows=True)
         row_type, known = self.row_type, {field.column for field in self.row_type.fields}
+        partial_rows = PartialRows()
         async for page in pages:
             names = {name for change in page for part in change if part is not None for name in part.columns}
             names.update(name for view, _ in page for name in view.old)
@@ -268,7 +270,7 @@ class Table(Generic[T]):
                 row_type = row_type if table is None else row_type.for_table(table)
                 known |= names
             for view, row in page:
-                yield Change(row_type, view, row)
+                yield Change(row_type, view, row, is_partial=row is not None and partial_rows.hides(row_type, row))
 
     # --- building writes, also for Transaction
 

@@ -66,7 +66,7 @@ class TableAccess(ABC):
         result. Raises UsageError if the statement is not a valid SELECT.
 
         With `row`, the query sees a table as `Table.rows` does, and `misfit` skips rows in the same way. It is called
-        on the query's thread.
+        on the query's thread. Without it, a row that lacks a required value is skipped and logged.
         """
         return live_rows(self, sql, params, row, misfit)
 
@@ -78,7 +78,7 @@ class TableAccess(ABC):
         row: type[RowT] = DICT,
         misfit: MismatchHandler | None = None,
     ) -> list[RowT]:
-        """Run a SELECT once and return its rows, with the same rules as `live`."""
+        """Run a SELECT once, like `live`. Without `misfit`, any row that does not fit raises RowError."""
         return await query_rows(self, sql, params, row, misfit)
 
     async def until(

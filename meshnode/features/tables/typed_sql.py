@@ -26,6 +26,7 @@ from meshnode.store.tables.row_states import unpack_state
 
 STATES_TABLE: Final = "meshnode_rows"  # the SELECT may read it besides the table itself
 _DECIMAL: Final = FIELD_CODECS[Decimal]
+_WORD: Final = re.compile(r"\w+")
 _ROWID: Final = re.compile(r"\b(?:rowid|oid|_rowid_)\b")
 # A SELECT whose result columns have no subquery, and are neither compared as a whole nor referred to by number.
 _SIMPLE_SELECT: Final = re.compile(
@@ -186,8 +187,19 @@ def _uses(sql: str, column: Column, field: Field) -> bool:
 
 def mentions(sql: str, name: str) -> bool:
     """Return whether the SQL may refer to this name."""
-    is_plain = re.fullmatch(r"\w+", name) is not None  # other names can be quoted in several ways
-    return not is_plain or re.search(rf"\b{name}\b", sql, re.IGNORECASE) is not None
+    # Quoting can change how the other characters of a name are written, but not its words.
+    return _words(name) <= _words(sql)
+
+
+@lru_cache(maxsize=16)  # one statement is compared with many names
+def _words(text: str) -> frozenset[str]:
+    return frozenset(_WORD.findall(text.lower()))
+
+
+def mentioned_tables(tx: Tx, sql: str) -> set[str]:
+    """Return the tables and views that the SQL may name."""
+    names = tx.execute("SELECT name FROM sqlite_master WHERE type IN ('table', 'view')").fetchall()
+    return {name for (name,) in names if mentions(sql, name)}
 
 
 def _column_names(tx: Tx, table: str, sql: str) -> list[str]:

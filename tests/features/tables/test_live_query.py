@@ -6,7 +6,7 @@ import asyncio
 import sqlite3
 import threading
 from collections.abc import AsyncIterator
-from contextlib import closing
+from contextlib import aclosing, closing
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -147,3 +147,39 @@ async def test_a_query_that_is_cancelled_while_it_opens_does_not_run(node: Local
     cancelled.set()
     assert await asyncio.to_thread(closed.wait, PATIENCE_S)
     assert calls == []
+
+
+@dataclass
+class Task:
+    id: str
+    title: str
+    done: bool = False
+
+
+async def test_a_partial_row_is_reported_once_and_shown_when_complete(
+    node: LocalNode, caplog: pytest.LogCaptureFixture
+) -> None:
+    tasks = await node.table("tasks", Task).create(key="id")
+    await node.put("tasks", {"id": "a"}, {"done": 1})
+    async with aclosing(node.live("SELECT * FROM tasks ORDER BY id", row=Task)) as results:
+        assert await following(results) == []
+        await tasks.upsert(Task("b", "Dig"))
+        assert await following(results) == [Task("b", "Dig")]
+        await node.put("tasks", {"id": "a"}, {"title": "Water"})
+        assert await following(results) == [Task("a", "Water", True), Task("b", "Dig")]
+    (report,) = (each for each in caplog.messages if each.startswith("row-skipped"))
+    assert "column 'title'" in report
+    assert "{'id': 'a'}" in report
+    with pytest.raises(RowError, match="column 'title'"):  # the query is at fault, not a row
+        await following(node.live("SELECT id FROM tasks", row=Task))
+
+
+async def test_a_feed_shows_a_partial_row_as_absent(node: LocalNode, caplog: pytest.LogCaptureFixture) -> None:
+    tasks = await node.table("tasks", Task).create(key="id")
+    async with aclosing(tasks.changes(since=await node.seq())) as changes:
+        await node.put("tasks", {"id": "a"}, {"done": 1})
+        change = await anext(changes)
+        assert (change.row, change.exists, change.new) == (None, False, {"done": True})
+        await node.put("tasks", {"id": "a"}, {"title": "Water"})
+        assert (await anext(changes)).row == Task("a", "Water", True)
+    assert "row-skipped" in caplog.text
