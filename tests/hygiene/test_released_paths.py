@@ -5,6 +5,7 @@ from importlib import import_module
 import pytest
 
 import meshnode
+from meshnode import limits
 
 RELEASED = {
     "control.attached.app": "Attached",
@@ -43,3 +44,7 @@ RELEASED = {
 @pytest.mark.parametrize(("module", "name"), RELEASED.items())
 def test_released_path_gives_the_public_object(module, name):
     assert getattr(import_module(f"meshnode.{module}"), name) is getattr(meshnode, name)
+
+
+def test_limits_that_are_no_longer_used_keep_their_released_values():
+    assert (limits.DATAGRAM_SIZES, limits.KEPT_PACKETS) == ((1232, 1372, 1444, 1452, 8952), 16_384)
