@@ -13,6 +13,7 @@ from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+import pytest
 from support.command import ended
 from support.forks import DEVNULL, fork
 from support.ports import free_port
@@ -32,18 +33,23 @@ FORMATS = {  # a commit that writes each database format
     11: "a8c7ede",
     12: "830e0aa0",
     13: "3f942a1f",
+    14: "6a3c3e46",
 }
 RELEASES = {  # with their formats; surface and sync are tested against each
     "f2b9135": 6,  # 0.1.0
     "a8c7ede": 11,  # 0.1.1
     "3f942a1f": 13,  # 0.2.0
+    "6a3c3e46": 14,  # 0.3.0
 }
 OLDEST_RELEASE = next(iter(RELEASES))  # has no table definitions, working copies or blobs
 RELEASE_0_1_1 = FORMATS[11]  # has those, but no ancestry, merge rules, profiles or sync folder
+RELEASE_0_2_0 = FORMATS[13]  # has those, but no whole files, `node.database` or deltas
 LATEST_RELEASE = next(reversed(RELEASES))
 WORKING_COPY_FORMAT = 8  # before it, the store was inside the adopted file
 BLOB_FORMAT = 10
 ANCESTRY_FORMAT = 12
+WHOLE_FILE_FORMAT = 14
+CURRENT_AIOQUIC_FORMAT = 14  # earlier builds use the one in DEPENDENCIES
 PASSPHRASE = "correct horse é"
 TIMEOUT_S = 120
 
@@ -51,6 +57,11 @@ TIMEOUT_S = 120
 def releases_since(number):
     """Return the releases with that database format or a later one."""
     return [commit for commit, own in RELEASES.items() if own >= number]
+
+
+def live(commits):
+    """Return the parameters of a test that runs these builds. All but the latest release are marked `full`."""
+    return [pytest.param(each, marks=() if each == LATEST_RELEASE else pytest.mark.full) for each in commits]
 
 
 def has_commit(commit):
@@ -65,7 +76,8 @@ def checkout(commit, folder):
     folder.mkdir(exist_ok=True)
     archive = subprocess.check_output(["git", "archive", commit, "meshnode"], cwd=ROOT)
     subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
-    (folder / "aioquic").symlink_to(DEPENDENCIES / "aioquic")
+    if commit not in releases_since(CURRENT_AIOQUIC_FORMAT):
+        (folder / "aioquic").symlink_to(DEPENDENCIES / "aioquic")
     imported = python(folder, "-c", "import meshnode; print(meshnode.__file__)")
     assert Path(imported.strip()).resolve().is_relative_to(folder.resolve()), (
         "the installed package shadows the old one"

@@ -50,7 +50,7 @@ def use_relative_paths(device):
     execute(store, f"UPDATE meshnode_files SET path = replace(path, '{device.home}/', '')")
     (first,) = sql(store, "SELECT path FROM meshnode_files ORDER BY no LIMIT 1")
     device.run("adopt", device.home / first[0])  # rewrites the manifest, which has the paths too
-    shutil.rmtree(device.home / "before-adopt")
+    shutil.rmtree(device.home / "before-adopt", ignore_errors=True)  # an empty file is not copied
 
 
 def adopt_files(device, *, with_rows):

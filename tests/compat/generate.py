@@ -16,7 +16,7 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
-from compat import full_home
+from compat import full_home, program_home
 from compat.builds import (
     DATA,
     FORMATS,
@@ -201,6 +201,8 @@ def main():
         archive(f"adopted-{commit}", commit, write_adopted)
     for commit in full_home.COMMITS:
         archive(f"home-{commit}", commit, full_home.write)
+    for commit in program_home.COMMITS:
+        archive(f"program-{commit}", commit, program_home.write)
     for commit in RELEASES:
         archive(f"files-{commit}", commit, write_files)
         snapshot_surface(commit)

@@ -4,7 +4,7 @@ import pytest
 from support.damage import execute
 from support.verbs import done
 
-from compat.builds import RELEASES, ROOT, Device, sql
+from compat.builds import RELEASES, ROOT, Device, live, sql
 from compat.full_home import COMMITS, COVER, LONG_TEXT, NEW_COVER, PHOTO, sync
 from compat.test_stored_data import READ_ONLY, ask, assert_reports, restricted
 
@@ -106,9 +106,7 @@ def test_stored_conflicts_can_be_resolved(desk, expected):
 
 
 @runs_the_release
-@pytest.mark.parametrize(
-    "commit", [*(pytest.param(each, marks=pytest.mark.full) for each in COMMITS[:-1]), COMMITS[-1]]
-)
+@pytest.mark.parametrize("commit", live(COMMITS))
 def test_an_upgraded_home_syncs_with_its_peer_and_adopts_the_released_file_again(desk, laptop):
     # 0.1.1 left nothing by which to tell its file from another, and the file has been edited since.
     done(desk, "adopt", str(desk / "released.db"), "--schema", "released", "--existing", "edited")

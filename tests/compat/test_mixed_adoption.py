@@ -3,7 +3,7 @@
 import pytest
 from support.damage import execute
 
-from compat.builds import BLOB_FORMAT, RELEASE_0_1_1, TIMEOUT_S, Device, releases_since, sql, until
+from compat.builds import BLOB_FORMAT, RELEASE_0_1_1, TIMEOUT_S, Device, live, releases_since, sql, until
 from compat.full_home import COVER, LIBRARY, LIBRARY_ROWS, LONG_TEXT, NEW_COVER, PHOTO, PHOTOS
 
 pytestmark = pytest.mark.needs("git", "tar")
@@ -24,7 +24,7 @@ DELETE FROM settings WHERE name = 'theme';
 """
 
 
-@pytest.fixture(params=releases_since(BLOB_FORMAT))
+@pytest.fixture(params=live(releases_since(BLOB_FORMAT)))
 def release(request):
     return request.param
 

@@ -10,10 +10,12 @@ from compat.builds import (
     OLDEST_RELEASE,
     PASSPHRASE,
     RELEASE_0_1_1,
+    RELEASE_0_2_0,
     RELEASES,
     ROOT,
     TIMEOUT_S,
     Device,
+    live,
     python,
     sql,
     until,
@@ -29,11 +31,12 @@ def titles(device):
 
 
 async def test_forked_commands_use_the_requested_build(build_of):
-    for build in (build_of(OLDEST_RELEASE), ROOT):
+    for build in (build_of(LATEST_RELEASE), ROOT):
         result = await ended(await fork([], {}, code="import meshnode; print(meshnode.__file__)", build=build))
         assert result.out == f"{build / 'meshnode' / '__init__.py'}\n"
 
 
+@pytest.mark.parametrize("release", live(RELEASES))
 def test_pairing_sync_and_bundles(builds, tmp_path):
     host, guest = Device(tmp_path / "host", builds[0]), Device(tmp_path / "guest", builds[1])
     host.run("init", "--name", "host")
@@ -57,7 +60,7 @@ def test_pairing_sync_and_bundles(builds, tmp_path):
     guest.run("check")
 
 
-@pytest.mark.parametrize("release", [pytest.param(OLDEST_RELEASE, marks=pytest.mark.full), LATEST_RELEASE])
+@pytest.mark.parametrize("release", live([OLDEST_RELEASE, RELEASE_0_2_0, LATEST_RELEASE]))
 def test_commands_and_attached_apps_use_a_running_node_of_the_other_version(builds, release, unpack, tmp_path):
     unpack(f"format-{RELEASES[release]}")
     node, client = (Device(tmp_path / "laptop", build) for build in builds)
@@ -71,6 +74,7 @@ def test_commands_and_attached_apps_use_a_running_node_of_the_other_version(buil
     node.run("check")
 
 
+@pytest.mark.full
 def test_the_oldest_release_opens_keys_that_the_current_build_protected(build_of, tmp_path):
     old, new = Device(tmp_path / "home", build_of(OLDEST_RELEASE)), Device(tmp_path / "home")
     old.run("init")

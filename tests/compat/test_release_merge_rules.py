@@ -2,7 +2,7 @@
 
 import pytest
 
-from compat.builds import ANCESTRY_FORMAT, RELEASE_0_1_1, TIMEOUT_S, Device, releases_since, until
+from compat.builds import ANCESTRY_FORMAT, RELEASE_0_1_1, TIMEOUT_S, Device, live, releases_since, until
 
 pytestmark = pytest.mark.needs("git", "tar")
 
@@ -21,7 +21,7 @@ def test_a_release_creates_the_table_and_leaves_its_rule_in_place(build_of, tmp_
     assert host.json("table", "show", "notes")["definition"]["columns"][0]["merge"] == "text"
 
 
-@pytest.mark.parametrize("release", releases_since(ANCESTRY_FORMAT))
+@pytest.mark.parametrize("release", live(releases_since(ANCESTRY_FORMAT)))
 def test_edits_through_a_sync_folder_merge_or_conflict_alike_on_a_release(release, build_of, tmp_path):
     devices = host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(release))
     (tmp_path / "shared").mkdir()
@@ -51,7 +51,7 @@ def test_edits_through_a_sync_folder_merge_or_conflict_alike_on_a_release(releas
     assert (ours["id"], {ours["ours"]["value"], ours["theirs"]["value"]}) == (theirs["id"], {"host", "guest"})
 
 
-@pytest.mark.parametrize("release", releases_since(ANCESTRY_FORMAT))
+@pytest.mark.parametrize("release", live(releases_since(ANCESTRY_FORMAT)))
 def test_an_undo_on_a_release_and_here_never_counts_twice(release, build_of, tmp_path):
     devices = host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(release))
 

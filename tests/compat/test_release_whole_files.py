@@ -3,13 +3,13 @@
 import pytest
 from support.whole_files import SCHEMA, execute, notes
 
-from compat.builds import FORMATS, Device
+from compat.builds import RELEASE_0_2_0, Device
 
-pytestmark = pytest.mark.needs("git", "tar")
+pytestmark = [pytest.mark.full, pytest.mark.needs("git", "tar")]
 
 
 def test_release_0_2_0_as_relay(build_of, tmp_path):
-    a, old, c = Device(tmp_path / "a"), Device(tmp_path / "old", build_of(FORMATS[13])), Device(tmp_path / "c")
+    a, old, c = Device(tmp_path / "a"), Device(tmp_path / "old", build_of(RELEASE_0_2_0)), Device(tmp_path / "c")
     files = {a.home: execute(tmp_path / "a.db", SCHEMA), c.home: tmp_path / "c.db"}
     a.run("init", "--name", "a")
     with a.running():

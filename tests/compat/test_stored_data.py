@@ -11,8 +11,8 @@ from support.verbs import call, done
 
 from compat.builds import (
     FORMATS,
-    LATEST_RELEASE,
     PASSPHRASE,
+    RELEASE_0_2_0,
     RELEASES,
     ROOT,
     TIMEOUT_S,
@@ -112,15 +112,16 @@ def test_migration_keeps_everything_and_unsent_writes_arrive(number, unpack, tmp
         assert items == {"signed": b"\x00\xff", "unsigned": 0.1, "upgraded": 1}
 
 
-def test_the_latest_release_refuses_a_database_with_deltas(build_of, unpack, tmp_path):
-    unpack(f"format-{RELEASES[LATEST_RELEASE]}")
+@pytest.mark.full
+def test_release_0_2_0_refuses_a_database_with_deltas(build_of, unpack, tmp_path):
+    unpack(f"format-{RELEASES[RELEASE_0_2_0]}")
     desk = tmp_path / "desk"
     done(desk, "retire", "laptop", "--yes")  # unacknowledged events would stay whole
     for number in range(4):
         done(desk, "put", "notes", "id=long", f"title={'text ' * 1000}{number}")
     assert sql(desk / "meshnode.db", "SELECT count(base) FROM meshnode_large_events") == [(2,)]
     for command in ("history notes id=long", "put notes id=other", "check --repair"):
-        refused = Device(desk, build_of(LATEST_RELEASE)).attempt(*command.split())
+        refused = Device(desk, build_of(RELEASE_0_2_0)).attempt(*command.split())
         assert (refused.code, "upgrade meshnode" in refused.err) == (1, True), command
     assert len(ask(desk, "history", "notes", "id=long")) == 4
 
