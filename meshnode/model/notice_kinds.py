@@ -28,6 +28,7 @@ _EVENTS: Final = {
 }
 _ROWS: Final = {
     "conflicts-dropped",
+    "dangling-references",
     "erasure-due",
     "evicted-unconfirmed",
     "history-incomplete",

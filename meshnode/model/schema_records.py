@@ -136,6 +136,7 @@ class FileVersion(msgspec.Struct, frozen=True):
     number: int = 0  # PRAGMA user_version
     steps: tuple[bytes, ...] = ()  # sorted hashes of the migration names in the file's ledgers
     label: str = ""  # for people; it plays no part in comparisons
+    declared: int | msgspec.UnsetType = msgspec.UNSET  # the application's own number for the version
 
 
 class VersionChange(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -151,6 +152,7 @@ class VersionChange(msgspec.Struct, frozen=True, omit_defaults=True):
     dropped: tuple[str, ...] = ()  # the tables of earlier `created` lists that it no longer has
     waits_for: tuple[bytes, ...] = ()  # in an announcement, the members that cannot read ancestry (profile §27.2)
     ends: tuple[bytes, Hlc] | None = None  # the signer and `issued` of an announcement whose signer was downgraded
+    declared: bool = False  # the application has marked the migration, so no other write is among its events
 
 
 class AuthorSum(msgspec.Struct, frozen=True, array_like=True):
@@ -375,6 +377,7 @@ def _check_version(change: VersionChange) -> None:
     if version is None:  # as when the user has turned version checks off
         return
     _require(version.number in _INT64, "a version number must fit in 64 bits")
+    _require(0 <= (version.declared or 0) <= MAX_REVISION, "a declared version must fit in 63 bits")
     _require(len(version.label.encode()) <= _LABEL_BYTES, f"a version label has at most {_LABEL_BYTES} bytes")
     _require(len(version.steps) <= MAX_STEPS, f"a version has at most {MAX_STEPS} steps")
     _require(all(len(step) == STEP_BYTES for step in version.steps), f"a step has {STEP_BYTES} bytes")

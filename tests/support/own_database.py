@@ -1,6 +1,9 @@
 """Helpers for the tests of `node.database`."""
 
+import time
 from contextlib import closing
+
+from support.nodes import PATIENCE_S
 
 ENTRIES = "CREATE TABLE IF NOT EXISTS entries (id INTEGER PRIMARY KEY, memo TEXT CHECK (memo <> ''))"
 LEGS = (
@@ -27,3 +30,10 @@ def ledger(node, file):
     db = node.database(file)
     sql(db, ENTRIES, LEGS)
     return db
+
+
+def until(condition):
+    deadline = time.monotonic() + PATIENCE_S
+    while not condition():
+        assert time.monotonic() < deadline, "timed out"
+        time.sleep(0.02)

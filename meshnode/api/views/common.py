@@ -159,7 +159,7 @@ class AdoptedFileView(View, frozen=True, kw_only=True):
     versions: list[str] = []  # changes that wait because devices run different versions of the application
     question: str = ""  # what `problem` asks, if anything: "existing", "root", "references", "missing" or "table"
     suspects: list[SuspectView] = []  # the columns that "references" is about
-    waits_for: str = ""  # what ends `problem`, if known: "close", "lock", "peer", "members", "changeset" or "content"
+    waits_for: str = ""  # what ends `problem`: "close", "lock", "peer", "members", "changeset", "content", "migration"
     profile: str = ""  # the name of the application profile in effect
     state: str = ""  # "up to date", "syncing", "in use", "versions differ", "conflict", "incomplete" or "paused"
     versions_elsewhere: list[str] = []  # those of `versions` in which the other device is behind

@@ -21,6 +21,7 @@ from meshnode.errors import ClosedError
 from meshnode.features.adoption.file.access import Timing
 from meshnode.features.adoption.working_copy import NOTES_KEPT, Step, WorkingCopy
 from meshnode.limits import CAPTURE_RETRY_S
+from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import CLOSED_MESSAGE
 from meshnode.store.sqlite.database import Tx
@@ -118,16 +119,24 @@ class LoopHost:
         return asyncio.run_coroutine_threadsafe(work(), self._loop).result()
 
 
-class Follower:
-    """One adopted file of an open node. It adds the tables that each round has changed to `written`."""
+class SharedState:
+    """What a file's followers share with the application's handles to it. Adopting it again replaces the follower."""
 
-    def __init__(self, runtime: Runtime, file_no: int, path: Path, host: LoopHost, written: Counter[str]) -> None:
+    def __init__(self) -> None:
+        self.written = Counter[str]()  # by table, how many captures and checkouts have changed it
+        self.block: object | None = None  # identifies the migration block that is running
+
+
+class Follower:
+    """One adopted file of an open node."""
+
+    def __init__(self, runtime: Runtime, file_no: int, path: Path, host: LoopHost, shared: SharedState) -> None:
         self.path = path
         self.host = host
         self.copy = WorkingCopy(file_no, path, host)
         self.lock = asyncio.Lock()  # held while the file's thread runs
         self._runtime = runtime
-        self._written = written
+        self._shared = shared
         self.last_step = Step()
         self._synced_version: tuple[int, ...] | None = None  # the store's version, if the last round left no work
         self._closed = False
@@ -143,10 +152,13 @@ class Follower:
             synced_version = self._synced_version
             self._synced_version = None
             work = partial(self.copy.step, store_unchanged=version == synced_version and not thorough)
-            step = Step() if self._closed else await self.host.run(work)
+            if self._shared.block is not None:
+                step = Step.waiting(Wait.MIGRATION)
+            else:
+                step = Step() if self._closed else await self.host.run(work)
             self._synced_version = version if step == Step() else None  # an empty result: no work or problem is left
             if self.copy.written:
-                self._written.update(self.copy.written)
+                self._shared.written.update(self.copy.written)
                 self.copy.written.clear()
                 self._runtime.storage.changed.notify()
         if step.problem and step.problem != self.last_step.problem and not step.is_routine:
@@ -164,6 +176,18 @@ class Follower:
             await asyncio.sleep(left)
             return await self._run_rounds(deadline, thorough=thorough)
         return step
+
+    async def sign_writes(self) -> None:
+        """Run rounds until the file's writes are signed or must wait. A long checkout goes on in the background."""
+        deadline = time.monotonic() + FLUSH_S
+        while (await self.settle(deadline)).more and not self.copy.has_signed_writes:
+            pass
+
+    async def run_between_rounds(self, work: Callable[[], T]) -> T:
+        """Run blocking work on the file's thread. The next round is thorough."""
+        async with self.lock:
+            self._synced_version = None
+            return await self.host.run(work)
 
     def _quiet_in_s(self) -> float | None:
         left = self.copy.session.access.quiet_in_s

@@ -28,7 +28,7 @@ from meshnode.features.adoption.file import app_file, checkout_schema, id_blocks
 from meshnode.features.adoption.file.app_file import Stamp
 from meshnode.features.adoption.file.setup import Catalog, Traces
 from meshnode.features.adoption.file.tables import AppTable, Values
-from meshnode.features.adoption.migrations import announce, table_set
+from meshnode.features.adoption.migrations import announce, blocks, table_set
 from meshnode.features.adoption.migrations.mesh_schema import MeshTable
 from meshnode.features.adoption.profiles import fit, selection
 from meshnode.features.adoption.questions import flags
@@ -76,6 +76,9 @@ class Preparation:
         `sign_captured` signs the writes that were captured earlier. It is called before the base is discarded.
         """
         session = self._session
+        earlier, session.record = session.record, blocks.read_for_round(db, session.options)
+        if session.finished_migration and session.record != earlier:
+            self._prepared = None  # the migration is known to be over, so there is nothing to wait for
         with app_file.transaction(db):
             catalog, stamp = app_file.read_catalog(db), app_file.read_stamp(db)
             session.schema_version = app_file.schema_version(db)
@@ -146,6 +149,7 @@ class Preparation:
         if unwatched and stamp is not None and session.state.was_ahead:
             session.update(partial(missed_deletes.note_gap, unwatched, stamp.at_ms))
         if has_base:
+            unwatched += session.record.rebuilt if session.record else []
             self._bind(tables, unwatched, local, setup.renamed_columns(catalog))
         else:  # every row will be matched anyway
             self._bind(tables, [], local, {})
@@ -279,6 +283,7 @@ class Preparation:
 
     def _follow_store(self, workspace: Workspace, state: FileState, present: set[str]) -> list[str]:
         """Apply the members' profile, answers and renames. Return the CREATE statements of the tables to add."""
+        state.declares_migrations = self._session.record is not None
         self._notice_new_inode(workspace, state)
         selection.follow_members(workspace, self._session.read_file(workspace.tx))
         self._token_problem = ""

@@ -42,7 +42,7 @@ from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.features.adoption.undeclared_references import check_references
 from meshnode.limits import KIB, MIB
 from meshnode.store.tables import file_rows, row_states
-from meshnode.store.tables.adopted_files import Existing, FileState, Missing
+from meshnode.store.tables.adopted_files import Existing, FileState, Missing, Queue
 
 PAGE_ROWS: Final = 1024
 COUNTED_PER_MS: Final = 100  # limits how often a large table is counted, to a few percent of the time
@@ -77,7 +77,10 @@ class FileReader:
         if migration is not None:
             self._confirm_deletions(scans)
             migration.study_new_columns()
-            self._migrated = VersionChanged(session.saw_migration, Seeds()) if migration.changes_version else None
+            if session.finished_migration:
+                self._migrated = VersionChanged(migration.is_watched, Seeds(), migration.converts, edits={})
+            elif migration.changes_version:
+                self._migrated = VersionChanged(migration.is_watched, Seeds())
         rows = sum(app_file.count_rows(db, table.app) for table in session.tables if table.no in scans)
         if scans:
             session.host.progress("reading", 0, rows)
@@ -87,6 +90,8 @@ class FileReader:
         def finish(workspace: Workspace, state: FileState) -> None:
             if written_ms is not None:  # these writes must not pass for part of an earlier migration
                 announce.end_migration(workspace, written_ms)
+            if self._migrated and self._migrated.edits:  # they are signed after the migration's period
+                workspace.enqueue_all((row, Queue.WAITING, at_ms) for row, at_ms in self._migrated.edits.items())
             if migration is not None:
                 migration.finish(workspace, state)
                 state.missing = Missing.ASK  # the user's answer about missing rows applies only once
@@ -180,6 +185,8 @@ class FileReader:
     def _confirm_deletions(self, scans: Mapping[int, Scan]) -> None:
         """Raise QuestionError if a rebuild left out so many rows that it may have failed."""
         session = self._session
+        if session.finished_migration and not session.finished_migration.has_failed:
+            return
         for table in session.tables:
             if scans.get(table.no) is Scan.REBUILT and session.state.missing is Missing.ASK:
                 # A row with a note was deleted by the application, and not lost in the rebuild.

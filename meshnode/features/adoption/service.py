@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -21,7 +21,7 @@ from meshnode.engine.delivery.policy import PolicyChange, set_class
 from meshnode.errors import BusyError, NotFoundError, StoreError, UsageError
 from meshnode.features.adoption import backups, lifecycle, preview, status, store_move
 from meshnode.features.adoption.file.row_checks import RowChecks
-from meshnode.features.adoption.follower import Follower, LoopHost
+from meshnode.features.adoption.follower import Follower, LoopHost, SharedState
 from meshnode.features.adoption.lifecycle import Request
 from meshnode.features.adoption.profiles import catalog
 from meshnode.features.adoption.session import Session
@@ -63,8 +63,7 @@ class AdoptionService:
         self._tasks: dict[int, asyncio.Task[None]] | None = None  # None while nothing runs in the background
         self._adopting: dict[Path, LoopHost] = {}
         self._changing = asyncio.Lock()
-        self.written: defaultdict[int, Counter[str]] = defaultdict(Counter)
-        """By file number and table name, a count of the captures and checkouts that have changed the table."""
+        self.shared: defaultdict[int, SharedState] = defaultdict(SharedState)  # by file number
 
     # --- Operations
 
@@ -364,7 +363,7 @@ class AdoptionService:
     def _follower(self, file: AdoptedFile) -> Follower:
         if file.no not in self._followers:
             path = self._runtime.home.path / file.path
-            self._followers[file.no] = Follower(self._runtime, file.no, path, self._host(), self.written[file.no])
+            self._followers[file.no] = Follower(self._runtime, file.no, path, self._host(), self.shared[file.no])
         return self._followers[file.no]
 
     async def _stop_following(self, file_no: int) -> None:

@@ -21,6 +21,7 @@ from meshnode.errors import NotFoundError
 from meshnode.features.adoption.file import app_file, ledgers
 from meshnode.features.adoption.file.access import FileAccess, Timing
 from meshnode.features.adoption.file.id_blocks import IdBlocks, slot_of
+from meshnode.features.adoption.file.migration_record import MigrationRecord, Phase
 from meshnode.features.adoption.migrations.versions import AppVersion, version_of
 from meshnode.features.adoption.questions import QuestionError
 from meshnode.features.adoption.sync.bindings import Binding, BoundTable, Scan, read_bindings
@@ -98,7 +99,7 @@ class Session:
         self.ledgers: list[str] = []  # the queries that read the file's version
         self.file_version: FileVersion | None = None  # as prepared; `state.version` follows at the next capture
         self.saw_migration = False  # the node was running when the version changed
-        self.is_declared_migration = False  # the snapshot being captured is the result of `Database.migration`
+        self.record: MigrationRecord | None = None  # as prepared; None unless the file declares its migrations
         self.signed: deque[tuple[Hlc, int]] = deque(maxlen=_SIGNED_KEPT)  # the clock before, and time of, changesets
         self.is_announced = False  # the members know the file's version and tables
         self.schema_generation = 0  # of the members' schema records
@@ -107,6 +108,15 @@ class Session:
         self._policy_generation = -1
         self.postponed: list[Callable[[Workspace, FileState], object]] = []  # these run first in the next transaction
         self.next_count_ms: dict[int, int] = {}  # when each table may be counted again
+
+    @property
+    def finished_migration(self) -> MigrationRecord | None:
+        """The file's record, if the next capture has the result of a migration block."""
+        return self.record if self.record and self.record.phase is Phase.FINISHED else None
+
+    @property
+    def is_declared_migration(self) -> bool:
+        return self.finished_migration is not None
 
     @property
     def numbered(self) -> list[BoundTable]:

@@ -8,6 +8,7 @@ the file's state is not stored, but worked out by each round, which handles thos
 
 | State     | Recognized by                               | The round                                                |
 |-----------|---------------------------------------------|----------------------------------------------------------|
+| Migrating | A migration block has not completed         | Does nothing                                             |
 | Planned   | `FileState.planned` is set                  | Confirms the checkout if the file has it, else undoes it |
 | Unknown   | Its position or notes are not the store's   | Discards the base, and installs triggers and a position  |
 | Migrated  | Its schema or version has changed           | Waits until it is quiet, then binds and scans its tables |
@@ -44,7 +45,7 @@ from meshnode.features.adoption.file import (
 )
 from meshnode.features.adoption.file.access import IN_USE, InUseError
 from meshnode.features.adoption.file.app_file import FileRow, Note, Stamp
-from meshnode.features.adoption.migrations import announce, follow_up, late_versions
+from meshnode.features.adoption.migrations import announce, blocks, follow_up, late_versions
 from meshnode.features.adoption.migrations.created_tables import TableWaits, waiting_text
 from meshnode.features.adoption.migrations.migration import RECENT_MS, version_delay_s
 from meshnode.features.adoption.migrations.runtime_tables import RuntimeTables
@@ -64,7 +65,7 @@ from meshnode.limits import QUIET_WATERMARKS_MS
 from meshnode.model.collations import define_collations
 from meshnode.model.hlc import Rank
 from meshnode.store.tables import pending_rows
-from meshnode.store.tables.adopted_files import Existing, FileState, Wait
+from meshnode.store.tables.adopted_files import Existing, FileState, Queue, Wait
 from meshnode.store.tables.pending_rows import RowId
 
 UNLINKED: Final = "unlinked"
@@ -79,7 +80,9 @@ WAIT_TEXTS: Final = {
     Wait.CLOSE: IN_USE,
     Wait.CHANGESET: "some rows wait for the rest of a transaction",
     Wait.CONTENT: "its rows are not signed until the large values of the mesh's matching rows have arrived",
+    Wait.MIGRATION: "the application is migrating it",
 }
+UNFINISHED: Final = "a migration did not finish, so it does not sync until the application completes one"
 
 NOTES_KEPT: Final = 100_000  # more notes are cleared without a checkout, once the application is quiet
 NOTES_LIMIT: Final = 1_000_000  # and this many even if it is not
@@ -106,12 +109,14 @@ class Step(NamedTuple):
     @property
     def is_routine(self) -> bool:
         """Whether the problem is one that ordinary use resolves."""
+        if self.wait is Wait.MIGRATION:
+            return self.retry  # it is still running
         return self.wait in (Wait.PEER, Wait.CHANGESET, Wait.CONTENT, Wait.CLOSE)
 
     @property
     def is_unread(self) -> bool:
         """Whether the file may have writes that the round could not read."""
-        return self.is_error or self.wait is Wait.CLOSE
+        return self.is_error or self.wait in (Wait.CLOSE, Wait.MIGRATION)
 
 
 class _UncheckedReferencesError(Exception):
@@ -129,6 +134,7 @@ class WorkingCopy:
         self.signed = 0  # events created so far
         self.written: set[str] = set()  # the tables that captures and checkouts have changed; the caller clears it
         self.commits = RecentCommits()
+        self.has_signed_writes = False  # the last round got as far as checkout
         self._path = path
         self.session = Session(file_no, path, host)
         self._preparation = Preparation(self.session)
@@ -150,6 +156,7 @@ class WorkingCopy:
         `store_unchanged` says that the last round left no work, and that the store has nothing new for the file.
         """
         self.session.inode = app_file.inode(self._path)  # before opening, so that a later replacement is noticed
+        self.has_signed_writes = False
         asked = None
         try:
             if not self.session.mesh_id:  # the options are not loaded yet
@@ -158,6 +165,8 @@ class WorkingCopy:
                 step = self._step(db, store_unchanged=store_unchanged)
         except FileChangedError:
             return Step(more=True)
+        except blocks.UnfinishedMigrationError:
+            step = Step(problem=UNFINISHED, wait=Wait.MIGRATION)
         except InUseError:
             step = Step.waiting(Wait.CLOSE)
         except QuestionError as question:
@@ -194,10 +203,9 @@ class WorkingCopy:
             numbered = (each for each in changed or () if each.has_blocks)
             overflowed = any(id_blocks.has_overflowed(db, each.app, session.blocks) for each in numbered)
         is_migrated = version not in (None, session.state.version)
-        if is_migrated:  # sign its writes now, so that no later edit passes for part of it
-            self._sign_all()
-            session.run(lambda workspace: announce.end_migration(workspace, workspace.now_ms + 1))
-        if is_migrated and was_behind:
+        if is_migrated or session.finished_migration:
+            self._sign_migration(db)
+        if is_migrated and was_behind and session.record is None:
             # Rows that waited for this migration can now be written, but the migration tool may not have finished.
             # Django, for example, inserts its permissions afterwards.
             session.wait_until_quiet(db, RECENT_MS / 1000)
@@ -209,6 +217,7 @@ class WorkingCopy:
             return Step(more=True)
         if captured:  # a change of root folders may have waited for this capture
             self._roots.follow(db)
+        self.has_signed_writes = True
         # Only a checkout moves a table whose ids have overflowed their block on to the next one.
         return self._update_file(db, force=overflowed or (is_new and captured), only_writes=only_writes)
 
@@ -333,6 +342,16 @@ class WorkingCopy:
         if signed.span is not None:
             self.commits.signed(signed.span)
         self.session.host.progress("signing", signed.rows, None)
+
+    def _sign_migration(self, db: sqlite3.Connection) -> None:
+        """Sign a captured migration's writes and end its period, so that no edit passes for part of it."""
+        session = self.session
+        self._sign_all()
+        session.run(lambda workspace: announce.end_migration(workspace, workspace.now_ms + 1))
+        if record := session.finished_migration:
+            session.run(lambda workspace: workspace.requeue(Queue.WAITING))  # the edits that were captured with it
+            self._may_have_unsigned = True
+            session.record = blocks.mark_signed(db, record)
 
     def _sign_all(self) -> None:
         while self._sign():

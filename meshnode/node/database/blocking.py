@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -36,6 +37,18 @@ class BlockingDatabase:
     def connect(self) -> sqlite3.Connection:
         """Open a connection with foreign keys on and a busy timeout. Any thread may use it."""
         return self._database.connect()
+
+    @contextmanager
+    def migration(self, version: int | None = None) -> Iterator[None]:
+        """Declare that the writes in a `with` block are the application's migration. Use it at every start."""
+        block = self._database._migration_block(version)
+        try:
+            self._node.run(lambda _: block.begin())
+            with block.running():
+                yield
+        finally:
+            self._node.run(lambda _: block.end())
+        block.warn()
 
     def changes(self) -> BlockingIterator[frozenset[str]]:
         """Iterate over the names of the tables that change from now on, once the file has the rows."""

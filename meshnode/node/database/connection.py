@@ -13,7 +13,9 @@ from contextlib import closing
 from functools import lru_cache
 from typing import Any, ClassVar, Final, Self
 
+from meshnode.features.adoption.file.sql_text import split_script
 from meshnode.model.collations import define_collations
+from meshnode.node.database.dropped_tables import MAY_DROP, keeping_children
 from meshnode.node.database.own_file import OwnFile
 from meshnode.store.sqlite.connection import flush_fully
 
@@ -41,8 +43,25 @@ class Connection(sqlite3.Connection):
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        self.execute("PRAGMA foreign_keys = ON")
+        self._block: object | None = None  # the migration block that was running at the last statement
+        self._had_foreign_keys = True  # before that block
+        sqlite3.Cursor(self).execute("PRAGMA foreign_keys = ON")
+        self.file.add_connection(self)
         define_collations(flush_fully(self), self.file.for_reading().collations)
+
+    def _follow_block(self) -> None:
+        """Turn foreign keys off in a migration block, and restore them after it. No transaction may be open.
+
+        Each connection does this at its next statement, because the block's thread may not be allowed to use it.
+        """
+        block = self.file.shared.block
+        if block is self._block:
+            return
+        with closing(sqlite3.Cursor(self)) as plain:
+            if self._block is None:
+                self._had_foreign_keys = plain.execute("PRAGMA foreign_keys").fetchall() == [(1,)]
+            plain.execute(f"PRAGMA foreign_keys = {block is None and self._had_foreign_keys:d}")
+        self._block = block
 
     def cursor(self, factory: Any = sqlite3.Cursor) -> Any:
         return super().cursor(_capturing(factory) if isinstance(factory, type) else factory)
@@ -62,7 +81,10 @@ class Connection(sqlite3.Connection):
 class _Cursor(sqlite3.Cursor):
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
         self._prepare_for(sql)
-        return super().execute(sql, parameters)
+        if not MAY_DROP.search(sql):
+            return super().execute(sql, parameters)
+        with keeping_children(self.connection, sql):
+            return super().execute(sql, parameters)
 
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
         self._prepare_for(sql)
@@ -71,14 +93,28 @@ class _Cursor(sqlite3.Cursor):
     def executescript(self, sql: str, /) -> sqlite3.Cursor:
         self.connection.commit()  # as `executescript` itself does first
         self._prepare_for(sql)
-        return super().executescript(sql)
+        return self._run_guarded(sql) if MAY_DROP.search(sql) else super().executescript(sql)
+
+    def _run_guarded(self, script: str) -> Self:
+        """Run a script one statement at a time, so that no DROP TABLE cascades."""
+        db, level = self.connection, self.connection.isolation_level
+        db.isolation_level = None  # a script opens no implicit transaction
+        try:
+            for statement in split_script(script):
+                with keeping_children(db, statement):
+                    super().execute(statement).fetchall()
+        finally:
+            if level is not None:  # setting None again would commit
+                db.isolation_level = level
+        return self
 
     def _prepare_for(self, sql: str) -> None:
         db = self.connection
         assert isinstance(db, Connection)
-        if db.in_transaction or not _MAY_START_WRITING.match(sql):
+        if db.in_transaction:
             return
-        if not (_COPIES_ROWS.match(sql) or sql.startswith(_RECORDS_MIGRATION)):
+        db._follow_block()
+        if _MAY_START_WRITING.match(sql) and not (_COPIES_ROWS.match(sql) or sql.startswith(_RECORDS_MIGRATION)):
             with closing(sqlite3.Cursor(db)) as plain:  # without the application's row factory
                 db.file.capture(plain)
 

@@ -6,6 +6,7 @@ import asyncio
 import sqlite3
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -19,8 +20,10 @@ from meshnode.features.history import transactions
 from meshnode.features.tables.live_query import Params, live_rows, query_rows
 from meshnode.node.callbacks import ErrorCallback, Subscription, subscribe_on_loop
 from meshnode.node.database.connection import Connection
+from meshnode.node.database.migration import MigrationBlock
 from meshnode.node.database.own_file import OwnFile
 from meshnode.store.sqlite.database import BUSY_MS, Tx
+from meshnode.store.tables.adopted_files import Wait
 from meshnode.util.sqlite_uri import sqlite_uri
 
 if TYPE_CHECKING:
@@ -61,12 +64,32 @@ class Database:
             factory=self.connection_class,
         )
 
+    @asynccontextmanager
+    async def migration(self, version: int | None = None) -> AsyncIterator[None]:
+        """Declare that the writes in an `async with` block are the application's migration. Use it at every start.
+
+        Inside, the node leaves the file alone, and foreign keys are off. Rows that the block inserts are starter rows.
+        If it changes the file and then raises or is killed, the file pauses until a block completes.
+
+        `version` is a number that grows with each release that migrates. It tells which device is behind where the
+        migration tool's own records do not. Raises UsageError if a transaction is open at either end of the block, and
+        warns if the block has left rows without their parent.
+        """
+        block = self._migration_block(version)
+        try:
+            await block.begin()
+            with block.running():
+                yield
+        finally:
+            await block.end()
+        block.warn()
+
     def changes(self) -> AsyncIterator[frozenset[str]]:
         """Yield the names of the synced tables that change from now on, here or elsewhere, once the file has the rows.
 
         Changes in quick succession are reported together. Ends when the node closes.
         """
-        return self._changes_since(self._file.written.copy())
+        return self._changes_since(self._file.shared.written.copy())
 
     def on_changes(
         self, callback: Callable[[frozenset[str]], object], *, failed: ErrorCallback | None = None
@@ -91,6 +114,8 @@ class Database:
         self._node.refuse_ended()
         follower = await self._file.settle()
         problem = follower.last_step.problem if follower else ""
+        if follower and follower.last_step.wait is Wait.MIGRATION:
+            raise BusyError(f"nothing can be undone in {self.path} now: {problem}")
         if follower and problem and not await asyncio.to_thread(self._file.is_captured, follower.copy.session):
             raise BusyError(f"the last commit cannot be undone until the node has read it: {problem}")
         if follower is None or not follower.copy.commits.spans:
@@ -109,10 +134,13 @@ class Database:
         totals = {name: sum(getattr(report, name) for report in reports) for name in counts}
         return msgspec.structs.replace(reports[-1], **totals)
 
+    def _migration_block(self, version: int | None) -> MigrationBlock:
+        return MigrationBlock(self._file, version)
+
     async def _changes_since(self, seen: Counter[str]) -> AsyncIterator[frozenset[str]]:
         while not self._node._ended():
             notified = self._node.storage.changed.listen()
-            if changed := self._file.written - seen:
+            if changed := self._file.shared.written - seen:
                 seen += changed
                 yield frozenset(changed)
             await notified.wait()

@@ -10,6 +10,7 @@ from concurrent.futures import CancelledError
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
+from weakref import WeakSet
 
 from meshnode.errors import MeshError
 from meshnode.features.adoption.file import app_file, schema, setup
@@ -20,6 +21,7 @@ from meshnode.features.adoption.working_copy import Step
 from meshnode.home.database_file import DatabaseFile
 from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.storage import Storage
+from meshnode.store.tables.adopted_files import Wait
 
 if TYPE_CHECKING:
     from meshnode.node.node import Node
@@ -33,17 +35,38 @@ class OwnFile:
         self._adoption = adoption
         self._file_no = file_no
         self.path = path
-        self.written = adoption.written[file_no]
+        self.shared = adoption.shared[file_no]
+        self._connections: WeakSet[sqlite3.Connection] = WeakSet()
+        self._connections_lock = threading.Lock()
         self._loop, self._loop_thread = asyncio.get_running_loop(), threading.get_ident()
         self._watched_version: int | None = None  # a schema version that has no unwatched table
+
+    @property
+    def follower(self) -> Follower | None:
+        """The file's follower, or None if the file has been released."""
+        return self._adoption.follower_of(self._file_no)
+
+    def add_connection(self, connection: sqlite3.Connection) -> None:
+        with self._connections_lock:
+            self._connections.add(connection)
+
+    def connections_in_transaction(self) -> list[sqlite3.Connection]:
+        """Return the application's connections that have a transaction open, except those that always have one."""
+        found = []
+        with self._connections_lock:
+            for connection in self._connections:
+                with suppress(sqlite3.ProgrammingError):  # it is closed
+                    if connection.in_transaction and getattr(connection, "autocommit", None) is not False:
+                        found.append(connection)
+        return found
 
     def capture(self, db: sqlite3.Cursor) -> None:
         """Have the node capture the file, if it has a commit or a table that is not captured yet. This blocks.
 
         It reads through the application's connection, because a new one would have to parse the schema.
         """
-        follower = self._adoption.follower_of(self._file_no)
-        if follower is None or self._ended():
+        follower = self.follower
+        if follower is None or self._ended() or self.shared.block or follower.last_step.wait is Wait.MIGRATION:
             return
         # The node reports its own problems with the file, which must not fail the application's statement.
         with suppress(MeshError, sqlite3.Error):
@@ -71,7 +94,7 @@ class OwnFile:
 
     async def settle(self) -> Follower | None:
         """Bring the file and the store up to date with each other. Return None if the file has been released."""
-        if (follower := self._adoption.follower_of(self._file_no)) is not None:
+        if (follower := self.follower) is not None:
             await follower.settle(time.monotonic() + FLUSH_S, thorough=False)
         return follower
 
@@ -93,7 +116,7 @@ class OwnFile:
 
     def for_reading(self) -> DatabaseFile:
         """Return the file with its profile's collations."""
-        follower = self._adoption.follower_of(self._file_no)
+        follower = self.follower
         return DatabaseFile(self.path, collations=follower.copy.session.options.profile.collations if follower else {})
 
 

@@ -59,6 +59,7 @@ class Wait(StrEnum):
     CONTENT = "content"
     LOCK = "lock"  # the application's
     CLOSE = "close"  # the application must close the file
+    MIGRATION = "migration"  # the application must complete its migration
 
 
 # Earlier releases stored only a sentence. These are its endings, so they must never change.

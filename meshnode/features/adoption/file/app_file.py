@@ -27,6 +27,8 @@ from meshnode.util.sqlite_uri import sqlite_uri
 NOTES: Final = "meshnode_notes"
 POSITION: Final = "meshnode_position"
 WRITTEN, INSERTED, DELETED = range(3)  # the kinds of note
+_IN_BLOCK: Final = 4  # added to the kind of a note that was left inside a migration block
+_KIND: Final = f"kind % {_IN_BLOCK}"
 BUSY_S: Final = 1.0  # how long one attempt waits for the application's lock
 
 QUIET_S: Final = 0.25  # the usual longest pause between the transactions of a migration
@@ -46,6 +48,8 @@ class Note(NamedTuple):
     deleted_ms: int | None = None  # the last delete
     seq: int = 0  # the number of the last note
     first_ms: int | None = None  # the first note
+    is_edit: bool = False  # some note is from outside every migration block
+    is_seeded: bool = False  # a migration block has inserted the key
 
 
 class FileRow(NamedTuple):
@@ -232,15 +236,21 @@ def noted_rows(db: sqlite3.Connection, table: AppTable, after: int) -> Iterator[
     """Yield each row that has notes after this one, once, in the order of their first notes."""
     key = ", ".join(f"k{at}" for at in range(len(table.key)))
     found = db.execute(
-        f"SELECT max(at), min(CASE kind WHEN {INSERTED} THEN at END), max(CASE kind WHEN {DELETED} THEN at END),"  # noqa: S608
-        f" max(seq), min(at), {key} FROM meshnode_notes WHERE seq > ? AND tbl = ? GROUP BY {key} ORDER BY min(seq)",
+        f"SELECT max(at), min(CASE {_KIND} WHEN {INSERTED} THEN at END), max(CASE {_KIND} WHEN {DELETED} THEN at END),"  # noqa: S608
+        f" max(seq), min(at), min(kind) < {_IN_BLOCK}, max(kind = {_IN_BLOCK + INSERTED}), {key}"
+        f" FROM meshnode_notes WHERE seq > ? AND tbl = ? GROUP BY {key} ORDER BY min(seq)",
         (after, table.number),
     )
-    for written, inserted, deleted, seq, first, *values in found:
+    for written, inserted, deleted, seq, first, is_edit, is_seeded, *values in found:
         times = inserted and note_ms(inserted), deleted and note_ms(deleted)
-        note = Note(note_ms(written), *times, seq, note_ms(first))
+        note = Note(note_ms(written), *times, seq, note_ms(first), bool(is_edit), bool(is_seeded))
         row_key = table.key_in_mesh(values)
         yield FileRow(row_key, read_row(db, table, row_key), note)
+
+
+def flag_notes(db: sqlite3.Connection, after: int) -> None:
+    """Record that a migration block has left the notes after this one."""
+    db.execute("UPDATE meshnode_notes SET kind = kind | ? WHERE seq > ?", (_IN_BLOCK, after))
 
 
 def add_note(db: sqlite3.Connection, table: AppTable, key: Sequence[Any], at_ms: int) -> None:
@@ -308,14 +318,14 @@ def key_changes(db: sqlite3.Connection, table: AppTable, after: int) -> list[Key
     is proof if the new key was free. Otherwise it may be an UPDATE OR REPLACE, or a DELETE and an unrelated UPDATE.
     """
     any_pair = (
-        "SELECT 1 FROM meshnode_notes AS old JOIN meshnode_notes AS new ON new.seq = old.seq + 1"
-        " WHERE old.seq > ? AND (old.tbl, old.kind, new.tbl, new.kind, new.at) = (?, ?, old.tbl, ?, old.at) LIMIT 1"
+        "SELECT 1 FROM meshnode_notes AS old JOIN meshnode_notes AS new ON new.seq = old.seq + 1 WHERE old.seq > ?"  # noqa: S608
+        f" AND (old.tbl, old.{_KIND}, new.tbl, new.{_KIND}, new.at) = (?, ?, old.tbl, ?, old.at) LIMIT 1"
     )
     # Usually no delete is followed at once by a write, and the notes need not be read.
     if not db.execute(any_pair, (after, table.number, DELETED, WRITTEN)).fetchall():
         return []
     columns = ", ".join(f"k{at}" for at in range(len(table.key)))
-    notes = f"SELECT seq, at, kind, {columns} FROM meshnode_notes WHERE seq > ? AND tbl = ? ORDER BY seq"  # noqa: S608
+    notes = f"SELECT seq, at, {_KIND}, {columns} FROM meshnode_notes WHERE seq > ? AND tbl = ? ORDER BY seq"  # noqa: S608
     keys_of: dict[Key, list[Key] | None] = {}  # the keys that each row may have had at the start; None once deleted
     last_delete: tuple[int, float] | None = None  # its number and time
     deleted_keys: list[Key] = []  # the keys that its row may have had at the start

@@ -20,7 +20,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from meshnode.codec.digest import blake3_256
-from meshnode.features.adoption.file import foreign_keys
+from meshnode.features.adoption.file import foreign_keys, migration_record
 from meshnode.features.adoption.file.naming import split_words
 from meshnode.features.adoption.file.schema import application_tables
 from meshnode.model.collations import fold_case
@@ -149,8 +149,16 @@ def find_queries(db: sqlite3.Connection, options: FileOptions) -> list[str]:
 
 
 def read_version(db: sqlite3.Connection, queries: Iterable[str]) -> FileVersion:
+    """Return the file's version: its `user_version`, the steps in its ledgers, and what its application declared."""
     ((number,),) = db.execute("PRAGMA main.user_version").fetchall()
-    return _version(number, tuple(row for query in queries for row in db.execute(query)))
+    version = _version(number, tuple(row for query in queries for row in db.execute(query)))
+    record = migration_record.read(db)
+    if record is None or record.version is None:
+        return version
+    if not (version.number or version.steps):  # members that declare no version can still order this one
+        version = _version(record.version, ())
+    label = version.label if version.number == record.version else f"{record.version}/{version.label}"
+    return replace(version, label=label, declared=record.version)
 
 
 def _candidates(db: sqlite3.Connection, options: FileOptions) -> list[str]:

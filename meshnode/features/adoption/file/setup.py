@@ -22,7 +22,7 @@ from itertools import dropwhile
 from typing import Any, Final
 
 from meshnode.errors import BusyError, StoreError
-from meshnode.features.adoption.file import app_file, roots, schema, sql_text
+from meshnode.features.adoption.file import app_file, migration_record, roots, schema, sql_text
 from meshnode.features.adoption.file.tables import AppTable, table_number
 from meshnode.model.collations import fold_case
 from meshnode.store.sqlite.connection import allow_schema_edits
@@ -181,7 +181,7 @@ def uninstall(db: sqlite3.Connection) -> None:
     drop_triggers(db)
     roots.record(db, {})  # drops the view that records the root folders of the file's paths
     _set_key_indexes(db, app_file.read_catalog(db), ())
-    for name in _OWN_TABLES:
+    for name in (*_OWN_TABLES, migration_record.TABLE):
         db.execute(f"DROP TABLE IF EXISTS main.{name}")
     _remove_all_autoincrement(db)
 

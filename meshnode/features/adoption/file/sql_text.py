@@ -53,6 +53,22 @@ def names_in(sql: str) -> set[str]:
     return {token.name for token in _tokens(sql)}
 
 
+def dropped_table(statement: str) -> str | None:
+    """Return the folded name of the table that a DROP TABLE removes, or None for any other statement."""
+    tokens = [token for token in _tokens(statement) if token.word != ";"]
+    return tokens[-1].name if [token.word for token in tokens[:2]] == ["DROP", "TABLE"] else None
+
+
+def split_script(script: str) -> Iterator[str]:
+    """Yield a script's statements. The last one may be empty."""
+    start = 0
+    for token in _TOKEN.finditer(script):
+        if token[0] == ";" and sqlite3.complete_statement(script[start : token.end()]):  # not so within a trigger
+            yield script[start : token.end()]
+            start = token.end()
+    yield script[start:]
+
+
 def strings_in(sql: str) -> list[str]:
     return [_unquoted(sql[token.start : token.end]) for token in _tokens(sql) if token.word[0] == "'"]
 

@@ -9,6 +9,7 @@ So each device publishes its file's versions and what its migrations did to each
 
 | Term      | Meaning                                                                                        |
 |-----------|------------------------------------------------------------------------------------------------|
+| block     | A run of `Database.migration`, by which an application *declares* its migrations               |
 | period    | The span of a device's clock from one of its published version changes to the next             |
 | filler    | The value that a migration gave to the existing rows in a new column                           |
 | rewrite   | A migration's change to the values of an existing column                                       |

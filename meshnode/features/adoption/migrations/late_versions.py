@@ -37,6 +37,8 @@ def keep_first_results(workspace: Workspace) -> None:
     """Record conflicts for the columns that this file and another both rewrote on their way to the same version."""
     versions, own_site = workspace.mesh.versions, workspace.context.site
     for own, site, other in versions.shared_upgrades(own_site, workspace.file_no):
+        if own.change.declared or other.change.declared:  # a block records its version together with its writes
+            continue
         if workspace.now_ms - own.change.until_ms > LATE_MS:  # only this file's recent upgrades are examined
             continue
         for (table_no, column), ranks in _overwritten(workspace, site, other, own).items():

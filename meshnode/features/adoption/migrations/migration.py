@@ -6,6 +6,8 @@ wrote a row. So the writes are signed like any others, and the members get the e
 1. Before the rows are read, each new column gets its former name, or its filler.
 2. While they are read, the changed cells of a snapshot with a new version are captured as unproven.
 3. Afterwards, `finish` records the rewritten columns, and publishes the version with the period of its writes.
+
+An application that declares its migrations (`blocks`) needs none of the guesses about when one began or ended.
 """
 
 from __future__ import annotations
@@ -36,6 +38,7 @@ from meshnode.store.tables.definition import quote
 
 RECENT_MS: Final = 2000  # a migration may commit its writes this long before it records the version
 _DUE_QUIET_S: Final = 0.75  # another member has a later version, so a migration is likely
+_OPEN_END_MS: Final = 2**63 - 1  # a declared migration lasts until the next version change ends it
 _VERSIONS_KEPT: Final = 16
 _PAGE_ROWS: Final = 256
 _BLANK: Final = ("", 0, b"")
@@ -44,6 +47,8 @@ _BLANK: Final = ("", 0, b"")
 def version_delay_s(session: Session, db: sqlite3.Connection) -> float:
     """Return how long to wait if the new writes may be a migration's. Some tools commit its version separately."""
     version = session.file_version
+    if session.record is not None:
+        return 0  # the application says when it migrates
     if version is None or not session.is_announced:
         return 0  # there is no published version that could change
     captured_to = session.state.captured_to
@@ -64,6 +69,9 @@ class Migration:
         self.changes_version = (
             known is not None and version is not None and AppVersion.of(known) != AppVersion.of(version)
         )
+        self._record = record = session.finished_migration
+        self.converts = self.changes_version or (record is not None and record.converts)  # it may have updated rows
+        self.is_watched = session.saw_migration or record is not None  # no earlier edit is mixed with its writes
         self._with_new_columns = [table for table in session.tables if session.bindings[table.no].added]
         # These names may be published, so leave out those that are too long.
         self._table_names = [name for name in schema.application_tables(db) if 0 < len(name.encode()) <= NAME_BYTES]
@@ -76,22 +84,27 @@ class Migration:
         """Make the snapshot's version the file's, and publish it before any event is signed at it."""
         session, version = self._session, self._session.file_version
         after = clock = workspace.context.clock
+        # A block that has only edited rows is no migration. By now, its edits have left the queue.
+        is_declared = self._record is not None and (self.converts or workspace.has_queued(Queue.WRITTEN))
         if version is not None and self.changes_version:
             for table in session.tables:
-                _record_rewrites(workspace, table, AppVersion.of(version))
+                _record_rewrites(workspace, table, AppVersion.of(version), is_declared=is_declared)
+        if self.changes_version and session.record is None:
             # Changesets that were signed just before the version changed may be the migration's too.
             after = min([clock, *(before for before, at_ms in session.signed if workspace.now_ms - at_ms < RECENT_MS)])
             session.signed.clear()
-        for table in session.tables if self.changes_version else self._with_new_columns:
-            _date_early(workspace, table)  # so that concurrent edits win over the migration's values
-        migrated = self.changes_version or bool(self._with_new_columns)
+        for table in session.tables if self.converts else self._with_new_columns:
+            _date_early(workspace, table, is_declared=is_declared)  # so that concurrent edits win over its values
+        migrated = is_declared or self.changes_version or bool(self._with_new_columns)
         created, dropped = self._changed_tables(workspace, state)
         # Members attribute this device's events between `after` and `until_ms` to the migration.
         until_ms = max(workspace.now_ms, clock.physical + 1) if migrated or created else 0
+        if is_declared:
+            until_ms = _OPEN_END_MS
         for table in self._with_new_columns:
             _record_fillers(workspace, table, until_ms)
         change = VersionChange(session.file_no, version, after, migrated, until_ms, created=created, dropped=dropped)
-        announce.announce_version(workspace, change)
+        announce.announce_version(workspace, replace(change, declared=is_declared))
         declare_merge_rules(workspace, session.options, state)
         announce.announce_tables(workspace, session.options, session.creations)
         state.table_names = self._table_names
@@ -137,15 +150,16 @@ class Migration:
 
     def _filler(self, table: BoundTable, name: str, known: list[Any]) -> Any:
         """Return a new column's filler, or else its default, which tells the members that rows may predate it."""
-        filler = _find_filler(self._db, table.app, name, known, is_fresh=self._session.saw_migration)
+        filler = _find_filler(self._db, table.app, name, known, is_fresh=self.is_watched)
         default = table.checks.defaults.get(name)
         return default if filler is None and limits.fits_definition(default) else filler
 
 
-def _date_early(workspace: Workspace, table: BoundTable) -> None:
+def _date_early(workspace: Workspace, table: BoundTable, *, is_declared: bool) -> None:
     """Date the rows that only the migration seems to have changed as early as possible, so that other edits win."""
     binding = bindings.read_binding(workspace.tx, table.no)
-    migrated = {*binding.added, *binding.rewritten_by}  # the columns that migrations have added or rewritten
+    # The columns that migrations have added or rewritten.
+    migrated = {*table.app.columns} if is_declared else {*binding.added, *binding.rewritten_by}
     for key, base in base_rows.unsigned_rows(workspace.tx, table.no) if migrated else ():
         change = base.unsigned
         if change and change.action is Action.UPDATE and not change.written and migrated.issuperset(change.unproven):
@@ -156,13 +170,14 @@ def _date_early(workspace: Workspace, table: BoundTable) -> None:
 # --- Fillers and rewrites
 
 
-def _record_rewrites(workspace: Workspace, table: BoundTable, version: AppVersion) -> None:
+def _record_rewrites(workspace: Workspace, table: BoundTable, version: AppVersion, *, is_declared: bool) -> None:
     binding, changed = bindings.read_binding(workspace.tx, table.no), Counter[str]()
     for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
         if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
             # The postponed columns changed with an earlier migration.
             changed.update(set(base.unsigned.unproven).difference(base.unsigned.postponed, binding.added))
-    least = file_rows.count_shown(workspace.tx, table.no, 2)  # one changed row among several is more likely an edit
+    # Outside a block, one changed row among several is more likely an edit.
+    least = 1 if is_declared else file_rows.count_shown(workspace.tx, table.no, 2)
     rewritten_by = dict(binding.rewritten_by)
     for name in sorted(name for name, rows in changed.items() if rows >= least):
         rewritten_by[name] = [*rewritten_by.get(name, []), version.id][-_VERSIONS_KEPT:]

@@ -42,11 +42,16 @@ class AppVersion:
     number: int = field(compare=False)  # PRAGMA user_version
     steps: frozenset[bytes] = field(compare=False)  # hashes of the migrations that the file lists as applied
     label: str = field(compare=False)  # for messages
+    declared: int | None = field(default=None, compare=False)  # by the application, in `Database.migration`
 
     @classmethod
     def of(cls, version: FileVersion) -> AppVersion:
-        digest = blake3_256(version.number.to_bytes(8, "big", signed=True) + b"".join(version.steps))
-        return cls(digest[:_ID_BYTES], version.number, frozenset(version.steps), version.label)
+        declared = version.declared if isinstance(version.declared, int) else None
+        parts = [version.number.to_bytes(8, "big", signed=True), *version.steps]
+        if declared is not None:
+            parts.append(declared.to_bytes(8, "big"))
+        digest = blake3_256(b"".join(parts))
+        return cls(digest[:_ID_BYTES], version.number, frozenset(version.steps), version.label, declared)
 
     def is_within(self, other: AppVersion) -> bool:
         """Return whether the other version lists every migration that this one does."""
@@ -136,7 +141,9 @@ class Versions:
         """Return how the first version relates to the second."""
         if one is None or other is None:
             return Order.UNKNOWN
-        if one == other:
+        if one.declared is not None and other.declared is not None and one.declared != other.declared:
+            return Order.OLDER if one.declared < other.declared else Order.NEWER
+        if one == other or (one.number, one.steps) == (other.number, other.steps):  # only one may be declared
             return Order.SAME
         if (one, other) not in self._orders:
             older, newer = self._leads_to(one, other), self._leads_to(other, one)

@@ -286,7 +286,7 @@ def bind(
         bound_tables.append(bound)
         stated = stated_columns(file.options, table.name)
         _register(context, tx, entry, bound, stated)
-        if has_base and table.name in unwatched:
+        if has_base and table.name in unwatched and not file.state.declares_migrations:
             sample = "the triggers that record changes were missing or could be skipped; scanning the table"
             context.record_notice(tx, UNWATCHED, None, sample, table=entry.text)
         binding = _new_binding(table, earlier)

@@ -191,6 +191,11 @@ class Comparison:
     def _was_wrong_input(self, name: str, rank: Rank) -> bool:
         """Return whether the file's migration has converted a value that was converted already, or not far enough."""
         is_converted = self._provenance.order(rank) is Order.SAME and rank[SITE_OF_RANK] != self._site
+        own = self._workspace.mesh.versions.latest(self._site, self._workspace.file_no)
+        if is_converted and own is not None and own.change.declared:
+            # A block need not change the version, so only another migration's update counts as converted.
+            is_update = any(each.rank < rank for each in self._history)
+            is_converted = is_update and self._provenance.came_with_migration(rank)
         # A reader has converted it before, without an event.
         is_behind = self._provenance.is_outdated(name, rank, already=True) and is_writer(self._workspace.context)
         return name in self._base.values and (is_converted or is_behind)

@@ -46,8 +46,16 @@ _encode = msgspec.msgpack.Encoder(
 
 
 class VersionChanged(NamedTuple):
+    """The migration in a snapshot."""
+
     watched: bool  # the node was running
     seeds: Seeds  # the rows that other devices' migrations have inserted
+    converts: bool = True  # otherwise only the inserts are its own
+    edits: dict[RowId, int] | None = None  # if it is declared, this collects the other changes, with their times
+
+    def explains(self, note: Note, *, is_insert: bool = False) -> bool:
+        """Return whether a write is the migration's. Any may be, unless the migration is declared."""
+        return self.edits is None or (not note.is_edit and (is_insert or self.converts))
 
 
 class Capture:
@@ -64,7 +72,8 @@ class Capture:
         self._tx = workspace.tx
         self._table = table
         self._binding = workspace.bindings[table.no]
-        self._migration = migration
+        self._snapshot_migration = migration
+        self._migration: VersionChanged | None = None  # the same, if it explains the write that is being captured
         shared = (table.app.columns[name] for name in self._binding.shared)
         self._arrival_values = {column.name: table.checks.arrival_value(column) for column in shared}
 
@@ -131,7 +140,8 @@ class Capture:
             for row in rows
             if row.note and (row.note.deleted_ms is not None or (row.note.inserted_ms and row.key in displaced))
         ]
-        if self._migration is not None or not any(row.values for row in deleted):  # a migration only copies rows
+        deleted = [row for row in deleted if row.note and not self._migration_of(row.note)]  # it only copies rows
+        if not any(row.values for row in deleted):
             return set()
         former_rows = []
         changed = []  # the key, old values and new values of each row that came back different
@@ -151,6 +161,7 @@ class Capture:
         """Capture one key as an update, or as a delete, an insert or both. `values` is None if the row is gone."""
         table = self._table
         found = base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(key))
+        self._migration = self._migration_of(note, is_insert=found is None)
         if found is not None:
             stored_key, base = found
             row = (table.no, stored_key)
@@ -170,6 +181,10 @@ class Capture:
                 self._save(row, base, gone, note.deleted_ms or note.written_ms)
         if values is not None:
             self._insert(values, note)
+
+    def _migration_of(self, note: Note, *, is_insert: bool = False) -> VersionChanged | None:
+        migration = self._snapshot_migration
+        return migration if migration and migration.explains(note, is_insert=is_insert) else None
 
     def _as_unseen(self, key: bytes, base: BaseRow) -> BaseRow:
         """Return a base in which other devices' values count as unseen, so that overwriting them is a conflict.
@@ -288,6 +303,9 @@ class Capture:
         base_rows.replace(self._tx, row, before, after)
         if after.unsigned is not None:
             self._workspace.enqueue(row, Queue.WRITTEN, at_ms)
+            edits = self._snapshot_migration.edits if self._snapshot_migration else None
+            if edits is not None and self._migration is None:
+                edits[row] = at_ms
         old_claims = set() if before is None or before.hidden else set(before.claims)
         for claim in sorted(old_claims.symmetric_difference(after.claims)):
             for role, other in base_rows.dependents(self._tx, row[0], claim):

@@ -1,0 +1,114 @@
+"""One run of `Database.migration`: hand the file to the application, and take it back."""
+
+from __future__ import annotations
+
+import sqlite3
+import warnings
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Final, TypeVar
+
+from meshnode.errors import MeshError, UsageError
+from meshnode.features.adoption.file import app_file
+from meshnode.features.adoption.file.migration_record import MigrationRecord
+from meshnode.features.adoption.follower import Follower
+from meshnode.features.adoption.migrations import blocks
+from meshnode.features.adoption.migrations.blocks import Dangling
+from meshnode.model.collations import define_collations
+from meshnode.model.schema_records import MAX_REVISION
+from meshnode.node.database.own_file import OwnFile
+from meshnode.store.sqlite.database import BUSY_MS
+from meshnode.store.tables.adopted_files import FileOptions
+
+T = TypeVar("T")
+
+DANGLING: Final = "dangling-references"
+"""The notice kind for rows that a migration has left without their parent."""
+
+_CALLER: Final = 4  # the stack level of the application's `with` statement
+
+
+class MigrationBlock:
+    """The coroutines run on the node's loop, and the rest on the application's thread, which owns the connections."""
+
+    def __init__(self, file: OwnFile, version: int | None) -> None:
+        if version is not None and (type(version) is not int or not 0 <= version <= MAX_REVISION):
+            raise UsageError(f"`version` must be an integer from 0 to {MAX_REVISION}, got {version!r}")
+        if file.connections_in_transaction():
+            raise UsageError("a migration cannot start while a transaction is open: commit it or roll it back first")
+        self._file = file
+        self._version = version
+        self._begun: MigrationRecord | None = None
+        self._completed = False
+        self._dangling: list[Dangling] = []
+
+    async def begin(self) -> None:
+        """Sign the earlier edits, and stop the file's rounds. Call `end` even if this raises."""
+        file = self._file
+        file.refuse_ended()
+        if follower := file.follower:  # a released file has none
+            await follower.sign_writes()
+        if file.shared.block is not None:
+            raise UsageError(f"{file.path} is being migrated already: migrations cannot be nested")
+        file.shared.block = self
+        if follower := file.follower:
+            self._begun = await _in_file(follower, partial(blocks.begin, version=self._version))
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Run the application's migration. What it leaves uncommitted is rolled back, or it would pass for an edit."""
+        try:
+            yield
+            if self._file.connections_in_transaction():
+                raise UsageError("the migration left a transaction open, which was rolled back: commit in the block")
+            self._completed = True
+        finally:
+            for connection in self._file.connections_in_transaction():
+                with suppress(sqlite3.Error):  # it belongs to another thread
+                    connection.rollback()
+
+    async def end(self) -> None:
+        """Resume the rounds, which sign a completed migration, and pause the file after a failed one."""
+        if self._file.shared.block is not self:  # it has not begun
+            return
+        try:
+            await self._end()
+        except MeshError:
+            if self._completed:  # otherwise the application's own error matters, and the next round ends the block
+                raise
+
+    def warn(self) -> None:
+        """Tell the application about the references that its migration has broken."""
+        for each in self._dangling:
+            warnings.warn(each.text, stacklevel=_CALLER)
+
+    async def _end(self) -> None:
+        file = self._file
+        try:
+            file.refuse_ended()
+            if (follower := file.follower) is None or self._begun is None:
+                return
+            self._dangling = await _in_file(follower, partial(blocks.end, completed=self._completed, begun=self._begun))
+        finally:
+            file.shared.block = None
+        await follower.sign_writes()
+        for each in self._dangling:
+            await self._record_notice(each)
+
+    async def _record_notice(self, dangling: Dangling) -> None:
+        await self._file.storage.transact(
+            lambda context, tx: context.record_notice(tx, DANGLING, None, dangling.text, table=dangling.table)
+        )
+
+
+async def _in_file(follower: Follower, work: Callable[[sqlite3.Connection, FileOptions], T]) -> T:
+    """Run blocking work on the file, once its current round is over."""
+
+    def run() -> T:
+        options = follower.copy.session.options
+        with app_file.open_file(follower.path, BUSY_MS / 1000) as db:
+            define_collations(db, options.profile.collations)
+            return work(db, options)
+
+    return await follower.run_between_rounds(run)
