@@ -31,7 +31,7 @@ from meshnode.features.history.queries import limited_query
 from meshnode.features.tables.change_feed import ChangeFeed
 from meshnode.features.tables.indexes import Indexes
 from meshnode.features.tables.row_pages import matching_keys
-from meshnode.features.tables.row_writes import Intent, RequestedWrite, check_patches
+from meshnode.features.tables.row_writes import Intent, RequestedWrite, check_patches, keeping_unknown_in_copy
 from meshnode.features.tables.table_access import TableAccess
 from meshnode.features.tables.transaction_scope import TransactionScope
 from meshnode.features.tables.where import named_key, stored_key
@@ -408,6 +408,7 @@ class Attached(TableAccess):
                 for key in matching
                 if frozenset(key.items()) not in deleted
             ]
+        write = keeping_unknown_in_copy(tx, SCHEMA, write)
         key = write.key
         if key is not None and not isinstance(key, Mapping):  # key values without their column names
             key = named_key(queries.Table(tx, SCHEMA, name).destination, key)

@@ -38,6 +38,7 @@ class FieldCodec(msgspec.Struct, frozen=True):
     write: Callable[[Any], Scalar]
     read: Callable[[Any], Any]
     keyable: bool = True  # profile §4
+    has_objects: bool = False  # JSON with objects, to which another version of the type may add fields
 
 
 def to_column_value(value: Any) -> Scalar:

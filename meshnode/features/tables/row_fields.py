@@ -178,7 +178,8 @@ def json_codec(hint: Any) -> FieldCodec | None:
         return None
     try:
         decoder = msgspec.json.Decoder(hint, dec_hook=_decode_custom)
-        if not _is_convertible(msgspec.inspect.type_info(hint), set()):
+        parts = list(_types_within(msgspec.inspect.type_info(hint), set()))
+        if not all(map(_is_convertible, parts)):
             return None
     except (TypeError, NameError):
         return None
@@ -195,7 +196,13 @@ def json_codec(hint: Any) -> FieldCodec | None:
         read(stored)  # encoding alone does not check the type
         return stored
 
-    return FieldCodec(name, "TEXT", text.keeps, write, read, keyable=False)
+    has_objects = any(_is_structured(getattr(each, "cls", None)) for each in parts)
+    return FieldCodec(name, "TEXT", text.keeps, write, read, keyable=False, has_objects=has_objects)
+
+
+def json_text(plain: Any) -> str:
+    """Return the stored form of a JSON value. Raises ValueError for NaN, which msgspec would write as null."""
+    return json.dumps(plain, allow_nan=False, ensure_ascii=False, separators=(",", ":"), sort_keys=True)
 
 
 def _encode_json(value: Any) -> str:
@@ -204,8 +211,7 @@ def _encode_json(value: Any) -> str:
         raise ValueError("an Attachment must be a field by itself; for several, use a table with a row for each")
     try:
         plain = msgspec.to_builtins(value, enc_hook=_encode_custom, str_keys=True, order="deterministic")
-        # msgspec would write NaN as null.
-        return json.dumps(plain, allow_nan=False, ensure_ascii=False, separators=(",", ":"), sort_keys=True)
+        return json_text(plain)
     except (TypeError, ValueError, RecursionError) as error:
         raise ValueError(f"cannot store this {type(value).__name__} as JSON: {error}") from error
 
@@ -232,21 +238,25 @@ def _is_structured(python: Any) -> bool:
     return is_object or issubclass(python, Collection | msgspec.Struct)
 
 
-def _is_convertible(info: Any, seen: set[int]) -> bool:
-    """Return whether every type within a msgspec type description can be converted to and from JSON.
+def _types_within(info: Any, seen: set[int]) -> Iterator[Any]:
+    """Yield the nodes of a msgspec type description.
 
-    `info` is a node of that description, or a tuple of nodes. `seen` has the ids of those visited, for recursive types.
+    `info` is a node, a tuple of nodes or a plain attribute. `seen` has the ids of those visited, for recursive types.
     """
+    if isinstance(info, tuple):
+        for each in info:
+            yield from _types_within(each, seen)
+    elif isinstance(info, msgspec.inspect.Type | msgspec.inspect.Field) and id(info) not in seen:
+        seen.add(id(info))
+        yield info
+        yield from _types_within(msgspec.structs.astuple(info), seen)
+
+
+def _is_convertible(info: Any) -> bool:
+    """Return whether a node of a msgspec type description can be converted to and from JSON."""
     if isinstance(info, msgspec.inspect.CustomType):
         return issubclass(info.cls, PurePath) or pydantic_models.is_pydantic_type(info.cls)
-    if getattr(info, "cls", None) is Attachment:
-        return False  # inside JSON, nothing would keep or replicate its content
-    if isinstance(info, tuple):
-        return all(_is_convertible(each, seen) for each in info)
-    if not isinstance(info, msgspec.inspect.Type | msgspec.inspect.Field) or id(info) in seen:
-        return True  # a plain attribute of a node, such as a name, or a node that was already visited
-    seen.add(id(info))
-    return _is_convertible(msgspec.structs.astuple(info), seen)
+    return getattr(info, "cls", None) is not Attachment  # inside JSON, nothing would keep or replicate its content
 
 
 def _encode_custom(value: Any) -> Any:

@@ -108,6 +108,7 @@ class RowType(Generic[T]):
         self.fields = fields
         self._by_column = {field.column: field for field in fields}
         self._readers = [(field.column, _CHECKS_ONLY.get(field.kind.read), field) for field in fields]
+        self._nested = {field.column for field in fields if field.kind.has_objects}
         self._construct = construct
         self._field_names: dict[str, str] = {}  # by the other names of their columns
 
@@ -185,6 +186,10 @@ class RowType(Generic[T]):
             if field is not None and field.check is not None:
                 self._convert(column, field.check, value)
         return converted
+
+    def with_objects(self, columns: Iterable[str]) -> list[str]:
+        """Return those of the columns whose fields hold nested objects."""
+        return [name for name in columns if self._field_name(name) in self._nested] if self._nested else []
 
     def rewritten(self, column: str, row: Row | RowView) -> Scalar:
         """Return the value that reading this row and writing it back unchanged would give a column.

@@ -35,6 +35,7 @@ from meshnode.features.tables.base_edits import CellEdit, EarlierSaves, RuleEdit
 from meshnode.features.tables.reinserts import insert_over
 from meshnode.features.tables.row_pages import matching_keys
 from meshnode.features.tables.row_types import RowType
+from meshnode.features.tables.unknown_members import with_unknown_members
 from meshnode.features.tables.where import Condition, named_key
 from meshnode.merge.rows import RowState
 from meshnode.model.conflict import SITE_OF_RANK, same_value
@@ -92,6 +93,24 @@ class RequestedWrite(msgspec.Struct, frozen=True):
         saved = self.saved and with_current_names(self.saved, table.aliases)
         row_type = self.row_type and self.row_type.for_table(table)
         return replace(self, columns=columns, base=base, saved=saved, row_type=row_type)
+
+    def keeping_unknown(self, row: queries.Row | None) -> RequestedWrite:
+        """Return the write with the row's nested fields that its type does not know. Raises RowError if it cannot."""
+        row_type = self.row_type
+        if row is None or row_type is None or not (nested := row_type.with_objects(self.columns)):
+            return self
+        edited = [name for name in nested if self.base is None or self.base.get(name) != self.columns[name]]
+
+        def complete(values: Mapping[str, Scalar]) -> Mapping[str, Scalar]:
+            given = {name: values[name] for name in edited if name in values}
+            return {**values, **with_unknown_members(row_type, row, given)}
+
+        write = replace(self, columns=complete(self.columns))
+        # The caller's earlier values get them too, so that they do not pass for its edit.
+        with suppress(RowError):  # the row has changed too much since, which at worst adds a conflict
+            write = replace(write, saved=self.saved and complete(self.saved))
+            write = replace(write, base=self.base and complete(self.base))
+        return write
 
 
 def untyped_write(
@@ -170,6 +189,15 @@ def check_patches(tx: Tx, schema: str, writes: Sequence[RequestedWrite]) -> None
                 raise _no_row_to_patch(write.table, key)
 
 
+def keeping_unknown_in_copy(tx: Tx, schema: str, write: RequestedWrite) -> RequestedWrite:
+    """Apply `keeping_unknown` in an attached application's copy, because the node does not get the row type."""
+    if write.row_type is None or not write.row_type.with_objects(write.columns):
+        return write
+    table = queries.Table(tx, schema, write.table)
+    write = write.for_table(table.destination)
+    return write.keeping_unknown(table.get(_split_key(table.destination, write)[0]))
+
+
 def _no_row_to_patch(table: str, key: Mapping[str, Any]) -> NotFoundError:
     return NotFoundError(f"table {table!r} has no row {str(key)[:100]} to patch; use upsert() to create it")
 
@@ -219,6 +247,8 @@ class _Plan:
         if write.intent is Intent.DELETE:
             self._rows[row_id] = _Planned(None)
             return [change]
+        if (completed := write.keeping_unknown(before.row)) is not write:
+            write, columns = completed, _split_key(destination, completed)[1]
         if write.base is not None:
             return self._plan_edit(write, table, change, row_id, before)
         if before.row is None and write.intent is Intent.PATCH:
