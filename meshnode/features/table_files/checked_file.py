@@ -159,7 +159,7 @@ class CheckedFile:
                 yield count
         self.table = inference.table(columns)
         for name, line in inference.doubtful().items():
-            advice = "if it holds amounts, import into a table with a numeric column"
+            advice = "to calculate with it, import into a table with a numeric column"
             self._report.warn(line, f"column {name!r} may hold phone numbers or codes, so it stays text: {advice}")
 
 
