@@ -12,6 +12,7 @@ from msgspec import UNSET
 from meshnode.api.views.common import Key
 from meshnode.codec import cbor
 from meshnode.errors import RowError, UsageError
+from meshnode.features.tables.decimal_sql import mark_expressions, without_marks
 from meshnode.features.tables.read_cache import CachedTable, ReadCache
 from meshnode.features.tables.row_types import Page, RowType
 from meshnode.features.tables.typed_sql import TypedView
@@ -143,7 +144,8 @@ class _Selection:
         state = layout.state(lambda name: f"{quote(definition.text)}.{stored.get(name, quote(name))}")
         self._no_strays = f" AND {state} IS NOT NULL"
         self._order = ", ".join((*terms, *key))
-        self._where = f"({condition.sql}\n)" if condition.sql else "1"  # the condition may end in a comment
+        where = mark_expressions(condition.sql, self._view.decimals)
+        self._where = f"({where}\n)" if where else "1"  # the condition may end in a comment
         self._has_clauses = bool(condition.sql or order)
         self._page: tuple[object, str] | None = None
 
@@ -304,7 +306,7 @@ def reporting_invalid(condition: Condition) -> Iterator[None]:
         if not condition.sql or not _is_statement_error(error):
             raise
         table = condition.row_type.table
-        raise UsageError(f"invalid condition {condition.sql!r} on table {table!r}: {error}") from error
+        raise UsageError(f"invalid condition {without_marks(condition.sql)!r} on table {table!r}: {error}") from error
 
 
 def _is_statement_error(error: Exception) -> bool:

@@ -12,10 +12,19 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from meshnode.api.interface import values_size
 from meshnode.errors import NotFoundError, UsageError
+from meshnode.features.tables.decimal_sql import COLLATION, mark_expressions, mark_parameters, without_marks
 from meshnode.features.tables.field_types import to_column_value
+from meshnode.features.tables.indexes import decimal_columns
 from meshnode.features.tables.read_cache import ReadCache
 from meshnode.features.tables.row_types import Page, RowType
-from meshnode.features.tables.typed_sql import STATES_TABLE, TypedView, mentions
+from meshnode.features.tables.typed_sql import (
+    STATES_TABLE,
+    TypedView,
+    column_names,
+    define_functions,
+    mentioned_tables,
+    mentions,
+)
 from meshnode.limits import MIB
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.reader import select
@@ -31,6 +40,7 @@ _START: Final = re.compile(
     rf"({_GAP}(?:explain{_GAP}(?:query{_GAP}plan{_GAP})?)?)(?:(with\b{_GAP}(?:recursive\b)?)|(?=select|values))",
     re.IGNORECASE | re.DOTALL,
 )
+_VIEW: Final = re.compile(rf"CREATE VIEW (.+?)\bAS\b({_GAP}(?:select|with|values)\b.*)", re.IGNORECASE | re.DOTALL)
 
 Params: TypeAlias = Sequence[Any] | Mapping[str, Any]
 
@@ -57,13 +67,15 @@ class _Plan:
     def __init__(self, tx: Tx, cache: ReadCache, sql: str, row_type: RowType[Any]) -> None:
         self.key_names: Sequence[str] = ()  # of the table that the row type describes
         self.statement: _Statement | None = None
-        self._sql = sql
+        sql = _with_decimal_views(tx, sql) if cache.entries else sql
         self._views: list[tuple[ReplicatedTable, TypedView]] = []
         self._aliases: set[str] = set()  # the former column names that the query uses
         for entry in cache.entries:
-            # Dict rows need a view only for former names and hidden rows.
+            if not mentions(sql, entry.text) or _defines(sql, entry.text):
+                continue
+            # Dict rows need a view only for former names, hidden rows and Decimals.
             may_differ = row_type.fields or entry.no in cache.renamed or entry.no in cache.adopted
-            if not (may_differ and mentions(sql, entry.text)) or _defines(sql, entry.text):
+            if not (may_differ or decimal_columns(tx, entry.text)):
                 continue
             try:
                 table = cache.table(tx, (entry.schema, entry.name))
@@ -72,6 +84,18 @@ class _Plan:
             self._views.append((table.definition, TypedView(tx, table, row_type, sql)))
             if row_type.fields and row_type.describes(table.definition):
                 self.key_names = [column.name for column in table.definition.key]
+        self._sql = self._with_marks(tx, sql)
+        if COLLATION in self._sql:
+            define_functions(tx)
+
+    def _with_marks(self, tx: Tx, sql: str) -> str:
+        """Mark the expressions whose values come from Decimal columns."""
+        by_table = {table.text: view.decimals for table, view in self._views if view.decimals}
+        others: set[str] = set()
+        for table in mentioned_tables(tx, sql) if by_table else ():
+            if not _defines(sql, table):
+                others |= set(column_names(tx, table, sql)).difference(by_table.get(table, ()))
+        return mark_expressions(sql, set().union(*by_table.values()), others)
 
     def sql(self, tx: Tx) -> str:
         """Return the query for this snapshot, with each view as a common table expression of its table's name."""
@@ -80,9 +104,7 @@ class _Plan:
             for table, view in self._views
             if (text := view.select(tx, self._aliases))
         ]
-        if not views or not (start := _START.match(self._sql)):
-            return self._sql
-        return f"{start[1]}WITH {', '.join(views)}{',' if start[2] else ''} {self._sql[start.end() :]}"
+        return _with_tables(self._sql, views)
 
     def add_aliases(self, error_text: str) -> bool:
         """Expose the former column names that an SQLite error mentions. Return whether to retry the query.
@@ -109,12 +131,13 @@ class SqlQuery:
         self.reads: frozenset[str] = frozenset()  # the tables that the last run read
         self._sql = sql
         self._params = _convert_params(sql, params)
+        self._marked = mark_parameters(sql, params)
         self._row_type: RowType[Any] = RowType.of(_short(sql), row)
         self._limits = limits
 
     def run(self, tx: Tx, cache: ReadCache) -> Page:
         """Raises UsageError if SQLite rejects the query, or its result exceeds a limit."""
-        plan = cache.plan((self._sql, self._row_type.python), lambda: _Plan(tx, cache, self._sql, self._row_type))
+        plan = cache.plan((self._marked, self._row_type.python), lambda: _Plan(tx, cache, self._marked, self._row_type))
         while True:
             sql = plan.sql(tx)
             try:
@@ -140,7 +163,7 @@ class SqlQuery:
         cursor = select(tx, sql, self._params, reads, self._limits.denied_functions if self._limits else ())
         if cursor.description is None:
             raise UsageError(f"{short_sql(self._sql)} is not a SELECT statement")
-        names = [column[0] for column in cursor.description]
+        names = [without_marks(column[0]) for column in cursor.description]
         if duplicates := {name for name in names if names.count(name) > 1}:
             cursor.close()
             raise UsageError(
@@ -168,6 +191,25 @@ class SqlQuery:
         if len(rows) > LIVE_ROWS:
             raise UsageError(f"{short_sql(self._sql)} returns more than {LIVE_ROWS} rows; add a LIMIT")
         return rows
+
+
+def _with_tables(sql: str, tables: Sequence[str]) -> str:
+    """Add common table expressions to a query."""
+    if not tables or not (start := _START.match(sql)):
+        return sql
+    return f"{start[1]}WITH {', '.join(tables)}{',' if start[2] else ''} {sql[start.end() :]}"
+
+
+def _with_decimal_views(tx: Tx, sql: str) -> str:
+    """Copy the application's views into a query if they read Decimals, since a stored view bypasses typed ones."""
+    views = dict(tx.execute("SELECT name, sql FROM sqlite_master WHERE type = 'view'").fetchall())
+    copies: list[str] = []
+    while name := next((each for each in views if mentions(" ".join((sql, *copies)), each)), None):
+        if found := _VIEW.fullmatch(views.pop(name)):
+            copies.append(f"{found[1]} AS NOT MATERIALIZED ({found[2]}\n)")
+    tables = mentioned_tables(tx, " ".join(copies)) if copies else ()
+    is_shadowed = any(_defines(sql, table) for table in tables)  # a copy would read the query's own table
+    return _with_tables(sql, copies) if not is_shadowed and any(decimal_columns(tx, each) for each in tables) else sql
 
 
 def _defines(sql: str, name: str) -> bool:

@@ -13,7 +13,9 @@ from functools import lru_cache
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
+from meshnode.features.tables.decimal_sql import COLLATION
 from meshnode.features.tables.field_types import FIELD_CODECS
+from meshnode.features.tables.indexes import decimal_columns
 from meshnode.features.tables.read_cache import CachedTable
 from meshnode.features.tables.row_fields import Field
 from meshnode.features.tables.row_types import RowType
@@ -21,7 +23,7 @@ from meshnode.model.event import Scalar
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import file_rows, queries
 from meshnode.store.tables.affinity import Affinity
-from meshnode.store.tables.definition import Column, quote
+from meshnode.store.tables.definition import Column, ReplicatedTable, quote
 from meshnode.store.tables.row_states import unpack_state
 
 STATES_TABLE: Final = "meshnode_rows"  # the SELECT may read it besides the table itself
@@ -33,6 +35,7 @@ _SIMPLE_SELECT: Final = re.compile(
     r"\s*select\s(?!\s*distinct\b)([^()']*?)(\bfrom\b(?!.*(?:\b(?:union|except|intersect)\b|(?:\bby|,)\s*\d)).*)",
     re.IGNORECASE | re.DOTALL,
 )
+_UNNAMED_COLUMNS: Final = re.compile(r"\*\s*(?:,|from\b)|\bnatural\b", re.IGNORECASE)
 _BARE_COLUMN: Final = re.compile(r'\s*[\w."*]+\s*')
 
 
@@ -48,12 +51,12 @@ class _Replaced(NamedTuple):
 class TypedView:
     """The SELECT that the statement `sql` should read in place of a table. It is valid until the schema changes.
 
-    A row type that does not describe the table, as for a joined one, only leaves out incomplete rows. With `hidden`,
+    A row type that does not describe the table, as for a joined one, fills in no defaults. With `hidden`,
     it shows the store's rows even where an adopted file differs.
     """
 
     def __init__(self, tx: Tx, table: CachedTable, row_type: RowType[Any], sql: str, *, hidden: bool = False) -> None:
-        tx.define({"meshnode_decimal": _compare_decimals}, {"meshnode_has": _has_column})
+        define_functions(tx)
         definition = table.definition
         describes = row_type.describes(definition)
         fields = row_type.fields if describes else ()
@@ -63,7 +66,7 @@ class TypedView:
         required = (definition.current_name(field.column) for field in fields if field.required)
         self._required = frozenset(required) - definition.key_names
         self._follows_file = table.is_adopted and not hidden
-        self._names = _column_names(tx, definition.text, sql)
+        self._names = column_names(tx, definition.text, sql)
         compared = _without_returned_columns(sql)
         columns = {**{column.name: column for column in definition.key}, **definition.columns}
         self.fields: dict[str, _Replaced] = {}  # by column
@@ -73,8 +76,14 @@ class TypedView:
             text = sql if field.optional or column.shows_default else compared
             if _uses(text, column, field) or (field.optional and "*" in sql):
                 condition = "" if column.name in definition.key_names else self._may_be_unwritten(tx, column, field)
-                if condition or field.kind is _DECIMAL:
+                if condition:
                     self.fields[column.name] = _Replaced(column, field, _uses(compared, column, field), condition)
+        decimals = _decimals(tx, definition, row_type)
+        self.decimals = {name for name in (*columns, *definition.aliases) if definition.current_name(name) in decimals}
+        for name in sorted(self.decimals):
+            if mentions(compared, name) or _UNNAMED_COLUMNS.search(compared):
+                column, field = columns[definition.current_name(name)], Field(name, name, _DECIMAL, True, None)
+                self.fields.setdefault(column.name, _Replaced(column, field, True, ""))
         self._commit: int | None = None
         self._defaults: list[tuple[Field, Scalar]] = []  # those that the expressions contain
         self._expressions: dict[str, str] = {}
@@ -158,10 +167,10 @@ class TypedView:
             # An expression has no affinity unless it is a CAST.
             if is_compared and column.affinity is not Affinity.BLOB and column.affinity.value == field.kind.sql:
                 value = f"CAST({value} AS {'TEXT' if column.affinity is Affinity.TEXT else 'NUMERIC'})"
-        if field.kind is not _DECIMAL:
+        if column.name not in self.decimals:
             return value
         value = value or quote(column.name)
-        return f"{value if column.affinity is Affinity.TEXT else f'CAST({value} AS TEXT)'} COLLATE meshnode_decimal"
+        return f"{value if column.affinity is Affinity.TEXT else f'CAST({value} AS TEXT)'} COLLATE {COLLATION}"
 
     def _with_default(self, tx: Tx, column: Column, field: Field, cell: str) -> str:
         """Return SQL that reads an unwritten cell as the field's default."""
@@ -172,6 +181,17 @@ class TypedView:
             state = f"SELECT s.state FROM main.{STATES_TABLE} AS s WHERE {row}"  # noqa: S608
             is_unwritten += f" AND NOT meshnode_has(({state}), {_literal(tx, column.name)})"
         return f"CASE WHEN {is_unwritten} THEN {_literal(tx, default)} ELSE {cell} END"
+
+
+def define_functions(tx: Tx) -> None:
+    tx.define({COLLATION: _compare_decimals}, {"meshnode_has": _has_column})
+
+
+def _decimals(tx: Tx, table: ReplicatedTable, row_type: RowType[Any]) -> set[str]:
+    """Return the columns that are declared as Decimals, and the text columns that the row type reads as such."""
+    read = {table.current_name(field.column) for field in row_type.fields if field.kind is _DECIMAL}
+    texts = {each.name for each in (*table.key, *table.columns.values()) if each.affinity is Affinity.TEXT}
+    return decimal_columns(tx, table.text) | (read if row_type.describes(table) else read & texts)
 
 
 def _without_returned_columns(sql: str) -> str:
@@ -202,7 +222,7 @@ def mentioned_tables(tx: Tx, sql: str) -> set[str]:
     return {name for (name,) in names if mentions(sql, name)}
 
 
-def _column_names(tx: Tx, table: str, sql: str) -> list[str]:
+def column_names(tx: Tx, table: str, sql: str) -> list[str]:
     """Return the names of a table's columns, and of any row id that `sql` uses."""
     names = [row[1] for row in tx.execute(f"PRAGMA main.table_xinfo({quote(table)})").fetchall()]
     row_ids = set(_ROWID.findall(sql.lower())) - {name.lower() for name in names}

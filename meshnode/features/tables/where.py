@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from meshnode.api.views.common import Key
 from meshnode.errors import RowError, UsageError
+from meshnode.features.tables.decimal_sql import mark_parameters
 from meshnode.features.tables.field_types import format_value, to_column_value
 from meshnode.features.tables.row_types import RowType
 from meshnode.model.event import Scalar
@@ -22,7 +23,7 @@ class Where:
     and a Decimal compares as a number.
     """
 
-    __slots__ = ("parameters", "sql")
+    __slots__ = ("_given", "parameters", "sql")
 
     def __init__(self, sql: str, *parameters: Any) -> None:
         if not isinstance(sql, str):
@@ -32,6 +33,7 @@ class Where:
         except ValueError as error:
             raise UsageError(f"invalid parameter for the condition {sql!r}: {error}") from error
         self.sql = sql
+        self._given = parameters
 
     def __repr__(self) -> str:
         return f"Where({', '.join(map(repr, (self.sql, *self.parameters)))})"
@@ -51,7 +53,7 @@ def condition_of(where: Where | Mapping[str, Any] | None, row_type: RowType[Any]
     if where is None:
         return Condition(row_type)
     if isinstance(where, Where):
-        return Condition(row_type, where.sql, where.parameters)
+        return Condition(row_type, mark_parameters(where.sql, where._given), where.parameters)
     if not isinstance(where, Mapping):
         raise UsageError(f"`where` must be a mapping of columns to values or a Where(…), not {where!r}")
     values = {name: None if value is None else row_type.value(name, value) for name, value in where.items()}
