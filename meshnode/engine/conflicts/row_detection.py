@@ -296,7 +296,7 @@ class RowConflicts:
         ranks = {name: each for name, each in (pair.ours.cells or {}).items() if each < rank}
         for name in written.keys() & columns.keys():
             mine, theirs = Side(ranks.get(name, pair.ours.rank), written[name]), Side(rank, columns[name])
-            position = self._evidence.position(mine.rank) or pair.position
+            position = self._evidence.position(mine.rank) or 0  # an earlier write may have been compacted
             # `relation` holds for the write that met the delete. The other author may have seen an earlier one.
             is_alike = mine.rank == pair.ours.rank or self._evidence.relation(self._entry, mine.rank, rank) is relation
             of_cell = relation if is_alike else Relation.UNKNOWN

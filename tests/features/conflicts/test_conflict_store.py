@@ -271,3 +271,17 @@ def test_an_unreadable_conflict_is_reported(bench: Bench) -> None:
     bench.sql("UPDATE meshnode_conflicts SET our_value = x'ff'")
     found = bench.read(check_store, sqlite3, bench.membership.key_of)
     assert "a conflict in the database cannot be read" in found.differences[0].what
+
+
+def test_a_conflict_with_a_compacted_write_passes_the_check(bench: Bench) -> None:
+    """Our losing write is compacted. Its conflict joins one with a delete, and splits off when the row returns."""
+    context = bench.engine.context
+    write(bench, 1, {"a": 1})
+    bench.deliver([bench.event(2, 1500, {"id": 1}, {"a": 3})])
+    write(bench, 1, {"b": 1})
+    sweep = compaction(context, "main", "t")
+    while sweep.step():
+        pass
+    bench.deliver([bench.event(2, 2000, {"id": 1}, None), bench.event(2, 2001, {"id": 1}, {"a": 2})])
+    assert ("a", 1, 2, "open") in shown(bench)
+    assert bench.read(check_store, sqlite3, context.membership.key_of).differences == []
