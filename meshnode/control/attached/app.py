@@ -397,6 +397,7 @@ class Attached(TableAccess):
         `earlier`, the preceding writes of the transaction, are skipped.
         """
         name = self._checked_name(table_text(write.schema, write.table))
+        write = keeping_unknown_in_copy(tx, SCHEMA, write)
         if write.intent is Intent.DELETE_WHERE:
             assert write.condition is not None
             matching = matching_keys(tx, queries.Table(tx, SCHEMA, name), write.condition)
@@ -408,7 +409,6 @@ class Attached(TableAccess):
                 for key in matching
                 if frozenset(key.items()) not in deleted
             ]
-        write = keeping_unknown_in_copy(tx, SCHEMA, write)
         key = write.key
         if key is not None and not isinstance(key, Mapping):  # key values without their column names
             key = named_key(queries.Table(tx, SCHEMA, name).destination, key)

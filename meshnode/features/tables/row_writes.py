@@ -101,16 +101,21 @@ class RequestedWrite(msgspec.Struct, frozen=True):
             return self
         edited = [name for name in nested if self.base is None or self.base.get(name) != self.columns[name]]
 
-        def complete(values: Mapping[str, Scalar]) -> Mapping[str, Scalar]:
+        def complete(values: Mapping[str, Scalar], source: queries.Row) -> dict[str, Scalar]:
             given = {name: values[name] for name in edited if name in values}
-            return {**values, **with_unknown_members(row_type, row, given)}
+            return {**values, **with_unknown_members(row_type, source, given)}
 
-        write = replace(self, columns=complete(self.columns))
-        # The caller's earlier values get them too, so that they do not pass for its edit.
-        with suppress(RowError):  # the row has changed too much since, which at worst adds a conflict
-            write = replace(write, saved=self.saved and complete(self.saved))
-            write = replace(write, base=self.base and complete(self.base))
-        return write
+        # The caller's earlier values get them too, so that they do not pass for its edit. If the row has changed too
+        # much for that, the save at worst becomes a conflict.
+        write = self
+        with suppress(RowError):
+            if self.saved:
+                write = replace(write, saved=complete(self.saved, row))
+            if self.base:
+                write = replace(write, base=(base := complete(self.base, row)))
+                # The caller has edited the items of its base, not those that have been added since.
+                return replace(write, columns=complete(self.columns, row._replace(columns=base)))
+        return replace(write, columns=complete(self.columns, row))
 
 
 def untyped_write(

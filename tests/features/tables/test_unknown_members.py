@@ -130,6 +130,14 @@ async def test_a_merged_edit_keeps_what_was_written_since_the_read(node: LocalNo
     assert await stored(node, "by_day") == {"mon": {"text": "z", "done": True, "remark": 7}}
 
 
+async def test_a_new_item_takes_nothing_from_one_added_since_the_read(node: LocalNode) -> None:
+    jobs = await newer_job(node, "a", merge={"steps": "set"})
+    async with jobs.edit("j") as job:
+        job.steps.append(Step("x"))
+        await newer_job(node, "ab")
+    assert await remarks(node) == [0, 1, None]
+
+
 KINDS = {
     "dataclass": lambda **fields: make_dataclass("Kind", fields.items()),
     "struct": lambda **fields: msgspec.defstruct("Kind", list(fields.items())),
