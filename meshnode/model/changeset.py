@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 from meshnode.model.hlc import Hlc, Rank, split_clock
 
 MAX_EVENTS: Final = 1 << 22
+_STATE: Final = b"state"
 _NONCES: Final = 1 << 14
 _CHECK_BITS: Final = 10
 _TAG_SHIFT: Final = 23
@@ -56,7 +57,12 @@ def mark_of_rank(rank: Rank) -> Mark | None:
 
 def state_mark(sender: bytes) -> Mark:
     """Return the mark for all current rows in a peer's catch-up, so that files show them together (profile §25)."""
-    return Mark(sender + b"state", 0, last=False)
+    return Mark(sender + _STATE, 0, last=False)
+
+
+def is_state(changeset: bytes) -> bool:
+    """Return whether a changeset is that of a `state_mark`."""
+    return changeset.endswith(_STATE)
 
 
 class ChangesetClock:

@@ -13,7 +13,7 @@ from typing import Final, TypeAlias
 from meshnode.engine.core.context import Context
 from meshnode.limits import WAITING_EVENTS
 from meshnode.merge.rows import merge_events
-from meshnode.model.changeset import Mark, mark_of, state_mark
+from meshnode.model.changeset import Mark, is_state, mark_of, state_mark
 from meshnode.model.hlc import ZERO, Hlc, clock_bytes, split_clock
 from meshnode.store.delivery import peer_watermarks
 from meshnode.store.log import changesets, watermarks
@@ -31,8 +31,8 @@ _Marked: TypeAlias = list[tuple[Mark, NewEvent]]
 
 def count_arrivals(
     context: Context, tx: Tx, logged: Sequence[NewEvent], peer: bytes | None, stage: Stage | None
-) -> dict[bytes, Tally]:
-    """Count a batch towards its changesets, and return those that it completes, or makes too large to wait for.
+) -> dict[bytes, int]:
+    """Count a batch towards its changesets. Return the sizes of those that it completes or makes too large to await.
 
     The current rows that a catch-up sends count as one more changeset. Rows of adopted tables are queued for checkout
     with their changesets.
@@ -59,7 +59,7 @@ def count_arrivals(
             if tally.is_complete:
                 changesets.end(tx, changeset)
             if tally.is_complete or tally.seen - len(marked) <= WAITING_EVENTS < tally.seen:
-                completed[changeset] = tally
+                completed[changeset] = tally.seen
     return completed
 
 
@@ -88,8 +88,7 @@ def closing_entries(tx: Tx, sent: Sequence[Watermark], reported: Sequence[Waterm
 def end_up_to(tx: Tx, site: bytes, hlc: Hlc) -> None:
     """Stop waiting for an author's changesets up to `hlc`, because a peer has sent all of them that it will send."""
     for changeset, tally in changesets.incomplete(tx).items():
-        is_own_changeset = changeset.startswith(site) and changeset != state_mark(site).changeset
-        if is_own_changeset and tally.newest <= clock_bytes(hlc, site):
+        if tally.newest.endswith(site) and not is_state(changeset) and tally.newest <= clock_bytes(hlc, site):
             changesets.end(tx, changeset)
 
 

@@ -105,8 +105,9 @@ class IngestBatch:
         self._validator = EventValidator(context, tx, scope, author, self._watermarks, local=peer is None)
         self._counts_changesets = peer is not None or (bool(tx.adopted) and not captured)
         detector = ConflictDetector(context, tx, local=peer is None, captured=captured)
+        local, is_state = peer is None and not states_only, stage is Stage.STATE
         self.rows = Materializer(
-            context, tx, states_only=states_only, local=peer is None and not states_only, detector=detector
+            context, tx, states_only=states_only, local=local, is_state=is_state, detector=detector
         )
         self._log: list[event_log.NewEvent] = []
         self._held: Counter[tuple[int, int]] = Counter()  # events, by site number and table number
@@ -262,7 +263,7 @@ class IngestBatch:
         completed = {}
         if self._counts_changesets:
             completed = count_arrivals(self._context, self._tx, self._log, self._peer, self._stage)
-        self.rows.write(self._validator.now_ms, self._log, completed=completed, is_state=self._stage is Stage.STATE)
+        self.rows.write(self._validator.now_ms, self._log, completed=completed)
         if large_events:
             old_versions.shrink(self._context, self._tx, large_events)
         self._watermarks.write()

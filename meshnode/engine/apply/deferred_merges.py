@@ -38,11 +38,11 @@ def step(context: Context, tx: Tx) -> bool:
     return more
 
 
-def release(context: Context, tx: Tx) -> bool:
+def release(context: Context, tx: Tx, *, is_state: bool = False) -> bool:
     """Merge the events that need not wait any longer. Return whether rows with large values remain to be merged."""
     if not waiting_rows.exist(tx):
         return False
-    materializer = Materializer(context, tx, detector=ConflictDetector(context, tx, local=False))
+    materializer = Materializer(context, tx, is_state=is_state, detector=ConflictDetector(context, tx, local=False))
     return materializer.write_released(context.env.wall_ms())
 
 

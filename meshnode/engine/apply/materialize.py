@@ -23,6 +23,7 @@ from operator import itemgetter
 from typing import Any, Final, TypeAlias
 
 from meshnode.codec import cbor
+from meshnode.engine.apply import early_edits
 from meshnode.engine.apply.merge_gate import MergeGate, Ranked
 from meshnode.engine.apply.uniform_upserts import UniformUpserts, find_uniform
 from meshnode.engine.conflicts.derivation import Derivation
@@ -39,7 +40,6 @@ from meshnode.model.tokens import without_internal
 from meshnode.store.blobs import waiting_rows
 from meshnode.store.log import changes, changesets, held, notices
 from meshnode.store.log.changes import RowEffect
-from meshnode.store.log.changesets import Tally
 from meshnode.store.log.event_log import NewEvent
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -68,6 +68,7 @@ class Materializer:
         replay: bool = False,
         states_only: bool = False,
         local: bool = False,
+        is_state: bool = False,
         detector: ConflictDetector | None = None,
     ) -> None:
         self._context = context
@@ -76,6 +77,8 @@ class Materializer:
         self._replay = replay  # a replay: ignored columns have already been counted
         self._states_only = states_only  # the tables already have these values
         self._local = local  # the events are being written on this device
+        self._is_state = is_state  # the events are current rows of a catch-up, which lack only superseded writes
+        self._may_be_early = not (replay or states_only or local or is_state)  # an edit may precede its row
         self._has_references = False
         self._tables: dict[int, tuple[TableEntry, ReplicatedTable, dict[bytes, Ranked]]] = {}
         self._ignored: Counter[tuple[int, str, bytes]] = Counter()  # by table, column and author
@@ -92,24 +95,23 @@ class Materializer:
                 self._has_references = True
 
     def write(
-        self,
-        now_ms: int,
-        logged: Iterable[NewEvent] = (),
-        *,
-        completed: Mapping[bytes, Tally] | None = None,
-        is_state: bool = False,
+        self, now_ms: int, logged: Iterable[NewEvent] = (), *, completed: Mapping[bytes, int] | None = None
     ) -> None:
         """Write the queued events' rows, row states, changes, conflicts and ignored-column counts.
 
         Change feed entries may refer to the `logged` events instead of repeating their values. `completed` has the
-        changesets that these complete, and `is_state` says that they are current rows of a catch-up.
+        sizes of the changesets that these complete.
         """
         self._positions = {event.event_id: position for position, _, _, _, event in logged}
+        completed = dict(completed or {})
+        for _, destination, events in () if self._replay else self._tables.values():
+            ended = early_edits.track(self._context, self._tx, destination, events, may_wait=self._may_be_early)
+            completed.update(dict.fromkeys(ended, 1))
         if self._has_references or waiting_rows.exist(self._tx) or (not self._local and changesets.exist(self._tx)):
-            gate = MergeGate(self._context, self._tx, self._positions, local=self._local, is_state=is_state)
+            gate = MergeGate(self._context, self._tx, self._positions, local=self._local, is_state=self._is_state)
             for _, destination, events in self._tables.values():
                 gate.add(destination, events)
-            self._write_admitted(gate.admit(completed or {}))
+            self._write_admitted(gate.admit(completed))
         else:  # nothing waits, and nothing can have to
             for entry, destination, events in self._tables.values():
                 self._write_table(entry, destination, events)
@@ -117,7 +119,7 @@ class Materializer:
 
     def write_released(self, now_ms: int) -> bool:
         """Merge the events that need not wait any longer. Return whether rows with large values remain to be merged."""
-        gate = MergeGate(self._context, self._tx, self._positions)
+        gate = MergeGate(self._context, self._tx, self._positions, is_state=self._is_state)
         gate.add_all_waiting()
         self._write_admitted(gate.admit({}))
         self._finish(now_ms)
@@ -150,6 +152,8 @@ class Materializer:
         """Merge one table's events, given by row key, into its rows. These are steps 2 to 5 above."""
         stored = row_states.load_packed(self._tx, destination.no, list(events))
         states = {key: (row_states.unpack_state(packed), reason) for key, packed, reason in stored}
+        if self._may_be_early:
+            early_edits.report_partial(self._context, self._tx, destination, events, states)
         Derivation(self._context, self._tx, entry, destination, local=self._local).add_events(events, states)
         # `Derivation` finds conflicts from ancestry. The detector infers them for events that have none.
         if states and (detector := self._detector):

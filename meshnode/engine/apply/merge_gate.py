@@ -5,7 +5,8 @@ An event waits:
 
 - while its changeset is incomplete, or it is part of the current rows that a catch-up is still sending;
 - while its row would need the content of a large value that has not arrived;
-- behind a waiting event of its row, because it may have been computed from that one;
+- while it edits a row that has not arrived (`early_edits.py`);
+- behind an older waiting event of its row, because it may have been computed from that one;
 - with a waiting event of its changeset, unless the content that delays that one is not expected any more.
 
 Changesets do not delay adopted tables, whose checkout does the waiting. Nor do they delay this device's own events,
@@ -19,6 +20,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from meshnode.engine.apply import early_edits
 from meshnode.engine.apply.changesets import GIVE_UP_MS
 from meshnode.engine.core.context import Context
 from meshnode.limits import WAITING_EVENTS
@@ -45,7 +47,7 @@ _REVIEW_RATIO: Final = 16  # a batch reviews all waiting events only if they are
 
 
 class _Row(msgspec.Struct, gc=False):
-    """A row's unmerged events, in the order of their arrival."""
+    """A row's unmerged events, oldest first."""
 
     table: ReplicatedTable
     blobs: dict[Rank, int | None]  # by event, the missing blob that it was found to wait for
@@ -90,23 +92,28 @@ class MergeGate:
                 for key, blobs in waiting_rows.of_rows(self._tx, table.no).items():
                     self._rows.setdefault((table.no, key), _Row(table, blobs, {}, has_waited=True))
 
-    def admit(self, completed: Mapping[bytes, Tally]) -> Iterator[tuple[ReplicatedTable, bytes, Ranked]]:
+    def admit(self, completed: Mapping[bytes, int]) -> Iterator[tuple[ReplicatedTable, bytes, Ranked]]:
         """Yield each row's events that are to be merged now, and store the others as waiting.
 
-        `completed` has the changesets that need not wait any longer because of this batch.
+        `completed` has the changesets that need not wait any longer because of this batch, with their sizes.
         """
         waiting = waiting_rows.count_events(self._tx)
-        work = len(self._rows) + sum(each.seen for each in completed.values())
+        work = len(self._rows) + sum(completed.values())
         is_full = waiting > WAITING_EVENTS and not self._local
         # Reviewing a long queue after every batch would take quadratic time. The peer's next watermarks review it.
-        if not self._sees_all and (is_full or (completed and waiting <= _REVIEW_RATIO * work)):
+        if not (self._sees_all or self._local) and (is_full or (completed and waiting <= _REVIEW_RATIO * work)):
             self.add_all_waiting()
         for row in self._rows.values():
             row.ready = len(row.blobs)
+            if row.ready > 1:
+                row.blobs = dict(sorted(row.blobs.items()))
         if not (is_full or self._local):
             self._note_changesets()
             self._delay(list(self._blocked_events(completed)))
         if references.exist(self._tx):
+            self._delay_for_content()
+        while not self._is_state and (early := self._early_edits()):
+            self._delay(early)
             self._delay_for_content()
         self._update_queue(has_waiting=bool(waiting))
         for (_, key), row in self._rows.items():
@@ -145,6 +152,8 @@ class MergeGate:
         """Yield the row and index of the events that must wait, whatever becomes of the others."""
         for changeset in {*self._awaited(self._members), *(() if self._sees_all else completed)}:
             yield from self._members.get(changeset, ())
+        for at in early_edits.waiting_among(self._tx, self._rows):
+            yield self._rows[at], 0
         # A catch-up's events carry no mark of it, so all that had to wait and are no newer than they count as its own.
         states = self._awaited(state_mark(site).changeset for site in self._context.membership.by_site)
         newest_state = max((tally.newest for tally in states.values()), default=b"")
@@ -174,6 +183,16 @@ class MergeGate:
                 if changeset:
                     events += self._members.pop(changeset, ())
             row.ready = min(row.ready, index)
+
+    def _early_edits(self) -> list[tuple[_Row, int]]:
+        """Return the edits that need no insert only thanks to later events, such as a delete, which are delayed."""
+        early = []
+        for at, row in self._rows.items():
+            if 0 < row.ready < len(row.blobs):
+                state = row_states.get(self._tx, *at)
+                if early_edits.missing_write(self._context, row.table, state, self._ready_events(row)):
+                    early.append((row, 0))
+        return early
 
     # --- Large values
 

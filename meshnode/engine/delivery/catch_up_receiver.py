@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from meshnode.engine.apply import deferred_merges
+from meshnode.engine.apply import deferred_merges, early_edits
 from meshnode.engine.core.context import Context
 from meshnode.model.changeset import state_mark
 from meshnode.model.hlc import Hlc, future_limit, split_clock
@@ -68,7 +68,10 @@ def _end_changesets(context: Context, tx: Tx, peer: bytes, until: Hlc) -> None:
         is_newest_relayed = author != peer and hlc == event_log.newest(tx, context.sites.number(tx, author))
         if changeset in arriving_states or hlc > until:
             continue  # another peer's catch-up, or newer than this state
+        if changeset.startswith(early_edits.ID_PREFIX):
+            continue  # the state had no event of that row
         if is_newest_relayed and tally.total is None:
             continue  # the peer itself may have received only part of it
         changesets.end(tx, changeset)
-    context.pending.waiting_rows |= deferred_merges.release(context, tx)  # before the history is compared with the rows
+    # Merge now, before the history is compared with the rows.
+    context.pending.waiting_rows |= deferred_merges.release(context, tx, is_state=True)

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from meshnode.store.sqlite.bulk import values_lists
 from meshnode.store.sqlite.database import Tx, fetch_cached
 
-_ID_BYTES: Final = 32  # more than any changeset's id, which starts with a site id
+_ID_BYTES: Final = 32  # more than any changeset's id
 
 
 class Tally(NamedTuple):
@@ -45,10 +45,10 @@ def incomplete(tx: Tx, among: Iterable[bytes] | None = None) -> dict[bytes, Tall
     return tallies
 
 
-def exist(tx: Tx, site: bytes = b"") -> bool:
-    """Return whether a changeset that this site wrote or sends as its state is incomplete, or any changeset."""
+def exist(tx: Tx, prefix: bytes = b"") -> bool:
+    """Return whether a changeset whose id starts with `prefix`, such as its author's site id, is incomplete."""
     sql = "SELECT 1 FROM meshnode_changesets WHERE id BETWEEN ? AND ? LIMIT 1"
-    return bool(fetch_cached(tx, sql, (site, site.ljust(_ID_BYTES, b"\xff"))))
+    return bool(fetch_cached(tx, sql, (prefix, prefix.ljust(_ID_BYTES, b"\xff"))))
 
 
 def end(tx: Tx, changeset: bytes) -> None:
