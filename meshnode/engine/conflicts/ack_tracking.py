@@ -55,10 +55,14 @@ def record_acks(
     # The log positions that in-order acks already cover. Without any, start with an empty range at the cursor.
     recorded_from, recorded_to = ack_history.bounds_of(tx, stream) or (before.cursor + 1, before.cursor)
     ranges: list[AckRange] = []
+    cursor = before.cursor
     for row, ack in settled:
         hlc = _ack_clock(ack, now_ms)
         frame_hlc = None if ack.rejected or ack.dropped else hlc  # None if the peer may lack some events
-        if row.items.kind == outbound_stream.EVENTS and row.cursor_after > recorded_to:
+        is_resent = row.items.kind == outbound_stream.EVENTS_RESENT  # new events may share such a frame
+        is_in_order = row.items.kind == outbound_stream.EVENTS or (is_resent and row.cursor_after > cursor)
+        cursor = row.cursor_after
+        if is_in_order and row.cursor_after > recorded_to:
             ranges.append(AckRange(recorded_to + 1, row.cursor_after, frame_hlc, ORDERED))
             recorded_to = row.cursor_after
         elif row.items.kind in outbound_stream.OVERTAKING and row.items.positions:
@@ -68,7 +72,7 @@ def record_acks(
             # One range for all the current rows of a catch-up, since those of its single frames get pruned.
             ranges.append(AckRange(recorded_to + 1, state_to, hlc, MERGED))
             recorded_to = state_to
-        elif row.items.kind == outbound_stream.EVENTS_RESENT and hlc is not None and not ack.dropped:
+        if is_resent and hlc is not None and not ack.dropped:
             ranges += _resent_ranges(tx, stream, row, ack, hlc)
     last_hlc = _ack_clock(settled[-1][1], now_ms)
     if recorded_from > 1 and idle and last_hlc is not None and not _has_pending_resends(tx, stream):

@@ -12,7 +12,7 @@ route          module           used for
 in log order   `staging`        own events, and relayed ones if the peer does not take offers
 offer          `offer_planner`  relayed events, which the peer may get elsewhere: it picks from ids
 resend queue   `backfill`       events behind the cursors: requested, newly allowed, wanted, rejected
-live           `staging`        new own events, ahead of a long backlog
+live           `live_events`    new own events, ahead of a long backlog
 current state  `catch_up`       the events of the current rows, ahead of their history
 =============  ===============  =====================================================================
 

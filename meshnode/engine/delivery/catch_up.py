@@ -35,9 +35,10 @@ from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.limits import CATCH_UP_ADOPTED_ROWS, CATCH_UP_BACKLOG
 from meshnode.merge.covering_set import CoveringSet
 from meshnode.merge.rows import RowState
-from meshnode.model.changeset import mark_of
+from meshnode.model.changeset import mark_of, mark_of_rank
+from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
-from meshnode.model.hlc import Hlc
+from meshnode.model.hlc import Hlc, Rank
 from meshnode.store.delivery import catch_ups, offers, outbound_stream, resend_queue
 from meshnode.store.delivery.backlog import count_undelivered
 from meshnode.store.delivery.catch_ups import Sending
@@ -134,6 +135,10 @@ class CatchUp:
 
     def note_staged(self, items: Items) -> None:
         self._progress = _progress_after(self._progress, items)
+
+    @property
+    def is_running(self) -> bool:
+        return self._progress is not None
 
     # --- Beginning
 
@@ -234,9 +239,10 @@ class CatchUp:
         # must first acknowledge the state that replaces that history.
         if author not in self._linked or omits_history:
             return True
-        # The author could send it, but the peer shows our state in one step, so that must have the events of all
-        # changesets and adopted files.
-        return table_no in self._tx.adopted or mark_of(author, hlc) is not None
+        # The author could send it, but the peer shows our state in one step, so that must have whole rows, whole
+        # changesets with all that overwrote them, and whole adopted files.
+        assert self._plan.scan is not None
+        return not self._plan.scan.is_divisible or table_no in self._tx.adopted or mark_of(author, hlc) is not None
 
     def announce_next_cut(self) -> bool:
         """Sign a cut for one more table whose history is to be left out (profile §21.4). Return False if none is left.
@@ -294,14 +300,13 @@ class CatchUp:
         # Nothing may be skipped while a request by the peer awaits its answer.
         if not (self._may_skip and self.sends_history):
             return None
-        scan, examined_to = self._plan.scan, self._plan.examined_to
         superseded = Superseded(self._context, self._tx, self._stream.peer, self.omits_to)
+        return lambda position: self.went_ahead(position) or superseded.omit(position)
 
-        def can_skip(position: int) -> bool:
-            went_ahead = scan is not None and position <= examined_to and position in scan.positions
-            return went_ahead or superseded.omit(position)
-
-        return can_skip
+    def went_ahead(self, position: int) -> bool:
+        """Return whether an event was staged as current state on this connection."""
+        plan = self._plan
+        return plan.scan is not None and position <= plan.examined_to and position in plan.scan.positions
 
     def phase(self, items: Items, cursor: int) -> Phase | None:
         """Return the progress to report in a batch, after which the stream is at log position `cursor`."""
@@ -383,6 +388,7 @@ class StateScan:
     def __init__(self, context: Context, after: int) -> None:
         self.positions = PositionSet(after)
         self.is_complete = False
+        self.is_divisible = True  # no event is in a changeset, or shares its row with another author's
         self._first_new_position = context.next_position
         self._last_row = (0, b"")  # table number and key of the last row read
 
@@ -396,19 +402,36 @@ class StateScan:
             self._last_row = table_no, key
             try:
                 state = row_states.unpack_state(packed)
+                of_row = state.ranks()
                 if rows.needs_history(table_no, state):
-                    ranks += [event.rank for _, event in event_log.of_row(tx, table_no, key, annotations=True)]
-                else:
-                    ranks += state.ranks()
+                    of_row = {event.rank for _, event in event_log.of_row(tx, table_no, key, annotations=True)}
             except (CorruptStateError, EnvelopeError):
                 continue  # this row's events are sent in order
+            ranks += of_row
+            self.is_divisible = self.is_divisible and _stand_alone(of_row)
         for position in event_log.positions_of(tx, ranks):
             self.positions.add(position)
         if len(page) < GATHER_ROWS:
             # Events that arrived during the scan may have changed rows that were already read.
             for position in range(self._first_new_position, context.next_position):
                 self.positions.add(position)
+            if not self.is_divisible:
+                self._add_latest_events(context, tx)
             self.is_complete = True
+
+    def _add_latest_events(self, context: Context, tx: Tx) -> None:
+        """Add each other author's latest event, even if it was overwritten.
+
+        The peer could not otherwise tell that this node has all of that author's changesets, and would wait.
+        """
+        for site in context.membership.by_site.keys() - {context.site}:
+            if (site_no := context.sites.find(tx, site)) is not None and (hlc := event_log.newest(tx, site_no)):
+                self.positions.add(event_log.position_up_to(tx, site_no, hlc) or 0)
+
+
+def _stand_alone(ranks: set[Rank]) -> bool:
+    """Return whether a row's events have one author, and are in no changeset."""
+    return len({rank[SITE_OF_RANK] for rank in ranks}) < 2 and not any(map(mark_of_rank, ranks))
 
 
 class Superseded:

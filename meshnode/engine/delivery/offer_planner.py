@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
 from meshnode.codec.digest import blake3_256
 from meshnode.engine.core.context import Context
@@ -68,6 +68,7 @@ class PeerCache:
 
     def __init__(self) -> None:
         self.positions = Positions()  # events that the peer sent, offered or acknowledged
+        self.sent_live = Positions()  # own events that went ahead of the backlog
         self._ids: dict[bytes, None] = {}  # short IDs of events that it offered and this node lacked, oldest first
         self._sent_frontier: dict[bytes, int] = {}  # the vector clock counters last sent, by site (profile §8.10)
         # `OfferPlanner` scans the log for events to offer. It delays those that the peer will probably get elsewhere.
@@ -165,6 +166,22 @@ class OfferPlanner:
     def has_due_events(self) -> bool:
         """Whether anything is left to be offered now."""
         return self.cursor < max(self._due_to, self._cache.urgent_to)
+
+    def nothing_due_to(self, unanswered: Iterable[int]) -> int:
+        """Return the log position up to which no offer is due, given the positions in the `unanswered` ones."""
+        starts = [position - 1 for position in unanswered]
+        # Until the peer has listed its connections, any delayed offer may turn out to be urgent.
+        if self.has_due_events or (self._linked is None and self._cache.delayed_authors):
+            starts.append(self.cursor)
+        if not starts:
+            return self._context.next_position - 1 if self.scanned else self._cache.scanned_to
+        # The peer's own events do not count: once they have returned, it infers no conflict with its earlier writes.
+        passed, own_no = min(starts), self._excluded_authors[0]
+        for position, site_no in offers.authors_after(self._tx, passed, (own_no, self._stream.no), self._allowed):
+            if site_no is not None:
+                break
+            passed = position
+        return passed
 
     def scan(self) -> bool:
         """Classify new log rows as urgent or delayed. Return False if the scan needs another transaction.

@@ -214,6 +214,8 @@ def _next_epoch(context: Context, tx: Tx, stream: Stream, before: Outbound | Non
     outbound_stream.read_frames(tx, stream, staged)  # raises: even a rewind must not replace unreadable frames
     for each in staged:
         resend_queue.restore(tx, stream, each.items)
+    # Own events may have shared those frames. From the queue, they could overtake earlier ones.
+    resend_queue.remove_after(tx, stream, context.sites.number(tx, context.site), before.cursor)
     if at == GENESIS:
         restart_answers(context, tx, stream, before)  # the peer may have lost what was sent for its open requests
     # The peer may have received the discarded frames, and conflict detection must allow for that.

@@ -15,6 +15,9 @@ the end of a catch-up    it tells the peer that the history has been sent
 `answered`               it tells the peer that everything it requested has been sent
 =======================  ==========================================================================
 
+Own and relayed events leave in log order, so that an edit follows the write that it edits. Own events therefore stop at
+a relayed one whose offer is due or unanswered, and then share frames with those that the peer wants.
+
 Live events are this node's newest (profile §18). They are sent again in log order, and the peer ignores the duplicates.
 The stream cursor thus stays a single number, and no live state needs to be stored.
 
@@ -31,13 +34,13 @@ import msgspec
 from msgspec.structs import replace
 
 from meshnode.engine.core.context import Context
-from meshnode.engine.delivery import backfill
+from meshnode.engine.delivery import backfill, live_events
 from meshnode.engine.delivery.batch_cache import BatchCache, BatchContent
 from meshnode.engine.delivery.catch_up import CatchUp
-from meshnode.engine.delivery.offer_planner import OfferPlanner, PeerCaches
+from meshnode.engine.delivery.offer_planner import OfferPlanner, PeerCache, PeerCaches
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
-from meshnode.errors import CorruptStateError
-from meshnode.limits import BATCH_EVENTS, LIVE_BACKLOG, LIVE_EVENTS, LIVE_WAITING
+from meshnode.limits import BATCH_EVENTS, LIVE_BACKLOG, LIVE_EVENTS
+from meshnode.model.event import Event
 from meshnode.store.delivery import backfills, frontier, offers, outbound_stream, resend_queue
 from meshnode.store.delivery.outbound_stream import Items, Outbound, StagedRow, Stream
 from meshnode.store.delivery.schema_filter import SchemaFilter, resend_if_changed
@@ -53,23 +56,6 @@ class LiveCursor(msgspec.Struct):
 
     after: int = 0  # events up to this position were sent live or left to the backlog
     room: int = 0
-
-
-def _pending_live_positions(context: Context, tx: Tx, after: int) -> list[int]:
-    """Return the positions of own events beyond `after`, in log order; only the newest if there are too many."""
-    site_no = context.sites.find(tx, context.site)
-    if site_no is None:
-        return []
-    try:
-        versions = schema_records.version_changes(tx)
-    except CorruptStateError:  # the events still go out, in order
-        return []
-    # Events up to the last migration are never sent live. If its results overtook the edits that they convert, a peer
-    # would conclude that they contain no edit, and could silently replace them.
-    migrations = (each for site, each in versions if site == context.site and each.migrated)
-    migrated_ms = max((each.until_ms for each in migrations), default=0)
-    newest = offers.newest_of(tx, site_no, after, LIVE_WAITING + 1, after_ms=migrated_ms)
-    return sorted(newest if len(newest) <= LIVE_WAITING else newest[:LIVE_EVENTS])
 
 
 def _schema_filter(context: Context, tx: Tx, offered: PeerFilter) -> SchemaFilter:
@@ -119,11 +105,13 @@ class FrameStager:
         self._log_scan_pending = False  # the scan limit was hit on filtered rows; continue in the next transaction
         self._offer_scan_pending = False  # the offer scan is unfinished; continue in the next transaction
         self._stored_offer_cursor = at.offer_cursor  # the offer cursor stored with the latest frame
+        self._offers_settled_to = outbound.offer_cursor or 0  # wanted events up to here are queued or staged
         self._in_flight = bool(staged)  # frames of earlier transactions await their acks
         self._backfill_stepped = False  # this transaction has run its one backfill step
         self._backfill_pending = False  # a backfill needs more steps
+        self._stopped_at: int | None = None  # the position after which own events wait for an offer, if they do
         self._cut_unstaged = False  # a backfill has signed a history cut, which must precede its events
-        self._offer_in_flight = any(each.items.kind == outbound_stream.OFFERED for each in staged)
+        self._offers_in_flight = [each.items for each in staged if each.items.kind == outbound_stream.OFFERED]
         self._features = offered.features
         self._allowed = TableFilter.now(context, tx, offered)
         self._schema = _schema_filter(context, tx, offered)
@@ -152,10 +140,13 @@ class FrameStager:
             self._stage_live(live)
         steps = (self._resent_events, self._state, self._new_events, self._offers, self._end_history, self._answers)
         events_done = records_done and self._run_steps(room, *steps)
-        self.caught_up = events_done and not (self._offer_scan_pending or self._backfill_pending)
+        self.caught_up = (
+            events_done and self._stopped_at is None and not (self._offer_scan_pending or self._backfill_pending)
+        )
         if self._vector_clock is not None:  # each frame of events has advanced this node's counter, so store it
             frontier.write_local(self._tx, self._vector_clock, self._context.site)
-        return self._backfill_pending or not (self.caught_up or self._scan_awaits_ack())
+        awaits_peer = events_done and self._stopped_at == self._in_order_to and not self._offer_scan_pending
+        return self._backfill_pending or not (self.caught_up or awaits_peer or self._scan_awaits_ack())
 
     def _scan_awaits_ack(self) -> bool:
         """Return whether an unfinished scan must wait: its progress cannot be stored while frames are in flight."""
@@ -184,22 +175,37 @@ class FrameStager:
         `live.room` limits the frames. `live.after` is advanced to the last log position that was handled.
         """
         end = self._context.next_position - 1
-        if end - self.cursor <= LIVE_BACKLOG and not self._has_many_resends():
+        if end - min(self.cursor, self._in_order_to) <= LIVE_BACKLOG and not self._has_many_resends():
             return  # without a backlog, an ordinary write need not search for live events
-        positions = (
-            _pending_live_positions(self._context, self._tx, max(live.after, self.cursor)) if live.after < end else []
-        )
+        after = max(live.after, self.cursor)
+        positions = live_events.pending_positions(self._context, self._tx, after) if after < end else []
         if positions and not self._has_long_backlog(end):
             return
         for _ in range(live.room):
-            batch, examined = offers.events_at(self._tx, positions, self._allowed, LIVE_EVENTS)
+            run = live_events.next_run(self._context, self._tx, positions, self._is_sent)
+            batch, examined = offers.events_at(self._tx, run, self._allowed, LIVE_EVENTS)
             if batch.positions:
                 self._stage_events(outbound_stream.LIVE, BatchContent(batch))
-            if examined:
-                live.after = examined[-1]
-            positions = positions[len(examined) :]
+            for position in batch.positions:
+                self._peer_cache.sent_live.add(position, position)
+            live.after = examined[-1] if examined else end
+            positions = [position for position in positions if position > live.after]
         if not positions:
             live.after = end
+
+    def _is_sent(self, position: int, event: Event) -> bool:
+        """Return whether an event is staged already, or the peer gets it elsewhere."""
+        if event.site == self._stream.peer or event.site in (self._linked or ()):
+            return True
+        if position in self._peer_cache.sent_live or self._catch_up.went_ahead(position):
+            return True
+        is_offered = self.offer_cursor is not None and event.site != self._context.site
+        sent_to = self._offers_settled_to if is_offered else self.cursor
+        return position <= sent_to and not resend_queue.contains(self._tx, self._stream, position)
+
+    @property
+    def _peer_cache(self) -> PeerCache:
+        return self._context.cache(PeerCaches)[self._stream.key]
 
     def _has_long_backlog(self, end: int) -> bool:
         """Return whether over LIVE_BACKLOG events wait before log position `end`, or many wait to be resent.
@@ -210,9 +216,9 @@ class FrameStager:
         upcoming = offers.events_after(self._tx, self.cursor, self._stream.no, self._allowed, end, 1, author_no=author)
         self.cursor = upcoming.positions[0] - 1 if upcoming.positions else upcoming.scanned_to
         backlog = end - self.cursor
-        if author is not None and backlog > LIVE_BACKLOG:  # relayed events are offered later and do not count
+        if author is not None and backlog > LIVE_BACKLOG:  # delayed offers do not count
             backlog = len(offers.newest_of(self._tx, author, self.cursor, LIVE_BACKLOG + 1))
-        return backlog > LIVE_BACKLOG or self._has_many_resends()
+        return max(backlog, end - self._in_order_to) > LIVE_BACKLOG or self._has_many_resends()
 
     def _has_many_resends(self) -> bool:
         return len(resend_queue.due(self._tx, self._stream, resend_queue.EVENT, LIVE_BACKLOG + 1)) > LIVE_BACKLOG
@@ -227,6 +233,13 @@ class FrameStager:
         return replace(outbound, cursor=self.cursor, record_cursor=self.record_cursor, offer_cursor=self.offer_cursor)
 
     # --- Results of the offer scan
+
+    @property
+    def _in_order_to(self) -> int:
+        """The log position up to which own events overtake no offer that is due or unanswered."""
+        if self._planner is None or self._catch_up.is_running:  # the current state has whole rows
+            return self._context.next_position - 1
+        return self._planner.nothing_due_to(min(each.positions) for each in self._offers_in_flight)
 
     @property
     def delayed_authors(self) -> frozenset[bytes]:
@@ -246,7 +259,7 @@ class FrameStager:
     @property
     def may_report(self) -> bool:
         """Whether watermarks may be sent. They must follow any events wanted from an offer (profile §14)."""
-        return self.caught_up and not self._offer_in_flight
+        return self.caught_up and not self._offers_in_flight
 
     # --- Steps
 
@@ -276,11 +289,25 @@ class FrameStager:
         due = resend_queue.due(self._tx, self._stream, resend_queue.EVENT, self._batch)
         if not due:
             return self._backfill()
-        batch, examined = offers.events_at(self._tx, due, self._allowed, self._batch)
+        own = self._own_events_before(due[-1])
+        if not own.exhausted:  # further own events precede the rest
+            due = [position for position in due if position <= own.scanned_to]
+        positions = sorted({*due, *own.positions})
+        batch, examined = offers.events_at(self._tx, positions, self._allowed, self._batch)
         resend_queue.remove(self._tx, self._stream, resend_queue.EVENT, examined)
+        self.cursor = own.scanned_to if batch.exhausted else max(self.cursor, min(own.scanned_to, examined[-1]))
         if batch.positions:
             self._stage_events(outbound_stream.EVENTS_RESENT, BatchContent(batch))
-        return True
+        self._log_scan_pending = not positions
+        return not self._log_scan_pending
+
+    def _own_events_before(self, position: int) -> offers.FrameContent:
+        """Return the next own events that belong before a queued one, which may be an edit of their rows."""
+        last, author = min(position, self._in_order_to), self._only_author
+        if author is None or last <= self.cursor or self._catch_up.is_running:
+            return offers.FrameContent([], [], self.cursor, exhausted=True)
+        query = self._tx, self.cursor, self._stream.no, self._allowed, self._context.next_position - 1, self._batch
+        return offers.events_after(*query, author_no=author, up_to=last)
 
     def _backfill(self) -> bool:
         """Refill the resend queue with at most one backfill step per transaction."""
@@ -315,20 +342,24 @@ class FrameStager:
         """Stage the frame that ends a catch-up, once no offer or backfill can add to its history."""
         # History up to the position `omits_to` is skipped only during the catch-up, so the offers must pass it first.
         offers_left = self.offer_cursor is not None and self.offer_cursor < self._catch_up.omits_to
-        is_pending = offers_left or self._offer_in_flight or self._offer_scan_pending or self._backfill_pending
+        is_pending = offers_left or self._offers_in_flight or self._offer_scan_pending or self._backfill_pending
         if self._catch_up.sends_history and not is_pending:
             self._stage_events(outbound_stream.CAUGHT_UP, _no_events())
         return False
 
     def _new_events(self) -> bool:
         """Stage the next events in log order. A batch that skips events is specific to this peer, and not cached."""
-        if self.cursor == self._context.next_position - 1:
+        last, end = self._in_order_to, self._context.next_position - 1
+        self._stopped_at = last if max(last, self.cursor) < end else None
+        if self.cursor >= last:
             return False
-        query = self._tx, self.cursor, self._stream.no, self._allowed, self._context.next_position - 1, self._batch
+        query = self._tx, self.cursor, self._stream.no, self._allowed, end, self._batch
         if (skip := self._catch_up.skip()) is None:
             content = self._context.cache(BatchCache).events_after(*query, self._only_author)
         else:
             content = BatchContent(offers.events_after(*query, author_no=self._only_author, skip=skip))
+        if self._stopped_at is not None and content.events.scanned_to > last:
+            content = BatchContent(offers.events_after(*query, author_no=self._only_author, up_to=last))
         batch = content.events
         self.cursor = batch.scanned_to
         if batch.positions:
@@ -349,11 +380,11 @@ class FrameStager:
         self.offer_cursor = planner.cursor
         if positions:
             frame = frames.Offer(epoch=self._epoch, no=self._no + 1, events=pack(offered_events))
-            self._store_frame(Items(outbound_stream.OFFERED, tuple(positions)), frame)
-            self._offer_in_flight = True
+            self._offers_in_flight.append(items := Items(outbound_stream.OFFERED, tuple(positions)))
+            self._store_frame(items, frame)
         # `take` reads a bounded part of the log. If that had nothing to offer, continue in the next transaction.
         self._log_scan_pending = not positions and planner.has_due_events
-        return not self._log_scan_pending
+        return not (self._log_scan_pending or self._offer_scan_pending)
 
     def _scan_offers(self, planner: OfferPlanner) -> None:
         """Run one bounded search for events to offer, and adopt the cursor that it has moved past the others."""
@@ -376,7 +407,7 @@ class FrameStager:
     def _answers(self) -> bool:
         """Stage the `answered` frame for the peer's oldest request, once all backfills are done."""
         waiting = resend_queue.answers(self._tx, self._stream, 1)
-        if not waiting or self._backfill_pending:
+        if not waiting or self._backfill_pending or self._stopped_at is not None:
             return False
         resend_queue.remove_answer(self._tx, self._stream, waiting[0])
         frame = frames.Answered(epoch=self._epoch, no=self._no + 1, id=waiting[0])
@@ -398,9 +429,7 @@ class FrameStager:
         if self.offer_cursor is not None:
             # The peer learns the counters of these sites directly.
             connected = {self._stream.peer, *(self._linked or ())}
-            clock = self._context.cache(PeerCaches)[self._stream.key].frontier_delta(
-                clock, self._context.site, connected
-            )
+            clock = self._peer_cache.frontier_delta(clock, self._context.site, connected)
         no, events = self._no + 1, content.events.data
         frame: frames.Frame
         if kind == outbound_stream.LIVE:

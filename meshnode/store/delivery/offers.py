@@ -94,11 +94,12 @@ def events_after(
     *,
     author_no: int | None = None,
     skip: Callable[[int], bool] | None = None,
+    up_to: int | None = None,
 ) -> FrameContent:
     """Return the next events for the peer, skipping its own, unresolved and filtered-out events.
 
-    `author_no` restricts the result to one author, and `skip` excludes positions. `last` is the highest assigned log
-    position. Raises CorruptStateError if a position is missing and was not recorded as removed.
+    `author_no` restricts the result to one author, `skip` excludes positions, and `up_to` ends it early. `last` is the
+    highest assigned log position. Raises CorruptStateError if a position is missing and was not recorded as removed.
     """
     content = FrameContent.after(position, most)
     # A skipped row is still read, without its event, so that gaps are noticed.
@@ -114,6 +115,9 @@ def events_after(
     for row_position, table_no, physical, prefix, event in rows:
         if row_position != expected:
             check_removed(tx, expected, row_position - 1)
+        if up_to is not None and row_position > up_to:
+            content.exhausted = True
+            return content
         expected = row_position + 1
         if event is not None:
             if not allowed(table_no, physical) or (skip is not None and skip(row_position)):

@@ -26,7 +26,7 @@ FRAME_FORMAT: Final = 1  # frames staged in an older format are staged again
 # Kinds of staged frame, stored in the first byte of `items`.
 EVENTS: Final = 0  # log positions that follow the cursor
 RECORDS: Final = 1  # record positions that follow the record cursor
-EVENTS_RESENT: Final = 2  # events from the resend queue
+EVENTS_RESENT: Final = 2  # events from the resend queue, and the new own events between them
 RECORDS_RESENT: Final = 3  # records from the resend queue
 ANSWERED: Final = 4  # the id of a request of the peer
 LIVE: Final = 5  # this node's events, sent ahead of the cursor (feature `live`)

@@ -101,6 +101,15 @@ def remove(tx: Tx, stream: Stream, kind: int, positions: Iterable[int]) -> None:
     )
 
 
+def remove_after(tx: Tx, stream: Stream, author_no: int, cursor: int) -> None:
+    """Dequeue an author's events beyond a cursor that will send them anyway."""
+    tx.execute(
+        "DELETE FROM meshnode_reoffers WHERE site_no = ? AND path = ? AND kind = ? AND position > ? AND EXISTS"
+        " (SELECT 1 FROM meshnode_log AS l WHERE l.position = meshnode_reoffers.position AND l.site_no = ?)",
+        (*stream.key, EVENT, cursor, author_no),
+    )
+
+
 def restore(tx: Tx, stream: Stream, items: Items) -> None:
     """Requeue the items of a discarded frame that no cursor would send again."""
     if items.kind == outbound_stream.ANSWERED:  # the frame told the peer that its request was complete

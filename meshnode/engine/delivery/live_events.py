@@ -1,0 +1,63 @@
+"""Choose the new events of this node that may overtake a backlog (profile §18, feature `live`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from meshnode.engine.core.context import Context
+from meshnode.errors import CorruptStateError, EnvelopeError
+from meshnode.limits import LIVE_EVENTS, LIVE_WAITING
+from meshnode.model.changeset import mark_of_rank
+from meshnode.model.event import Event
+from meshnode.store.delivery import offers
+from meshnode.store.log import event_log, schema_records
+from meshnode.store.sqlite.database import Tx
+
+
+def pending_positions(context: Context, tx: Tx, after: int) -> list[int]:
+    """Return the positions of own events beyond `after`, in log order; only the newest if there are too many."""
+    site_no = context.sites.find(tx, context.site)
+    if site_no is None:
+        return []
+    try:
+        versions = schema_records.version_changes(tx)
+    except CorruptStateError:  # the events still go out, in order
+        return []
+    # Events up to the last migration are never sent live. If its results overtook the edits that they convert, a peer
+    # would conclude that they contain no edit, and could silently replace them.
+    migrations = (each for site, each in versions if site == context.site and each.migrated)
+    migrated_ms = max((each.until_ms for each in migrations), default=0)
+    newest = offers.newest_of(tx, site_no, after, LIVE_WAITING + 1, after_ms=migrated_ms)
+    return sorted(newest if len(newest) <= LIVE_WAITING else newest[:LIVE_EVENTS])
+
+
+def next_run(context: Context, tx: Tx, positions: list[int], is_sent: Callable[[int, Event], bool]) -> list[int]:
+    """Return the first run of these events that overtake none that they depend on. The others stay in the backlog.
+
+    A frame must not span one that stays, because its ack counts for the whole range (`ack_tracking.py`).
+    """
+    run: list[int] = []
+    for position in positions:
+        try:
+            needed = _prerequisite(context, tx, position)
+        except EnvelopeError:  # the stream reports the damaged event when it gets there
+            break
+        if needed is None or needed[0] in run or is_sent(*needed):
+            run.append(position)
+        elif run:
+            break
+    return run
+
+
+def _prerequisite(context: Context, tx: Tx, position: int) -> tuple[int, Event] | None:
+    """Return the previous event of an event's row, with its position, if the peer must get that first.
+
+    Otherwise it would show part of a row, or the result of a transaction in only some of its rows.
+    """
+    event = event_log.read_row(tx, position)
+    if event is None or (table := context.destination(tx, context.tables.entry(tx, event.schema, event.table))) is None:
+        return None
+    history = event_log.newest_of_row(tx, table.no, event.key_bytes, up_to=event.hlc, annotations=True)
+    previous = next((each for each in history if each[1].rank < event.rank), None)
+    replaces_row = event.columns is None or event.columns.keys() >= table.columns.keys()
+    return None if previous is None or (replaces_row and mark_of_rank(previous[1].rank) is None) else previous

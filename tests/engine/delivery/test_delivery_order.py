@@ -1,0 +1,91 @@
+"""A peer gets each row's events in the order in which they were written, whoever wrote them."""
+
+import random
+from unittest.mock import patch
+
+import pytest
+from support.pair import NOTES, Wire, mesh
+
+from meshnode.engine.apply import deferred_merges
+from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.apply.local_writes import write_changes
+from meshnode.engine.delivery import catch_up, live_events, offer_planner, staging
+from meshnode.engine.delivery.outbox import reopen, stream_of
+from meshnode.sync.send_window import SendWindow
+from meshnode.wire.stream_state import PATH
+
+
+@pytest.fixture(autouse=True)
+def small_frames():
+    with (
+        patch.object(SendWindow, "events", 4),
+        patch.object(SendWindow, "room", property(lambda self: 3 - len(self._frames))),
+        patch.object(offer_planner, "OFFER_EVENTS", 5),
+        patch.object(live_events, "LIVE_WAITING", 4),
+        patch.object(live_events, "LIVE_EVENTS", 4),
+    ):
+        yield
+
+
+def steps(rng, *wires):
+    """Run the sessions in a random order, and yield after every step."""
+    while ready := [step for wire in wires for step in wire.steps()]:
+        rng.choice(ready)()
+        for context in (wire.right.node.context for wire in wires):
+            while context.pending.waiting_rows:
+                context.transact(lambda tx, context=context: deferred_merges.step(context, tx))
+        yield
+
+
+def take_turns(rng, desk, lap, write, count):
+    """Let the two write in a random order, each having seen all earlier writes."""
+    wire = Wire(desk, lap)
+    for number in range(count):
+        write(rng.choice((desk, lap)), number)
+        wire.settle()
+    wire.cut()
+
+
+def log(node):
+    return node.query("SELECT id_prefix FROM meshnode_log ORDER BY position")
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_own_and_relayed_events_arrive_in_log_order(tmp_path, seed):
+    rng, (desk, lap, shed) = random.Random(seed), mesh(tmp_path, 3)
+    take_turns(rng, desk, lap, lambda node, number: node.write("a", str(number)), 24)
+    wire = Wire(lap, shed)
+    next(None for _ in steps(rng, wire) if len(log(shed)) > 3 * seed)
+    wire.cut()
+    lap.context.transact(lambda tx: reopen(lap.context, tx, stream_of(lap.context, tx, shed.site, PATH)))
+    list(steps(rng, Wire(lap, shed)))
+    assert log(shed) == log(lap)
+
+
+def test_a_new_row_overtakes_a_backlog_of_relayed_events(tmp_path, monkeypatch):
+    monkeypatch.setattr(staging, "LIVE_BACKLOG", 8)
+    desk, lap, shed = mesh(tmp_path, 3)
+    take_turns(random.Random(0), desk, lap, lambda _, number: desk.write(str(number), "old"), 20)
+    lap.write("new", "x")
+    assert next(shed.rows() for _ in steps(random.Random(0), Wire(lap, shed)) if shed.rows()).get("new") == "x"
+
+
+@pytest.mark.parametrize("state_first", [False, True])
+@pytest.mark.parametrize("seed", range(3))
+def test_a_transfer_does_not_overtake_those_that_it_builds_on(tmp_path, monkeypatch, seed, state_first):
+    rng, (desk, lap, shed) = random.Random(seed), mesh(tmp_path, 3)
+
+    def transfer(node, cents):
+        balances, legs = node.rows(), zip(rng.sample("abcdefgh", 2), (cents, -cents), strict=True)
+        changes = [LocalChange(*NOTES, {"id": key}, {"title": int(balances.get(key, 0)) + leg}) for key, leg in legs]
+        node.context.transact(lambda tx: write_changes(node.context, tx, changes, changeset=True))
+        node.grew()
+
+    take_turns(rng, desk, lap, transfer, 15)
+    monkeypatch.setattr(staging, "LIVE_BACKLOG", 4)
+    monkeypatch.setattr(catch_up, "CATCH_UP_BACKLOG", 8 if state_first else 1000)
+    for number, _ in enumerate(steps(rng, Wire(lap, shed))):
+        if number < 60 and rng.random() < 0.2:
+            transfer(lap, number)
+        assert sum(map(int, shed.rows().values())) == 0
+    assert shed.rows() == lap.rows()
