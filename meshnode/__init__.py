@@ -120,6 +120,8 @@ if TYPE_CHECKING:  # `as` tells type checkers that a name is exported
     from meshnode.api.views.table_files import ImportProblem as ImportProblem
     from meshnode.api.views.table_files import TableExport as TableExport
     from meshnode.api.views.table_files import TableImport as TableImport
+    from meshnode.api.views.table_warnings import SyncWarning as SyncWarning
+    from meshnode.api.views.table_warnings import TableWarning as TableWarning
     from meshnode.control.attached.app import Attached as Attached
     from meshnode.control.attached.app import attach as attach
     from meshnode.errors import BackupError as BackupError
@@ -204,6 +206,7 @@ _MODULES = {
     "api.views.replication": "AskedView FrontierView RequestView StagedView SyncRequest SyncStateView SyncStatus",
     "api.views.schema": "MismatchView RemovedTableView",
     "api.views.settings": "BeforeAfter ConfigReceipt ConfigView ReloadView SettingView",
+    "api.views.table_warnings": "SyncWarning TableWarning",
     "api.views.table_files": "ExportChunk ImportOptions ImportProblem TableExport TableImport",
     "control.attached.app": "Attached attach",
     "errors": (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Self, TypeVar, Unpack
 
@@ -114,10 +114,20 @@ class BlockingNode(BlockingTables[Node]):
         return self.subscribe(lambda node: node.changes(since=since, table=table), callback, failed)
 
     def database(
-        self, file: str | os.PathLike[str], *, profile: str | os.PathLike[str] | None = None
+        self,
+        file: str | os.PathLike[str],
+        *,
+        name: str | None = None,
+        local: Iterable[str] = (),
+        synced: Iterable[str] = (),
+        merge: Mapping[str, str] | None = None,
+        profile: str | os.PathLike[str] | None = None,
     ) -> BlockingDatabase:
         """Create or adopt the application's own SQLite file, as `Node.database` does."""
-        return BlockingDatabase(self, self.run(lambda node: node.database(file, profile=profile)))
+        opened = self.run(
+            lambda node: node.database(file, name=name, local=local, synced=synced, merge=merge, profile=profile)
+        )
+        return BlockingDatabase(self, opened)
 
     def on_status(
         self, callback: Callable[[SyncStatus], object], *, failed: ErrorCallback | None = None

@@ -6,7 +6,7 @@ import asyncio
 import gc
 import os
 import platform
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from types import TracebackType
@@ -187,19 +187,32 @@ class Node(LocalNode):
         self.storage.changed.notify()  # wakes the subscribers to the status
 
     async def database(
-        self, file: str | os.PathLike[str], *, profile: str | os.PathLike[str] | None = None
+        self,
+        file: str | os.PathLike[str],
+        *,
+        name: str | None = None,
+        local: Iterable[str] = (),
+        synced: Iterable[str] = (),
+        merge: Mapping[str, str] | None = None,
+        profile: str | os.PathLike[str] | None = None,
     ) -> Database:
         """Create or adopt the application's own SQLite file, and return a handle to it. Call this at every start.
 
-        The application creates the tables, and all of them sync. `profile` is as for `adopt_file`, which has the other
-        options. It is applied when it differs from the last one that this device passed, so that an older version of
-        the application does not undo a newer one's.
+        The application creates the tables, and each one syncs or gives a `SyncWarning`. `name` tells several files
+        apart, and cannot change. `local` lists what never leaves this device, as `table` or `table.column`. That holds
+        until a later release lists it in `synced`. `merge` maps `table.column` to a merge rule. All three may name what
+        a migration has yet to add.
+
+        `profile` is as for `adopt_file`, which has the other options. It is applied when it differs from the last one
+        that this device passed, so that an older version of the application does not undo a newer one's.
         """
         self.refuse_ended()
         await self._services.load("files")
-        from meshnode.node.database import database, opening  # these load adoption
+        from meshnode.features.adoption.declarations import arguments  # these load adoption
+        from meshnode.node.database import database, opening
 
-        adopted = await opening.adopt(self, self._services.adoption, path_of(file, "file").absolute(), profile)
+        declared = arguments.parse(local, synced, merge)
+        adopted = await opening.adopt(self, path_of(file, "file").absolute(), name, declared, profile)
         return database.Database(self, adopted)
 
     def on_status(

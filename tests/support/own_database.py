@@ -37,3 +37,12 @@ def until(condition):
     while not condition():
         assert time.monotonic() < deadline, "timed out"
         time.sleep(0.02)
+
+
+def sync_status(node):
+    with node.follow_status() as states:
+        return next(states)
+
+
+def warned(node):
+    return [(each.code, each.table) for each in sync_status(node).warnings]

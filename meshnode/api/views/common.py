@@ -12,6 +12,7 @@ import msgspec
 
 from meshnode.api.views.pairing import CandidateView
 from meshnode.api.views.schema import MismatchView
+from meshnode.api.views.table_warnings import TableWarning
 from meshnode.errors import UsageError
 from meshnode.limits import NAME_BYTES
 from meshnode.model.formatting import first_names, quoted
@@ -163,6 +164,7 @@ class AdoptedFileView(View, frozen=True, kw_only=True):
     profile: str = ""  # the name of the application profile in effect
     state: str = ""  # "up to date", "syncing", "in use", "versions differ", "conflict", "incomplete" or "paused"
     versions_elsewhere: list[str] = []  # those of `versions` in which the other device is behind
+    warnings: list[TableWarning] = []  # only for a file from `node.database`
     whole: bool = False  # it syncs as a unit; the fields below are only for such a file
     version: str = ""  # the id of the version that it last had
     may_open: bool = False  # no newer version is known; `status` also considers the connections to other devices

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from meshnode.api.views.table_warnings import TableWarning
+
 
 class StagedView(Struct, frozen=True, kw_only=True):
     """One frame in flight to a peer."""
@@ -86,3 +88,4 @@ class SyncStatus(Struct, frozen=True, kw_only=True):
     connected: list[str] = []  # the names of the other devices that are connected
     offline: list[str] = []  # and of those that are not
     conflicts: int = 0  # unresolved; up to 100, those that share a card count as one
+    warnings: list[TableWarning] = []  # about the tables of the files from `node.database`

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+import warnings
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager
@@ -16,8 +17,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
+from meshnode.api.views.table_warnings import SyncWarning
 from meshnode.engine.core.context import Context
 from meshnode.errors import ClosedError
+from meshnode.features.adoption import status
 from meshnode.features.adoption.file.access import Timing
 from meshnode.features.adoption.working_copy import NOTES_KEPT, Step, WorkingCopy
 from meshnode.limits import CAPTURE_RETRY_S
@@ -140,6 +143,7 @@ class Follower:
         self.last_step = Step()
         self._synced_version: tuple[int, ...] | None = None  # the store's version, if the last round left no work
         self._closed = False
+        self._warned: set[tuple[str, str, str]] | None = None  # None until the file's own program has opened it
 
     async def step(self, *, thorough: bool = True) -> Step:
         """Run one round, and log a new problem.
@@ -164,7 +168,17 @@ class Follower:
         if step.problem and step.problem != self.last_step.problem and not step.is_routine:
             log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work=f"syncing {self.path}", reason=step.problem)
         self.last_step = step
+        if self._warned is not None and self.copy.session.state.findings:
+            asyncio.get_running_loop().call_soon(self.warn)  # a filter may make it raise, which must not stop sync
         return step
+
+    def warn(self) -> None:
+        """Issue a Python warning for each new finding about the file's tables, now and after every round."""
+        self._warned = self._warned or set()
+        for each in status.table_warnings(self.path, self.copy.session.state.findings):
+            if (subject := (each.code, each.table, each.column)) not in self._warned:
+                self._warned.add(subject)
+                warnings.warn(each.text, SyncWarning, stacklevel=1)
 
     async def settle(self, deadline: float, *, thorough: bool = True) -> Step:
         """Run rounds until there is nothing left to do, or until a time of `time.monotonic`.

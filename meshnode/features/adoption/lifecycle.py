@@ -32,6 +32,7 @@ from meshnode.api.views.common import parse_table
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, RegistrationError, StoreError, UsageError
 from meshnode.features.adoption import table_choice
+from meshnode.features.adoption.declarations.sections import with_sections
 from meshnode.features.adoption.file import app_file, roots, schema, setup
 from meshnode.features.adoption.file.paths import Root
 from meshnode.features.adoption.file.setup import Catalog
@@ -47,6 +48,7 @@ from meshnode.home.config import Config
 from meshnode.home.database_file import is_encrypted
 from meshnode.home.directory import Home
 from meshnode.limits import ID_BLOCK, SMALLEST_ID_BLOCK
+from meshnode.model.declarations import Declarations
 from meshnode.model.formatting import pluralize
 from meshnode.model.policy import TableClass
 from meshnode.model.profiles import ANY, Access, Ids, Profile, TableProfile, overlay
@@ -90,7 +92,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     check_versions: bool | None = None
     profile: Profile | None = None
     roots: Mapping[str, str] | None = None
-    creates_tables: bool = False  # the application does, so an empty file must not get the members'
+    declared: Declarations | None = None  # from `node.database`
 
 
 class Proposal(msgspec.Struct, frozen=True):
@@ -151,10 +153,11 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
     before = _options(FileOptions() if active is None else active.options, request, is_new=active is None)
     with app_file.open_file(path, _BUSY_S) as db, app_file.transaction(db):
         chosen, profile_warnings = selection.select(host, db, before, request.profile, is_new=active is None)
+        before = with_sections(db, selection.with_profile(before, chosen))
     only_adds_tables = active is not None and request.tables and request.profile is None  # as `table add` does
     # Running `adopt` is the user's consent to other devices creating the tables in the profile's `create`.
     accepted = before.accepted if only_adds_tables else chosen.profile.create
-    before = replace(selection.with_profile(before, chosen), accepted=accepted)
+    before = replace(before, accepted=accepted)
     profile_warnings += selection.check_roots(before, request.roots or ())
     records = host.transact(lambda _, tx: adopted_files.read_all(tx, released=True))
     file = _read_file(path, before, request, [each for each in records if each.state.released], is_store=is_store)
@@ -323,7 +326,8 @@ def _options(before: FileOptions, request: Request, *, is_new: bool) -> FileOpti
     return replace(
         before,
         schema=request.schema or before.schema,
-        own=before.own or request.creates_tables,
+        own=before.own or request.declared is not None,
+        declared=request.declared or before.declared,
         tables=[name for name in before.tables if name not in request.local],
         flags=overlay(before.flags, Profile(id_block=request.id_block)).with_references(request.references or {}),
         roots={**before.roots, **(request.roots or {})},
@@ -355,8 +359,8 @@ def _with_tables(options: FileOptions, request: Request, names: Sequence[str], l
         options,
         whole=True,  # tables that the application adds sync too
         nullable_keys=True,  # a UNIQUE index that allows nulls can be a key
-        # A file without tables gets those of the other members' files.
-        was_empty=not request.creates_tables and (options.was_empty or not (names or local)),
+        # A file without tables gets those of the other members' files, unless its own program creates them.
+        was_empty=not options.own and (options.was_empty or not (names or local)),
         table_class=request.table_class or options.table_class,
     )
 
@@ -418,9 +422,8 @@ def _check_clashes(
                 f"nothing was adopted: the node has a table {name!r} too; adopt the file's as well, or rename one"
             )
     if found := [f"table {name!r}: {why}" for name, why in clashes.items() if why]:
-        raise RegistrationError(
-            f"nothing was adopted; {'; '.join(found)}. Use `--schema NAME` for this file, on every device"
-        )
+        option = "another `name`" if options.own else "`--schema NAME`"
+        raise RegistrationError(f"nothing was adopted; {'; '.join(found)}. Use {option} for this file, on every device")
 
 
 def _old_store_mesh(db: sqlite3.Connection, path: Path) -> bytes | None:

@@ -24,6 +24,7 @@ from meshnode.codec import cbor
 from meshnode.engine.core.missed_events import RESUMED
 from meshnode.engine.schema import schema_changes
 from meshnode.features.adoption import store_move, undeclared_references
+from meshnode.features.adoption.declarations import findings
 from meshnode.features.adoption.file import app_file, checkout_schema, id_blocks, ledgers, schema, setup
 from meshnode.features.adoption.file.app_file import Stamp
 from meshnode.features.adoption.file.setup import Catalog, Traces
@@ -279,7 +280,9 @@ class Preparation:
         session.ledgers = ledgers.find_queries(db, session.options)
         session.file_version = session.read_version(db)
         tables, unfit = schema.describe(db, session.options.tables, session.options.profile)
-        return tables, {**others, **schema.unreadable_tables(db), **unfit}
+        local = {**others, **schema.unreadable_tables(db), **unfit}
+        findings.check_schema(session, db, tables, local)
+        return tables, local
 
     def _follow_store(self, workspace: Workspace, state: FileState, present: set[str]) -> list[str]:
         """Apply the members' profile, answers and renames. Return the CREATE statements of the tables to add."""

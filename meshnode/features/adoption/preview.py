@@ -12,7 +12,7 @@ from typing import Final
 from meshnode.api.views.adoption import AdoptedView
 from meshnode.engine.core.context import Context
 from meshnode.features.adoption import table_choice
-from meshnode.features.adoption.file import app_file, id_blocks, schema, sql_text
+from meshnode.features.adoption.file import app_file, id_blocks, schema
 from meshnode.features.adoption.file.nearby_files import ignore_lines
 from meshnode.features.adoption.file.tables import AppTable
 from meshnode.features.adoption.lifecycle import Proposal
@@ -20,7 +20,6 @@ from meshnode.features.adoption.profiles import catalog
 from meshnode.features.adoption.profiles.selection import root_names
 from meshnode.features.adoption.session import Host
 from meshnode.features.adoption.sync.workspace import mesh_schema
-from meshnode.model.collations import fold_case
 from meshnode.model.formatting import first_names, quoted
 from meshnode.model.profiles import Access, Ids, Profile
 from meshnode.store.sqlite.connection import WAL_RESET_ADVICE, has_wal_reset_fix
@@ -70,16 +69,8 @@ def describe(host: Host, path: Path, proposal: Proposal, *, dry_run: bool) -> Ad
 
 def _stale_indexes(db: sqlite3.Connection, profile: Profile) -> Iterator[str]:
     """Warn of each virtual table that stores rows, and that the application fills without a trigger."""
-    found = db.execute("SELECT sql FROM main.sqlite_master WHERE type = 'trigger'").fetchall()
-    triggers = (sql_text.split_trigger(sql) for (sql,) in found if isinstance(sql, str))
-    filled = {table for each in triggers if sql_text.has_keyword(each.header, "INSERT") for table, _ in each.steps}
-    # One that stores rows has ordinary tables that are named after it.
-    storing = db.execute(
-        "SELECT DISTINCT v.name FROM main.sqlite_master AS v, main.sqlite_master AS part WHERE v.type = 'table'"
-        " AND v.rootpage = 0 AND part.type = 'table' AND part.rootpage AND instr(part.name, v.name || '_') = 1"
-    )
-    for (name,) in storing.fetchall():
-        if isinstance(name, str) and fold_case(name) not in filled and not profile.is_local(name):
+    for name in schema.unfilled_virtual_tables(db):
+        if not profile.is_local(name):
             yield (
                 f"the search index or virtual table {quoted(name)} does not sync and no trigger fills it, so it will "
                 "miss other devices' changes"

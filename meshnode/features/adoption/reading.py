@@ -23,6 +23,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from meshnode.features.adoption import backups, questions
+from meshnode.features.adoption.declarations import findings
 from meshnode.features.adoption.file import app_file, id_blocks, repeated_keys, setup
 from meshnode.features.adoption.file.app_file import FileRow, Key
 from meshnode.features.adoption.file.undeclared import Suspects
@@ -175,6 +176,7 @@ class FileReader:
         if key := repeated_keys.find(self._db, table.app, after):
             sample = repeated_keys.text(table.app, key)
             self._session.run(lambda workspace: workspace.notice(repeated_keys.REPEATED_KEY, table, sample))
+        findings.check_rows(self._session, self._db, table.app, after)
 
     def _follow_new_roots(self, table: BoundTable) -> None:
         """Sync a table's absolute paths in relative form, if the user has just set the folder that they lie under."""

@@ -27,6 +27,7 @@ from meshnode.features.adoption.profiles import catalog
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.home.database_file import DatabaseFile, adopted_database, database_of
+from meshnode.model.declarations import Declarations
 from meshnode.model.formatting import quoted
 from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.runtime import Runtime
@@ -85,7 +86,7 @@ class AdoptionService:
         profile: str | Path | None = None,
         roots: Mapping[str, str] | None = None,
         dry_run: bool = False,
-        creates_tables: bool = False,
+        declared: Declarations | None = None,
     ) -> AdoptedView:
         """Check the arguments, which `Operations.adopt_file` and `Request` describe, and adopt the file."""
         self._runtime.check_open()
@@ -110,7 +111,7 @@ class AdoptionService:
             check_versions=check_versions,
             profile=wanted,
             roots={name: absolute_as_written(folder, "roots") for name, folder in (roots or {}).items()},
-            creates_tables=creates_tables,
+            declared=declared,
         )
         path = path_of(file, "file").absolute()
         if self._runtime.storage.file.key is not None:
@@ -191,6 +192,20 @@ class AdoptionService:
             return False
         await self.adopt_file(file.path, tables=[table], own_numbers=own_numbers, table_class=table_class)
         return True
+
+    async def declare(self, file: AdoptedFile, schema: str, declared: Declarations) -> None:
+        """Put a program's new declarations into effect in a file that is adopted already."""
+        follower = self._follower(file)
+
+        def job(_context: Context, tx: Tx) -> None:
+            _, path, options, state = follower.copy.session.read_file(tx)
+            if state.local and not options.tables and state.existing is Existing.ASK:
+                state.existing = Existing.MERGE  # its rows were written here while they could not sync
+            adopted_files.save(tx, path, replace(options, own=True, schema=schema, declared=declared), state)
+
+        async with self._changing, follower.lock:  # a round changes the same record
+            await self._runtime.storage.transact(job)
+        await follower.settle(math.inf)
 
     async def start(self) -> None:
         """Sign what was written while the node was stopped, before the clock observes a peer's events."""

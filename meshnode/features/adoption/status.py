@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from meshnode.api.states import INCOMPLETE, PAUSED, file_state
 from meshnode.api.views.common import AdoptedFileView, SuspectView
+from meshnode.api.views.table_warnings import TableWarning
 from meshnode.engine.members.membership import load_membership
 from meshnode.errors import BusyError, MeshError
 from meshnode.features.adoption.file import access, app_file, ledgers, schema, setup
@@ -26,7 +27,7 @@ from meshnode.model.site import short_text
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
-from meshnode.store.tables.adopted_files import AdoptedFile, FileState, Queue, Wait
+from meshnode.store.tables.adopted_files import AdoptedFile, FileState, Finding, Queue, Wait
 from meshnode.store.tables.pending_rows import OF_FILE
 
 MAX_COUNTED: Final = 10_000
@@ -56,6 +57,10 @@ def file_views(tx: Tx, home: Path) -> list[AdoptedFileView]:
 
 def suspect_views(state: FileState) -> list[SuspectView]:
     return [SuspectView(column=column, likely=likely, evidence=evidence) for column, likely, evidence in state.suspects]
+
+
+def table_warnings(path: Path, findings: Iterable[Finding]) -> list[TableWarning]:
+    return [TableWarning(database=str(path), **each._asdict()) for each in findings]
 
 
 def schema_gaps(tx: Tx, home: Path) -> list[tuple[str, str]]:
@@ -195,6 +200,7 @@ def _view(tx: Tx, home: Path, file: AdoptedFile) -> AdoptedFileView:
         suspects=suspect_views(file.state),
         waits_for=(file.state.wait or Wait.NONE).value,
         profile=file.options.profile.name,
+        warnings=table_warnings(home / file.path, file.state.findings),
     )
     return replace(view, state=file_state(view))
 

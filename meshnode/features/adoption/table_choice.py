@@ -60,7 +60,8 @@ def choose(
             local[name] = schema.NOT_CHOSEN
     tables, reasons = schema.describe(db, {*names, *named} - local.keys(), options.profile)
     local.update(reasons)
-    if refused := [f"table {name!r}: {why}" for name, why in local.items() if name in named or not tables]:
+    is_useless = not (tables or options.own)  # a program may yet create its tables
+    if refused := [f"table {name!r}: {why}" for name, why in local.items() if name in named or is_useless]:
         raise RegistrationError(f"nothing was adopted; {'; '.join(refused)}. {_PROFILE_ADVICE}")
     index_order.check(db, options.profile.collations)
     newer_sqlite.check_virtual_tables(db, path, (table.name for table in tables))

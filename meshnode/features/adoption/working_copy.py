@@ -33,6 +33,7 @@ from typing import Any, Final, NamedTuple
 
 from meshnode.errors import REPAIR_ADVICE, BusyError, MeshError, StoreError
 from meshnode.features.adoption import companion, file_only_values, undeclared_references
+from meshnode.features.adoption.declarations import findings
 from meshnode.features.adoption.file import (
     app_file,
     checkout_schema,
@@ -385,6 +386,7 @@ class WorkingCopy:
                 return Plan(more=True)
         self.written.update(edit.table.name for edit in plan.edits)
         session.resolve_plan(committed=True)
+        findings.check_reported_rows(session, db, {edit.table.name for edit in plan.edits})
         self._rejected.clear()
         return plan
 

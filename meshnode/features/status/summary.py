@@ -58,6 +58,7 @@ def in_brief(status: Status) -> SyncStatus:
         connected=sorted(peer.name or peer.short for peer in peers if peer.linked),
         offline=sorted(peer.name or peer.short for peer in peers if not peer.linked),
         conflicts=status.conflicts.certain + status.conflicts.possible,
+        warnings=[each for file in status.files for each in file.warnings],
     )
 
 
@@ -100,6 +101,8 @@ def problems(status: Status) -> Iterator[Problem]:
     if conflicts := status.conflicts.certain + status.conflicts.possible:
         label = pluralize(conflicts, "conflict")
         yield Problem(label, f"{label} to decide: see `meshnode conflicts`.")
+    for file in status.files:
+        yield from (Problem("some data does not sync", f"{each.text}.") for each in file.warnings if each.is_unsynced)
     if status.restart_required:
         yield Problem("restart needed", f"Restart to apply: {', '.join(status.restart_required)}.")
 

@@ -304,10 +304,8 @@ class FileRouter:
         }
         async with self._changing:
             is_whole = await self._whole.find(path) is not None
-            if is_whole and whole is False:
-                raise UsageError(f"{path} syncs whole: run `meshnode release` first")
-            if not (whole or is_whole):
-                await self._runtime.storage.read(lambda tx: self._check_free_for_rows(tx, path, schema or "main"))
+            if whole is False or not (whole or is_whole):
+                await self.check_by_rows(path, schema or "main")
                 return await self._by_rows.adopt_file(
                     file, schema=schema, existing=existing, dry_run=dry_run, **for_rows
                 )
@@ -332,6 +330,12 @@ class FileRouter:
 
     async def adopted_files(self) -> list[AdoptedFileView]:
         return [*await self._by_rows.adopted_files(), *await self._whole.views()]
+
+    async def check_by_rows(self, path: Path, schema: str) -> None:
+        """Raise UsageError if a file cannot sync by rows, because it or another with that name syncs whole."""
+        if await self._whole.find(path) is not None:
+            raise UsageError(f"{path} syncs whole: run `meshnode release` first")
+        await self._runtime.storage.read(lambda tx: self._check_free_for_rows(tx, path, schema))
 
     def _check_free_for_rows(self, tx: Tx, path: Path, schema: str) -> None:
         """Raise RegistrationError if a new file would sync by rows under the name of one that syncs whole."""

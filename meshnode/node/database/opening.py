@@ -8,11 +8,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import msgspec
+from msgspec.structs import replace
 
 from meshnode.errors import NotFoundError
+from meshnode.features.adoption.declarations import arguments
 from meshnode.features.adoption.profiles import catalog
-from meshnode.features.adoption.service import AdoptionService
 from meshnode.home.database_file import create_private
+from meshnode.model.declarations import Declarations
+from meshnode.model.profiles import Profile
 from meshnode.node.database.own_file import OwnFile
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
@@ -22,31 +25,38 @@ if TYPE_CHECKING:
     from meshnode.node.node import Node
 
 
-async def adopt(node: Node, adoption: AdoptionService, path: Path, profile: str | os.PathLike[str] | None) -> OwnFile:
-    """Adopt a file, unless it is adopted and this device has passed the same profile before."""
-    storage, home = node.storage, node.home.path
-    name = profile if profile is None or isinstance(profile, str) else Path(profile)
-    passed = None if name is None else msgspec.msgpack.encode((await asyncio.to_thread(catalog.load, name))[0])
-    await asyncio.to_thread(create_private, path)
+async def adopt(
+    node: Node, path: Path, name: str | None, declared: Declarations, profile: str | os.PathLike[str] | None
+) -> OwnFile:
+    """Adopt a file, or update what has changed since the program last opened it."""
+    storage, home, adoption = node.storage, node.home.path, node._services.adoption
+    source = profile if profile is None or isinstance(profile, str) else Path(profile)
+    passed = None if source is None else (await asyncio.to_thread(catalog.load, source))[0]
     known = await storage.read(lambda tx: adopted_files.find(tx, home, path))
-    if known is None:
-        await node.adopt_file(path, whole=False, dry_run=True)  # refuses a file or a name that syncs whole
-    if known is None or passed not in (None, await storage.read(lambda tx: meta.read(tx, _profile_key(known.no)))):
-        await adoption.adopt_file(path, profile=name, creates_tables=True)
+    if name is None:
+        name = known.options.schema if known else "main"
+    arguments.check_name(name, known)
+    declared = arguments.with_earlier(declared, known)
+    await node._services.files.check_by_rows(path, name)
+    await asyncio.to_thread(create_private, path)
+
+    if known is not None:
+        if declared.profile is None:
+            declared = replace(declared, profile=await storage.read(lambda tx: _released_profile(tx, known.no)))
+        if (name, declared) != (known.options.schema, known.options.declared):
+            await adoption.declare(known, name, declared)
+    if known is None or passed not in (None, declared.profile):
+        await adoption.adopt_file(path, schema=name, profile=source, declared=replace(declared, profile=passed))
+
     file = await storage.read(lambda tx: adopted_files.find(tx, home, path))
     if file is None:
         raise NotFoundError(f"{path} was released meanwhile")
-    if not file.options.own:  # it was adopted by a command, or by an earlier release
-        await storage.transact(lambda _context, tx: _mark_as_own(tx, home, path))
-    if passed is not None:
-        await storage.transact(lambda _context, tx: meta.write(tx, _profile_key(file.no), passed))
+    if follower := adoption.follower_of(file.no):
+        follower.warn()
     return OwnFile(node, adoption, file.no, path)
 
 
-def _profile_key(file_no: int) -> str:
-    return f"passed_profile_{file_no}"
-
-
-def _mark_as_own(tx: Tx, home: Path, path: Path) -> None:
-    if file := adopted_files.find(tx, home, path):
-        adopted_files.save(tx, file.path, msgspec.structs.replace(file.options, own=True), file.state)
+def _released_profile(tx: Tx, file_no: int) -> Profile | None:
+    """Return the profile that the program last passed to release 0.3.0, which stored it apart from the options."""
+    data = meta.read(tx, f"passed_profile_{file_no}")
+    return None if data is None else msgspec.msgpack.decode(data, type=Profile)

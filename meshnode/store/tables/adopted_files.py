@@ -13,6 +13,7 @@ import msgspec
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.limits import ID_BLOCK
 from meshnode.model.collations import WRONG_ORDER, Collation
+from meshnode.model.declarations import Declarations
 from meshnode.model.policy import TableClass
 from meshnode.model.profiles import ANY, ChosenProfile, Ids, Profile, TableProfile, overlay
 from meshnode.model.schema_records import FileVersion
@@ -101,6 +102,8 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     renamed: dict[str, str] = {}  # the replicated names of the tables that the application has renamed
     stated_renames: dict[str, str] = {}  # by the user, from `table` or `table.column` to its new name or to ""
     own: bool = False  # the application opens the file with `node.database`
+    declared: Declarations | None = None  # what it passed there
+    sections: dict[str, TableProfile] = {}  # what that means for the present tables; it overrides `flags`
     was_empty: bool = False  # the file gets the tables of other members' files
     check_versions: bool = True
     table_class: TableClass | None = None  # the class of the tables that the application adds
@@ -112,7 +115,8 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @cached_property
     def profile(self) -> Profile:
-        return overlay(self.chosen.profile.with_renamed_tables(self._unknown_to_profile), self.flags)
+        chosen = self.chosen.profile.with_renamed_tables(self._unknown_to_profile)
+        return overlay(overlay(chosen, self.flags), Profile(tables=self.sections))
 
     @property
     def id_block(self) -> int:
@@ -179,6 +183,15 @@ class CaptureGap(msgspec.Struct, frozen=True):
     noticed_ms: int
 
 
+class Finding(NamedTuple):
+    """The stored form of a `TableWarning`."""
+
+    code: str
+    table: str
+    column: str = ""
+    detail: str = ""
+
+
 class FileState(msgspec.Struct, kw_only=True):
     """How far capture and checkout have come."""
 
@@ -215,6 +228,7 @@ class FileState(msgspec.Struct, kw_only=True):
     table_names: list[str] | None = None  # all the file's tables, as of the last capture
     lost_tables: list[str] = []  # those that an earlier file at this path had, and this one has not had since
     local: dict[str, str] = {}  # tables that do not sync, with reasons
+    findings: list[Finding] = []  # only in the application's own file
     runtime_tables: dict[str, RuntimeTable] = {}
     same_tables: list[str] = []  # the user's answer to `Question.TABLE`
 

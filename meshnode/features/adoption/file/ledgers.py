@@ -119,10 +119,12 @@ def may_be_ledger(db: sqlite3.Connection, table: str) -> bool:
     The user must decide. A member with an earlier release syncs such a table as data. If it counted as a ledger here,
     this file would have a version that the member's file never reaches.
     """
+    return not has_tool_name(table) and looks_like_ledger(db, table)
+
+
+def looks_like_ledger(db: sqlite3.Connection, table: str) -> bool:
     name = fold_case(table)
-    if name in _OTHER_TOOLS:
-        return True
-    return not has_tool_name(name) and bool(_LOOKS_LIKE_LEDGER.search(name)) and _is_ledger(db, table)
+    return name in _OTHER_TOOLS or (bool(_LOOKS_LIKE_LEDGER.search(name)) and _is_ledger(db, table))
 
 
 def version_setting(db: sqlite3.Connection, table: str) -> str:

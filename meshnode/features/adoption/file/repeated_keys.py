@@ -32,9 +32,24 @@ def find(db: sqlite3.Connection, table: AppTable, after: int | None = None) -> t
     return next(iter(db.execute(f"{sql} LIMIT 1").fetchall()), None)
 
 
+def has_null(db: sqlite3.Connection, table: AppTable, after: int | None) -> bool:
+    """Return whether a row's key has a null. With `after`, check only if such a key was written since that note."""
+    if not table.has_nullable_key:
+        return False
+    is_null = " OR ".join(f"k{at} IS NULL" for at in range(len(table.key)))
+    sql = f"SELECT 1 FROM meshnode_notes WHERE seq > ? AND tbl = ? AND ({is_null}) LIMIT 1"  # noqa: S608
+    if after is not None and not db.execute(sql, (after, table.number)).fetchall():
+        return False
+    return app_file.count_without_key(db, table) > 0
+
+
+def key_text(table: AppTable, key: Sequence[Any]) -> str:
+    return str(table.named(key))[:100]
+
+
 def text(table: AppTable, key: Sequence[Any]) -> str:
     return (
-        f"several rows of table {table.name!r} have the key {str(table.named(key))[:100]}; only the first of them "
+        f"several rows of table {table.name!r} have the key {key_text(table, key)}; only the first of them "
         "syncs, and the others stay on this device"
     )
 

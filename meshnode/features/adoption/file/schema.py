@@ -28,6 +28,8 @@ from meshnode.store.tables.eligibility import column_of
 NOT_CHOSEN: Final = "it was left out at adoption"
 BAD_NAME: Final = "its name is not UTF-8"
 LEDGER: Final = "it records which migrations ran on this device"
+NO_KEY: Final = "it has no primary key or UNIQUE index, so its rows cannot be identified across devices"
+ABSENT: Final = "the file has no ordinary table with this name"
 _SHADOW: Final = re.compile(r"(.*)_(content|data|idx|docsize|config|segments|segdir|stat|node|parent|rowid|chunks)\Z")
 _ROWID_NAMES: Final = ("rowid", "_rowid_", "oid")
 _NUMERIC: Final = (Affinity.INTEGER, Affinity.NUMERIC)
@@ -62,6 +64,38 @@ def unreadable_tables(db: sqlite3.Connection) -> dict[str, str]:
     return {repr(bytes(name)): BAD_NAME for (name,) in found if not isinstance(name, str)}
 
 
+def unfilled_virtual_tables(db: sqlite3.Connection) -> list[str]:
+    """List the virtual tables that store rows, and that no trigger fills."""
+    found = db.execute("SELECT sql FROM main.sqlite_master WHERE type = 'trigger'").fetchall()
+    triggers = (sql_text.split_trigger(sql) for (sql,) in found if isinstance(sql, str))
+    filled = {table for each in triggers if sql_text.has_keyword(each.header, "INSERT") for table, _ in each.steps}
+    # One that stores rows has ordinary tables that are named after it.
+    storing = db.execute(
+        "SELECT DISTINCT v.name FROM main.sqlite_master AS v, main.sqlite_master AS part WHERE v.type = 'table'"
+        " AND v.rootpage = 0 AND part.type = 'table' AND part.rootpage AND instr(part.name, v.name || '_') = 1"
+    )
+    return [name for (name,) in storing if isinstance(name, str) and fold_case(name) not in filled]
+
+
+def column_names(db: sqlite3.Connection, table: str) -> list[str]:
+    """List a table's columns, except generated ones and those whose names are not UTF-8."""
+    found = db.execute("SELECT name FROM pragma_table_info(?, 'main')", (table,))
+    return [name for (name,) in found if isinstance(name, str)]
+
+
+def link_key(db: sqlite3.Connection, table: str) -> tuple[str, ...]:
+    """Return the columns of a table that has no key and consists only of foreign keys, and otherwise nothing."""
+    columns = column_names(db, table)
+    if set(columns) != {name for key in foreign_keys.declared(db, table) for name in key.columns}:
+        return ()
+    try:
+        _describe(db, table, Profile())
+    except RegistrationError as error:
+        if str(error) == NO_KEY:
+            return tuple(columns)
+    return ()
+
+
 def describe(db: sqlite3.Connection, names: Collection[str], profile: Profile) -> tuple[list[AppTable], dict[str, str]]:
     """Return the tables among `names` that can sync, parents first, and the reasons for the others.
 
@@ -75,7 +109,7 @@ def describe(db: sqlite3.Connection, names: Collection[str], profile: Profile) -
     for name in sorted(names):
         try:
             if name not in ordinary:
-                raise RegistrationError("the file has no ordinary table with this name")
+                raise RegistrationError(ABSENT)
             tables[fold_case(name)] = replace(_describe(db, name, profile), paths=Paths(recorded.get(name, {})))
         except RegistrationError as error:
             reasons[name] = str(error)
@@ -200,7 +234,7 @@ def _choose_key(uniques: Sequence[Unique], stored: Mapping[str, Column]) -> Uniq
 
     if usable := [each for each in uniques if each.columns]:
         return replace(min(usable, key=preference), is_key=True)
-    raise RegistrationError("it has no primary key or UNIQUE index, so its rows cannot be identified across devices")
+    raise RegistrationError(NO_KEY)
 
 
 def _stated_key(columns: tuple[str, ...], uniques: Sequence[Unique], stored: Mapping[str, Column]) -> Unique:

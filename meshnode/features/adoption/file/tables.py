@@ -228,6 +228,12 @@ class AppTable:
         return [each for each in self.references if not set(each.columns).isdisjoint(self.key_names)]
 
     @cached_property
+    def is_keyless_link(self) -> bool:
+        """Whether it consists only of references, and may have the same row several times."""
+        linked = {name for each in self.references for name in each.columns}
+        return self.has_loose_key and not (self.columns or self.local) and linked.issuperset(self.key_names)
+
+    @cached_property
     def rules(self) -> list[Rule]:
         return [each for each in self.uniques if isinstance(each, Rule)]
 

@@ -55,7 +55,8 @@ def write_edits(db: sqlite3.Connection, edits: Sequence[Edit]) -> dict[RowId, st
     # A row that gets its rowid back goes first, or a new row might take that.
     inserts.sort(key=lambda each: each[1].table.rowid not in (each[1].local or ()))
     restores = [(_restore_local, edit) for _, edit in inserts if edit.local and edit.table.local]
-    for write, edit in (*deletes, *updates, *inserts, *restores):
+    duplicates = [(_insert, copy) for edit in edits for copy in _remove_duplicates(db, edit)]
+    for write, edit in (*deletes, *updates, *inserts, *restores, *duplicates):
         try:
             write(db, edit)
         except sqlite3.Error as error:
@@ -74,6 +75,18 @@ def read_local(db: sqlite3.Connection, edit: Edit, names: Collection[str]) -> Va
     sql = f"SELECT {', '.join(map(quote, names))} FROM {table.quoted} WHERE {table.key_condition}"  # noqa: S608
     rows = db.execute(sql, table.key_of(edit.before or {})).fetchall()
     return dict(zip(names, rows[0], strict=True)) if rows else {}
+
+
+def _remove_duplicates(db: sqlite3.Connection, edit: Edit) -> list[Edit]:
+    """Delete the duplicates of a link, which would be left with a missing or wrong parent. Return those to insert."""
+    table = edit.table
+    if not (edit.before and table.is_keyless_link):
+        return []
+    key, (terms, indexed) = table.key_of(edit.before), table.key_index
+    same_key = f"{indexed} AND ({terms}) = ({', '.join('?' * len(key))})"
+    count = _execute(db, f"DELETE FROM {table.quoted} WHERE {same_key} AND NOT {table.key_condition}", (*key, *key))  # noqa: S608
+    after = edit.after or edit.successor
+    return [Edit(edit.row, table, None, after)] * count if after else []
 
 
 def _with_local(db: sqlite3.Connection, edits: Sequence[Edit]) -> list[Edit]:

@@ -14,6 +14,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from meshnode.engine.delivery.policy import set_class
+from meshnode.features.adoption.declarations.sections import with_sections
 from meshnode.features.adoption.file import ledgers, schema, setup
 from meshnode.features.adoption.file.setup import Catalog
 from meshnode.features.adoption.file.tables import AppTable
@@ -44,6 +45,7 @@ RUN_APPLICATION: Final = (
 
 def follow_tables(session: Session, db: sqlite3.Connection, catalog: Catalog) -> dict[str, str]:
     """Update the file's options to its present tables. Return why each table outside them stays local."""
+    _follow_declarations(session, db)
     _follow_ledgers(session, db)
     options = session.options
     names = set(schema.application_tables(db))
@@ -73,6 +75,8 @@ def follow_tables(session: Session, db: sqlite3.Connection, catalog: Catalog) ->
 
     # The options can change only if a table has appeared or gone.
     local.update(session.update(job) if new or not names.issuperset(options.tables) else {})
+    if session.options.renamed != options.renamed:
+        _follow_declarations(session, db)
     return {name: reason for name, reason in {**local, **unfit}.items() if name not in session.options.tables}
 
 
@@ -124,6 +128,12 @@ def include_added_tables(workspace: Workspace, options: FileOptions, present: Co
         flags=options.flags.with_tables(added, ids=Ids.OWN),
         created=[*options.created, *(name for name in added if fold_case(name) not in present)],
     )
+
+
+def _follow_declarations(session: Session, db: sqlite3.Connection) -> None:
+    updated = with_sections(db, session.options)
+    if updated != session.options:
+        session.update(lambda each, state: adopted_files.save(each.tx, session.read_file(each.tx).path, updated, state))
 
 
 def _follow_ledgers(session: Session, db: sqlite3.Connection) -> None:

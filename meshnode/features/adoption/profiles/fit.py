@@ -43,20 +43,16 @@ def _has_only_stock_rows(db: sqlite3.Connection, table: str, profile: Profile) -
     """Return whether a table has no rows but those that the application puts in every new database."""
     stock = profile.table(table).stock_rows  # by column, the values that those rows may have
     # Without a description that fits this version of the table, it must be empty.
-    if not stock or not stock.keys() <= set(_columns(db, table)):
+    if not stock or not stock.keys() <= set(schema.column_names(db, table)):
         return not db.execute(f"SELECT 1 FROM main.{quote(table)} LIMIT 1").fetchall()  # noqa: S608
     cells = ", ".join(f"ifnull({quote(column)}, '')" for column in stock)  # TOML has no null
     with closing(db.execute(f"SELECT {cells} FROM main.{quote(table)}")) as rows:  # noqa: S608
         return all(cell in values for row in rows for cell, values in zip(row, stock.values(), strict=True))
 
 
-def _columns(db: sqlite3.Connection, table: str) -> list[str]:
-    return [column for (column,) in db.execute("SELECT name FROM pragma_table_info(?, 'main')", (table,))]
-
-
 def check_names(db: sqlite3.Connection, profile: Profile) -> list[str]:
     """Raise ProfileError for what cannot be true of the file's tables. Return warnings about absent ones."""
-    columns = {name: _columns(db, name) for name in schema.application_tables(db)}
+    columns = {name: schema.column_names(db, name) for name in schema.application_tables(db)}
     for mistake in _misspellings(profile, columns):
         raise mistake
     tables = {each.name: each for each in schema.describe(db, columns, profile)[0]}

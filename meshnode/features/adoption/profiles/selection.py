@@ -18,7 +18,7 @@ a release with new profiles never changes how a file syncs.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final, NamedTuple
 
 import msgspec
@@ -43,7 +43,7 @@ from meshnode.model.record import READER
 from meshnode.model.schema_records import MAX_REVISION, PublishedProfile
 from meshnode.model.tokens import token_name
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import adopted_files
+from meshnode.store.tables import adopted_files, declared_rules
 from meshnode.store.tables.adopted_files import AdoptedFile, FileOptions, FileState, Question
 
 _OLD_MEMBER: Final = (
@@ -243,10 +243,31 @@ def declare_merge_rules(workspace: Workspace, options: FileOptions, state: FileS
     # The highest revision wins, so a profile that the node chose by recognizing the application gets the lowest.
     revision = options.chosen.at_ms if options.chosen.by_user else 1
     for no, table in workspace.tables.items():
-        rules = {name: rule.value for name, rule in options.profile.table(table.app.name).merge.items()}
+        in_code = options.declared.rules(table.app.name, table.app.columns) if options.declared else {}
+        stated = options.profile.table(table.app.name).merge
+        rules = {name: rule.value for name, rule in stated.items() if name not in in_code}
         earlier = state.profile_rules.pop(no, {})
         if rules or earlier:
             withdrawn = {name: rule for name, rule in earlier.items() if name not in rules}
             merge_rules.declare_at(workspace.context, workspace.tx, no, revision, rules, withdrawn)
         if rules:
             state.profile_rules[no] = rules
+        if in_code:
+            _declare_rules_in_code(workspace, no, in_code)
+
+
+def _declare_rules_in_code(workspace: Workspace, table_no: int, rules: Mapping[str, str]) -> None:
+    """Declare a program's own rules, at revisions that let the release with the newest file version decide."""
+    context, tx = workspace.context, workspace.tx
+    versions = mesh_schema(context, tx).versions
+    latest = versions.latest(context.site, workspace.file_no)
+    version = latest.version if latest else None
+    # A device may not have heard of the others yet, so its migrations must count even then.
+    migrations = version.number + len(version.steps) if version else 0
+    merge_rules.learn_published(context, tx)
+    known = declared_rules.read(tx, table_no, {})
+    for name, rule in rules.items():
+        before = known.get(name, declared_rules.UNDECLARED)
+        if before.rule != rule or before.revision <= migrations:
+            revision = 1 if versions.any_ahead_of(version) else min(max(before.revision, migrations) + 1, MAX_REVISION)
+            merge_rules.declare_at(context, tx, table_no, revision, {name: rule}, {})

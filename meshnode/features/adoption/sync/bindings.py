@@ -50,6 +50,7 @@ from meshnode.store.tables.file_rows import KEPT_BINDING, clear_base
 
 UNWATCHED = "unwatched"
 """The notice kind for a table whose capture triggers were missing, or could be skipped."""
+SAME_NAME = "has a table with the same name"
 
 
 class Scan(StrEnum):
@@ -352,7 +353,7 @@ def clash(context: Context, tx: Tx, file_no: int | None, options: FileOptions, t
     entry = context.tables.named(tx, *mesh_name(options, table.name))
     sql = "SELECT path FROM meshnode_file_tables JOIN meshnode_files ON no = file_no WHERE table_no = ? AND no IS NOT ?"
     if other := tx.execute(sql, (entry.no, file_no)).fetchone():
-        return f"{other[0]} has a table with the same name"
+        return f"{other[0]} {SAME_NAME}"
     destination = context.destination(tx, entry)
     if destination is None:
         # A table with a stored shape has replicated before, so it is not an unrelated local one.
