@@ -59,6 +59,10 @@ def choose(
         elif (named and not options.whole) or name in left_out:
             local[name] = schema.NOT_CHOSEN
     tables, reasons = schema.describe(db, {*names, *named} - local.keys(), options.profile)
+    if options.own:  # the program gets warnings instead of an error, as for the tables that it adds later
+        new = {table.name for table in tables}.difference(options.tables)
+        reasons = with_descendants(db, reasons, new, options.profile)
+        tables = [table for table in tables if table.name not in reasons]
     local.update(reasons)
     is_useless = not (tables or options.own)  # a program may yet create its tables
     if refused := [f"table {name!r}: {why}" for name, why in local.items() if name in named or is_useless]:
@@ -68,6 +72,16 @@ def choose(
     warnings = _check_parents(db, options, tables, local, left_out)
     warnings += ledger_warnings(db, [table for table in tables if table.name not in named]).values()
     return Choice(tables, dict(sorted(local.items())), [*warnings, *_unsynced_data(db, path, tables, options.profile)])
+
+
+def with_descendants(
+    db: sqlite3.Connection, unfit: Mapping[str, str], new: set[str], profile: Profile
+) -> dict[str, str]:
+    """Return why tables cannot sync, including the `new` ones that refer to an `unfit` one, directly or not."""
+    reasons = dict(unfit)
+    while lacking := missing_parents(db, new.difference(reasons), reasons, profile):
+        reasons.update({each.table: f"{each.text}, which stays local" for each in lacking})
+    return reasons
 
 
 def ledger_warnings(db: sqlite3.Connection, tables: Sequence[AppTable]) -> dict[str, str]:

@@ -91,6 +91,14 @@ def test_a_file_with_only_local_tables_can_be_opened(desk):
     assert desk.adopted_files()[0].tables == ["cards"]
 
 
+def test_an_existing_file_opens_although_a_parent_table_cannot_sync(desk):
+    with closing(sqlite3.connect(desk.home.path / "board.db")) as plain:
+        plain.executescript("CREATE TABLE cues (at REAL PRIMARY KEY); CREATE TABLE marks (cue UNIQUE REFERENCES cues)")
+    with pytest.warns(SyncWarning):
+        start(desk, CARDS)
+    assert warned(desk) == [("cannot-sync", "cues"), ("cannot-sync", "marks")]
+
+
 def test_a_rule_may_name_the_column_that_the_migration_adds(mesh, desk):
     lap = mesh.add("lap")
     for node in mesh:

@@ -18,14 +18,13 @@ from meshnode.features.adoption.declarations.sections import with_sections
 from meshnode.features.adoption.file import ledgers, schema, setup
 from meshnode.features.adoption.file.setup import Catalog
 from meshnode.features.adoption.file.tables import AppTable
-from meshnode.features.adoption.file.undeclared import missing_parents
 from meshnode.features.adoption.migrations import announce
 from meshnode.features.adoption.migrations.renames import has_rows_of, sample_rows
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync import bindings
 from meshnode.features.adoption.sync.bindings import Binding, Scan
 from meshnode.features.adoption.sync.workspace import Workspace
-from meshnode.features.adoption.table_choice import ledger_warnings, stated_reason
+from meshnode.features.adoption.table_choice import ledger_warnings, stated_reason, with_descendants
 from meshnode.model.collations import fold_case
 from meshnode.model.event import is_reserved
 from meshnode.model.policy import TableClass
@@ -56,10 +55,8 @@ def follow_tables(session: Session, db: sqlite3.Connection, catalog: Catalog) ->
     added = [table for table in new if table.name not in renames.values()]
     # In a file that an earlier release adopted, a table whose key may be null stays local.
     added = [table for table in added if options.whole and (options.nullable_keys or not table.has_nullable_key)]
-    # A table whose parent cannot sync stays local, and so in turn do its children.
-    while lacking := missing_parents(db, [table.name for table in added], unfit, options.profile):
-        unfit.update({each.table: f"{each.text}, which stays local" for each in lacking})
-        added = [table for table in added if table.name not in unfit]
+    unfit = with_descendants(db, unfit, {table.name for table in added}, options.profile)
+    added = [table for table in added if table.name not in unfit]
     possible_ledgers = ledger_warnings(db, added)
 
     def job(workspace: Workspace, state: FileState) -> dict[str, str]:
