@@ -10,12 +10,12 @@ import re
 import sqlite3
 from collections.abc import Iterable
 from contextlib import closing
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, ClassVar, Final, Self
 
 from meshnode.features.adoption.file.sql_text import split_script
 from meshnode.model.collations import define_collations
-from meshnode.node.database.dropped_tables import MAY_DROP, keeping_children
+from meshnode.node.database.drops import MAY_DROP, run_drop
 from meshnode.node.database.own_file import OwnFile
 from meshnode.store.sqlite.connection import flush_fully
 
@@ -81,10 +81,9 @@ class Connection(sqlite3.Connection):
 class _Cursor(sqlite3.Cursor):
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
         self._prepare_for(sql)
-        if not MAY_DROP.search(sql):
-            return super().execute(sql, parameters)
-        with keeping_children(self.connection, sql):
-            return super().execute(sql, parameters)
+        if MAY_DROP.search(sql):
+            return run_drop(self.connection, sql, partial(super().execute, sql, parameters))
+        return super().execute(sql, parameters)
 
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
         self._prepare_for(sql)
@@ -96,13 +95,12 @@ class _Cursor(sqlite3.Cursor):
         return self._run_guarded(sql) if MAY_DROP.search(sql) else super().executescript(sql)
 
     def _run_guarded(self, script: str) -> Self:
-        """Run a script one statement at a time, so that no DROP TABLE cascades."""
+        """Run a script one statement at a time, so that `run_drop` sees each."""
         db, level = self.connection, self.connection.isolation_level
         db.isolation_level = None  # a script opens no implicit transaction
         try:
             for statement in split_script(script):
-                with keeping_children(db, statement):
-                    super().execute(statement).fetchall()
+                run_drop(db, statement, partial(super().execute, statement)).fetchall()
         finally:
             if level is not None:  # setting None again would commit
                 db.isolation_level = level

@@ -199,6 +199,14 @@ def test_a_rebuild_that_copies_the_triggers_is_noticed(desk, here):
     assert [row["memo"] for row in desk.table("entries").rows()] == ["BUS"]
 
 
+def test_the_nodes_triggers_do_not_keep_a_column_from_being_dropped(desk, here):
+    migrate(here, 2, "CREATE TABLE links (a REFERENCES entries, b REFERENCES entries, leg REFERENCES legs)")
+    sql(here, "INSERT INTO links SELECT entry, entry, id FROM legs")
+    migrate(here, 3, "ALTER TABLE links DROP COLUMN b")
+    assert sql(here, "SELECT * FROM links") == sql(here, "SELECT entry, id FROM legs")
+    assert desk.table("links").count() == 2
+
+
 def test_the_version_orders_ledgers_that_have_nothing_in_common(desk, lap):
     ledger = "CREATE TABLE alembic_version AS SELECT '{}' AS version_num"
     old = migrate(database(desk), 1, ENTRIES, ledger.format("9f1c"))
