@@ -3,7 +3,8 @@
 `service` has the operations, and `lifecycle` adopts and releases a file. Each file has a `follower`, which runs the
 rounds of its `working_copy`. A round prepares the file (`preparation`), captures its changes (`reading`), signs them,
 and checks out the store's. `file/` is the file's side of that, and `sync/` the store's. `migrations/` follows the
-application's schema, and `profiles/` reads what is known about the application.
+application's schema, and `profiles/` reads what is known about the application. `declarations/` has what a program
+states about its own file.
 
 `model` defines token, rank, ancestry and changeset. The subpackages share these terms:
 

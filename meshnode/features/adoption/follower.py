@@ -128,6 +128,7 @@ class SharedState:
     def __init__(self) -> None:
         self.written = Counter[str]()  # by table, how many captures and checkouts have changed it
         self.block: object | None = None  # identifies the migration block that is running
+        self.warned: set[tuple[str, str, str]] | None = None  # None until the file's own program has opened it
 
 
 class Follower:
@@ -143,7 +144,6 @@ class Follower:
         self.last_step = Step()
         self._synced_version: tuple[int, ...] | None = None  # the store's version, if the last round left no work
         self._closed = False
-        self._warned: set[tuple[str, str, str]] | None = None  # None until the file's own program has opened it
 
     async def step(self, *, thorough: bool = True) -> Step:
         """Run one round, and log a new problem.
@@ -168,16 +168,16 @@ class Follower:
         if step.problem and step.problem != self.last_step.problem and not step.is_routine:
             log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work=f"syncing {self.path}", reason=step.problem)
         self.last_step = step
-        if self._warned is not None and self.copy.session.state.findings:
+        if self._shared.warned is not None and self.copy.session.state.findings:
             asyncio.get_running_loop().call_soon(self.warn)  # a filter may make it raise, which must not stop sync
         return step
 
     def warn(self) -> None:
         """Issue a Python warning for each new finding about the file's tables, now and after every round."""
-        self._warned = self._warned or set()
+        self._shared.warned = self._shared.warned or set()
         for each in status.table_warnings(self.path, self.copy.session.state.findings):
-            if (subject := (each.code, each.table, each.column)) not in self._warned:
-                self._warned.add(subject)
+            if (subject := (each.code, each.table, each.column)) not in self._shared.warned:
+                self._shared.warned.add(subject)
                 warnings.warn(each.text, SyncWarning, stacklevel=1)
 
     async def settle(self, deadline: float, *, thorough: bool = True) -> Step:

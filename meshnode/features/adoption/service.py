@@ -205,7 +205,7 @@ class AdoptionService:
 
         async with self._changing, follower.lock:  # a round changes the same record
             await self._runtime.storage.transact(job)
-        await follower.settle(math.inf)
+        await follower.sign_writes()
 
     async def start(self) -> None:
         """Sign what was written while the node was stopped, before the clock observes a peer's events."""

@@ -9,7 +9,10 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final, TypeVar
 
+from meshnode.api.views.table_warnings import SyncWarning, TableWarning
 from meshnode.errors import MeshError, UsageError
+from meshnode.features.adoption import status
+from meshnode.features.adoption.declarations import findings
 from meshnode.features.adoption.file import app_file
 from meshnode.features.adoption.file.migration_record import MigrationRecord
 from meshnode.features.adoption.follower import Follower
@@ -42,6 +45,7 @@ class MigrationBlock:
         self._begun: MigrationRecord | None = None
         self._completed = False
         self._dangling: list[Dangling] = []
+        self._misspelled: list[TableWarning] = []
 
     async def begin(self) -> None:
         """Sign the earlier edits, and stop the file's rounds. Call `end` even if this raises."""
@@ -79,9 +83,11 @@ class MigrationBlock:
                 raise
 
     def warn(self) -> None:
-        """Tell the application about the references that its migration has broken."""
+        """Tell the application about the references that its migration has broken, and about misspelled names."""
         for each in self._dangling:
             warnings.warn(each.text, stacklevel=_CALLER)
+        for name in self._misspelled:
+            warnings.warn(name.text, SyncWarning, stacklevel=_CALLER)
 
     async def _end(self) -> None:
         file = self._file
@@ -93,6 +99,7 @@ class MigrationBlock:
         finally:
             file.shared.block = None
         await follower.sign_writes()
+        self._misspelled = status.table_warnings(file.path, await _in_file(follower, findings.misspellings))
         for each in self._dangling:
             await self._record_notice(each)
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from weakref import WeakSet
 
 from meshnode.errors import MeshError
+from meshnode.features.adoption.declarations.sections import with_sections
 from meshnode.features.adoption.file import app_file, schema, setup
 from meshnode.features.adoption.follower import Follower
 from meshnode.features.adoption.service import AdoptionService
@@ -144,4 +145,4 @@ def _watch_new_tables(db: sqlite3.Connection, session: Session) -> None:
     # A table that was rebuilt, under any name, must stay without triggers, by which the node knows to scan it.
     if names and synced.issubset(schema.application_tables(db)):
         with app_file.transaction(db, write=True):
-            setup.watch(db, schema.describe(db, names, session.options.profile)[0])
+            setup.watch(db, schema.describe(db, names, with_sections(db, session.options).profile)[0])

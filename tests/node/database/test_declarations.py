@@ -19,8 +19,8 @@ CARD = "INSERT INTO cards (title, is_open) VALUES ('Plan', 1)"
 
 def start(node, *migration, **declared):
     db = node.database(node.home.path / "board.db", **declared)
-    sql(db, "BEGIN IMMEDIATE", *migration)
-    sql(db, "BEGIN IMMEDIATE")  # waits until the node has read the migration
+    with db.migration():
+        sql(db, "BEGIN IMMEDIATE", *migration)
     return db
 
 
@@ -97,6 +97,12 @@ def test_an_existing_file_opens_although_a_parent_table_cannot_sync(desk):
     with pytest.warns(SyncWarning):
         start(desk, CARDS)
     assert warned(desk) == [("cannot-sync", "cues"), ("cannot-sync", "marks")]
+
+
+def test_misspelled_names_are_reported_after_the_migration(desk):
+    with pytest.warns(SyncWarning) as caught:
+        start(desk, CARDS, SETTINGS, local=["setings", "cards.isopen", "cache"], merge={"cards.title": "text"})
+    assert [str(each.message).rpartition("did you mean ")[2] for each in caught] == ["'is_open'?", "'settings'?"]
 
 
 def test_a_rule_may_name_the_column_that_the_migration_adds(mesh, desk):

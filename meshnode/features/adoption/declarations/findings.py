@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from difflib import get_close_matches
 from typing import Final
 
 from meshnode.engine.schema.merge_rules import misfit
@@ -14,6 +15,7 @@ from meshnode.features.adoption.sync.bindings import SAME_NAME
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.collations import fold_case
 from meshnode.model.declarations import Declarations, covers
+from meshnode.model.profiles import ANY
 from meshnode.store.tables.adopted_files import FileOptions, FileState, Finding
 
 _ABOUT_ROWS: Final = ("repeated-key", "null-key")
@@ -54,6 +56,24 @@ def check_reported_rows(session: Session, db: sqlite3.Connection, written: Colle
     for table in session.tables:
         if table.app.name in reported:
             check_rows(session, db, table.app, None)
+
+
+def misspellings(db: sqlite3.Connection, options: FileOptions) -> list[Finding]:
+    """Return the declared names that a migrated file lacks, although it has a similar one that is not declared."""
+    declared, found = options.declared or Declarations(), []
+    names = {fold_case(name) for name in (*declared.local, *declared.synced, *declared.merge)}
+    tables = schema.application_tables(db)
+    for name in sorted(each for each in names if ANY not in each):
+        table, _, column = name.partition(".")
+        if columns := schema.column_names(db, table):
+            if not column or column in map(fold_case, columns):
+                continue
+            absent, others = column, [each for each in columns if not covers(names, table, each)]
+        else:
+            absent, column, others = table, "", [each for each in tables if not covers(names, each)]
+        if similar := get_close_matches(absent, others, n=1, cutoff=_TYPO_SIMILARITY):
+            found.append(Finding("unknown-name", table, column, similar[0]))
+    return found
 
 
 def _record(session: Session, found: Collection[Finding]) -> None:

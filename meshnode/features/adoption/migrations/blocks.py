@@ -21,6 +21,7 @@ import sqlite3
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from meshnode.features.adoption.declarations.sections import with_sections
 from meshnode.features.adoption.file import app_file, ledgers, migration_record, schema, setup
 from meshnode.features.adoption.file.migration_record import MigrationRecord, OpenBlock, Phase, Shape
 from meshnode.features.adoption.migrations.versions import AppVersion
@@ -142,6 +143,7 @@ def _separate_later_writes(db: sqlite3.Connection, options: FileOptions, block: 
     if app_file.read_stamp(db) is None:  # the file was replaced, and all its rows will be matched
         return
     app_file.flag_notes(db, block.last_note)
+    options = with_sections(db, options)  # a new link table needs its key
     unwatched = (name for name in sorted(setup.unwatched_tables(db)) if not options.profile.is_local(name))
     names = [name for name in unwatched if not (ledgers.is_tool_table(name, options) or ledgers.is_scratch(name))]
     setup.watch(db, schema.describe(db, names, options.profile)[0])

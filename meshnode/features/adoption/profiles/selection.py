@@ -263,7 +263,7 @@ def _declare_rules_in_code(workspace: Workspace, table_no: int, rules: Mapping[s
     latest = versions.latest(context.site, workspace.file_no)
     version = latest.version if latest else None
     # A device may not have heard of the others yet, so its migrations must count even then.
-    migrations = version.number + len(version.steps) if version else 0
+    migrations = (version.declared or version.number + len(version.steps)) if version else 0
     merge_rules.learn_published(context, tx)
     known = declared_rules.read(tx, table_no, {})
     for name, rule in rules.items():
