@@ -23,6 +23,7 @@ _NAME: Final = r"""(?:(?:"[^"]*")+|(?:`[^`]*`)+|\[[^]]*]|[\w$]+)"""
 _TOKEN: Final = re.compile(
     rf"((?:\s|--[^\n]*|/\*.*?\*/)*+)('[^']*'|\?\d{{0,9}}|[:@$]\w+|(?:{_NAME}\.)*({_NAME})|.|$)", re.DOTALL
 )
+_IN_MAIN: Final = re.compile(rf"""["`[]?main["`\]]?\.({_NAME})""", re.IGNORECASE)
 # The functions that return one of their arguments.
 _COMPARING: Final = frozenset({"min", "max", "nullif"})
 _CHOOSING: Final = _COMPARING | {"coalesce", "ifnull", "iif", "lag", "lead", "first_value", "last_value", "nth_value"}
@@ -69,6 +70,16 @@ def mark_expressions(sql: str, decimals: Collection[str], other_columns: Collect
     marker = _Marker({name.lower() for name in decimals}, {name.lower() for name in other_columns})
     marker.terms(_tokens(sql))  # finds the aliases, which an outer SELECT uses before an inner one defines them
     return _joined(marker.terms(_tokens(sql)))
+
+
+def without_schema(sql: str, tables: Collection[str]) -> str:
+    """Remove `main.` from the names of these tables and their columns, because it would bypass their typed views."""
+    folded, terms = {name.lower() for name in tables}, []
+    for term in _tokens(sql):
+        found = _IN_MAIN.match(term.text)
+        is_bypass = found and _bare(found[1]) in folded
+        terms.append(term._replace(text=term.text.partition(".")[2]) if is_bypass else term)
+    return _joined(terms)
 
 
 def without_marks(text: str) -> str:
@@ -160,7 +171,11 @@ def _with_windows(terms: list[_Term]) -> list[_Term]:
 
 
 def _tokens(sql: str) -> Iterator[_Term]:
-    return (_Term(gap, text, name.strip('"`[]').lower()) for gap, text, name in _TOKEN.findall(sql))
+    return (_Term(gap, text, _bare(name)) for gap, text, name in _TOKEN.findall(sql))
+
+
+def _bare(name: str) -> str:
+    return name.strip('"`[]').lower()
 
 
 def _joined(terms: Sequence[_Term]) -> str:

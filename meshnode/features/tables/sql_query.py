@@ -12,7 +12,13 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from meshnode.api.interface import values_size
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.features.tables.decimal_sql import COLLATION, mark_expressions, mark_parameters, without_marks
+from meshnode.features.tables.decimal_sql import (
+    COLLATION,
+    mark_expressions,
+    mark_parameters,
+    without_marks,
+    without_schema,
+)
 from meshnode.features.tables.field_types import to_column_value
 from meshnode.features.tables.indexes import decimal_columns
 from meshnode.features.tables.read_cache import ReadCache
@@ -91,11 +97,13 @@ class _Plan:
     def _with_marks(self, tx: Tx, sql: str) -> str:
         """Mark the expressions whose values come from Decimal columns."""
         by_table = {table.text: view.decimals for table, view in self._views if view.decimals}
+        if not by_table:
+            return sql
         others: set[str] = set()
-        for table in mentioned_tables(tx, sql) if by_table else ():
+        for table in mentioned_tables(tx, sql):
             if not _defines(sql, table):
                 others |= set(column_names(tx, table, sql)).difference(by_table.get(table, ()))
-        return mark_expressions(sql, set().union(*by_table.values()), others)
+        return mark_expressions(without_schema(sql, by_table), set().union(*by_table.values()), others)
 
     def sql(self, tx: Tx) -> str:
         """Return the query for this snapshot, with each view as a common table expression of its table's name."""

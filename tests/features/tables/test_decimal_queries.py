@@ -38,6 +38,8 @@ QUERIES = [
     "SELECT max(price), min( items.price ) , count(DISTINCT price), 1 + max(price) * 2 FROM items",
     "SELECT upper(id), price FROM items WHERE price > :ten ORDER BY price",
     "SELECT * FROM items ORDER BY 3, 1",
+    "SELECT main.items.id FROM items ORDER BY price, id",
+    'SELECT id FROM "main"."items" ORDER BY price, id',
     'SELECT shelf, max("price") AS most FROM items GROUP BY shelf HAVING most > 10 ORDER BY most',
     "SELECT shelf FROM items GROUP BY shelf HAVING sum(price) > :ten ORDER BY MAX(price)DESC",
     "SELECT id, :ten FROM items WHERE price * 2 BETWEEN :ten AND 50 ORDER BY id",
