@@ -85,7 +85,7 @@ class MigrationBlock:
     def warn(self) -> None:
         """Tell the application about the references that its migration has broken, and about misspelled names."""
         for each in self._dangling:
-            warnings.warn(each.text, stacklevel=_CALLER)
+            warnings.warn(each.text, SyncWarning, stacklevel=_CALLER)
         for name in self._misspelled:
             warnings.warn(name.text, SyncWarning, stacklevel=_CALLER)
 

@@ -7,7 +7,7 @@ from contextlib import closing, contextmanager
 import pytest
 from support.own_database import ENTRIES, LEGS, insert, memos, sql, until
 
-from meshnode import BusyError, UsageError
+from meshnode import BusyError, SyncWarning, UsageError
 from meshnode.features.adoption.file import app_file
 from meshnode.features.adoption.migrations import blocks
 from meshnode.store.tables.adopted_files import FileOptions
@@ -157,7 +157,7 @@ def test_misuse_is_refused_and_leaves_the_file_syncing(desk, here):
 
 def test_only_new_broken_references_are_reported_and_only_once(desk, here):
     sql(here, "PRAGMA foreign_keys = OFF", "INSERT INTO legs (entry) VALUES (99)")
-    with pytest.warns(UserWarning, match="left 2 rows of 'legs' without a parent in 'entries'") as caught:
+    with pytest.warns(SyncWarning, match="left 2 rows of 'legs' without a parent in 'entries'") as caught:
         migrate(here, 2, "DELETE FROM entries")
     assert caught[0].filename == __file__
     migrate(here, 3, CONVERT)
