@@ -111,6 +111,7 @@ class FileTable(msgspec.Struct, frozen=True, omit_defaults=True):
     profile: PublishedProfile | None = None  # in one of the file's tables
     creation: Creation | None = None  # if the profile's `create` covers the table
     key_collations: tuple[tuple[str, str], ...] = ()  # by column, except BINARY; a reference may use any equal text
+    starters: bytes = b""  # the rows that the signer's migrations have inserted (profile §21.8)
 
 
 class TableDefinition(msgspec.Struct, frozen=True, omit_defaults=True):

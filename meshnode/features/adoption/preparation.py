@@ -15,7 +15,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -48,6 +48,9 @@ from meshnode.store.sqlite import meta
 from meshnode.store.tables import adopted_files, row_states
 from meshnode.store.tables.adopted_files import CaptureGap, Existing, FileOptions, FileState, Position, Wait
 from meshnode.store.tables.pending_rows import RowId
+
+_CATCH_UP_CHECKS: Final = 20
+_CATCH_UP_PAUSE_S: Final = 0.1
 
 
 class Preparation:
@@ -176,7 +179,7 @@ class Preparation:
         tables = [table for table in matching if app_file.has_rows(db, table.app)]
         has_writes = bool(tables) or (session.is_matching and bool(app_file.noted_tables(db, 0)))  # deletes, too
         # Rows that are matched before the mesh's have arrived would all pass for new ones.
-        if has_writes and session.state.awaits_peer and not session.host.caught_up():
+        if has_writes and session.state.awaits_peer and not self._may_match():
             return Wait.PEER
         self._presume_new(db)
         if session.state.existing is Existing.NEW and (unshared := session.run(partial(_unshared, tables))):
@@ -204,6 +207,23 @@ class Preparation:
         session.update(job)
         self._prepared = None
         raise FileChangedError  # the mesh may have turned out to use another key form, or another ledger
+
+    def _may_match(self) -> bool:
+        """Return whether the store has caught up with a peer, or need not.
+
+        Starter rows must be read before a user edits them, and can be folded into their twins later. That takes more
+        events than matching them, so a new installation gives its peers a moment.
+        """
+        session = self._session
+        if {
+            no for no, scan in session.scans.items() if scan is Scan.MATCH
+        } - session.new_tables or session.state.was_ahead:
+            return session.host.caught_up()
+        for _ in range(_CATCH_UP_CHECKS):
+            if session.host.caught_up():
+                break
+            session.host.pause(_CATCH_UP_PAUSE_S)
+        return True
 
     def _presume_new(self, db: sqlite3.Connection) -> None:
         """Assume `--existing replace` for an unused file, in which the profile's `new_if_empty` tables are empty.

@@ -39,6 +39,7 @@ from meshnode.features.adoption.sync.capturing.capture import Capture, Seeds, Ve
 from meshnode.features.adoption.sync.first_contact import former_births, missed_deletes
 from meshnode.features.adoption.sync.first_contact.matching import Matcher
 from meshnode.features.adoption.sync.first_contact.replacing import REPLACED, Replacer
+from meshnode.features.adoption.sync.starters.capturing import NewRows, StarterCapture
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.features.adoption.undeclared_references import check_references
 from meshnode.limits import KIB, MIB
@@ -60,6 +61,7 @@ class FileReader:
         self._session = session
         self._db = db
         self._migrated: VersionChanged | None = None
+        self._starters: Mapping[int, NewRows] = {}  # the tables that may have starter rows without a base
         # A released file's writes have no notes to date them.
         self._released_edits_ms = session.state.modified_ms if session.state.existing is Existing.EDITED else None
         self._suspects = Suspects(db, session.options.profile)
@@ -82,6 +84,7 @@ class FileReader:
                 self._migrated = VersionChanged(migration.is_watched, Seeds(), migration.converts, edits={})
             elif migration.changes_version:
                 self._migrated = VersionChanged(migration.is_watched, Seeds())
+        starters = session.run(self._expect_starter_rows) if migration and session.options.own else None
         rows = sum(app_file.count_rows(db, table.app) for table in session.tables if table.no in scans)
         if scans:
             session.host.progress("reading", 0, rows)
@@ -95,6 +98,8 @@ class FileReader:
                 workspace.enqueue_all((row, Queue.WAITING, at_ms) for row, at_ms in self._migrated.edits.items())
             if migration is not None:
                 migration.finish(workspace, state)
+                if starters is not None:
+                    starters.finish(workspace)
                 state.missing = Missing.ASK  # the user's answer about missing rows applies only once
                 bindings.finish_scans(workspace.tx, session.file_no, scans)
             state.note, state.recount = newest, recount
@@ -120,11 +125,20 @@ class FileReader:
             session.host.progress("signing", 0, rows)
         return True
 
+    def _expect_starter_rows(self, workspace: Workspace) -> StarterCapture:
+        session = self._session
+        starters = StarterCapture(
+            workspace, session.state, session.new_tables, is_declared=session.is_declared_migration
+        )
+        self._starters = starters.tables
+        return starters
+
     def _read_tables(self, scans: Mapping[int, Scan]) -> list[int]:
         """Capture every table. Return those whose rows must be counted later, to find any that REPLACE has removed."""
         session, db = self._session, self._db
         matched = {table.no: table for table in session.tables if scans.get(table.no) is Scan.MATCH}
-        roots = RootRows(session, db, self._suspects).check(matched.values()) if matched else {}
+        unexplained = [table for no, table in matched.items() if no not in self._starters]
+        roots = RootRows(session, db, self._suspects).check(unexplained) if unexplained else {}
         if session.state.existing is Existing.NEW and any(app_file.has_rows(db, each.app) for each in matched.values()):
             self._back_up()
         if matched:
@@ -203,7 +217,7 @@ class FileReader:
                     raise questions.about_missing_rows(table.app.name, missing, shown)
 
     def _capture(self, workspace: Workspace, table: BoundTable) -> Capture:
-        return Capture(workspace, table, self._migrated, self._released_edits_ms)
+        return Capture(workspace, table, self._migrated, self._released_edits_ms, self._starters.get(table.no))
 
     def capture_rows(self, table: BoundTable, rows: Iterable[FileRow], moved: Collection[Key] = ()) -> None:
         """Capture rows, and then the deletion of those that REPLACE has removed to make room for them."""
@@ -290,7 +304,9 @@ class FileReader:
         new_ids = filter(session.blocks.owns, count(session.blocks.next_block(largest + 1)))
         last = session.state.note_before_match  # the number and time of the last note captured under the old base
         captured = last[0] if last and app_file.last_note(db, last[0]) == last else 0  # a copy may reuse the number
-        matcher = Matcher(table, session.state, stamp.at_ms if stamp else 0, captured, new_ids, root_id)
+        state = replace(session.state, existing=Existing.MERGE) if table.no in self._starters else session.state
+        matcher = Matcher(table, state, stamp.at_ms if stamp else 0, captured, new_ids, root_id)
+        matcher.starters = self._starters.get(table.no)
         matcher.former_keys = {each.key: each.former for each in app_file.key_changes(db, table.app, 0)}
         notes = {row.key: row._replace(values=None) for row in app_file.noted_rows(db, table.app, 0)}
 

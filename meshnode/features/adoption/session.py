@@ -127,6 +127,16 @@ class Session:
         return {table.no: scan for table in self.tables if (scan := self.bindings[table.no].scan)}
 
     @property
+    def new_tables(self) -> set[int]:
+        """The unmatched tables that the application has created in its own file, so that their rows are no copies."""
+        known, scans = self.state.table_names, self.scans
+        matched = (table for table in self.tables if self.options.own and scans.get(table.no) is Scan.MATCH)
+        created = self.finished_migration.created if self.finished_migration else []
+        return {
+            each.no for each in matched if (each.app.name in created if known is None else each.app.name not in known)
+        }
+
+    @property
     def is_matching(self) -> bool:
         return Scan.MATCH in self.scans.values()
 

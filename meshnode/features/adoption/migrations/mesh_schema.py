@@ -124,10 +124,10 @@ class MeshSchema:
     def digest(self) -> bytes:
         """Return a hash of the definitions and versions that changes only if some member's schema does.
 
-        A definition is also published again to share decisions about conflicts, so those and its date are left out.
+        A definition is also published again to share decisions and starter rows, so those and its date are left out.
         """
         definitions = [
-            (site, replace(each, issued=ZERO, file=each.file and replace(each.file, choices=())))
+            (site, replace(each, issued=ZERO, file=each.file and replace(each.file, choices=(), starters=b"")))
             for table in self.tables.values()
             for site, each in table.by_site.items()
         ]

@@ -20,6 +20,7 @@ from meshnode.features.adoption.file.tables import differing
 from meshnode.features.adoption.sync import base_rows, store_rows
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Hidden
 from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.starters import lists
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.changeset import mark_of
@@ -116,6 +117,8 @@ def trace(workspace: Workspace, table: BoundTable, key: bytes, delete: Rank | No
         if state is None or state.tombstone is None:
             return Fate.DELETED  # it was forgotten or taken back, or never signed
         new_key = _new_key(workspace, table, key, delete or state.tombstone)
+        if new_key is Fate.UNKNOWN:
+            new_key = lists.successor(workspace, table, key) or new_key
         if isinstance(new_key, Fate):
             return new_key
         new_state = row_states.get(workspace.tx, table.no, new_key)
@@ -128,9 +131,10 @@ def trace(workspace: Workspace, table: BoundTable, key: bytes, delete: Rank | No
 def renumbered(workspace: Workspace, table: BoundTable, key: bytes, delete: Rank) -> bytes | None:
     """Return a row's present key if `delete` was part of its renumbering by a profile's rule, or else None.
 
-    Renumbering keeps the token. An application's own key change does not.
+    Renumbering keeps the token. An application's own key change does not. A starter row's published move counts too.
     """
-    if table.token is None or not table.app.has_moving_key:
+    is_starter = lists.successor(workspace, table, key) is not None
+    if not is_starter and (table.token is None or not table.app.has_moving_key):
         return None
     new_key = _new_key(workspace, table, key, delete)
     if isinstance(new_key, Fate):  # the delete is not marked as a key change
@@ -138,7 +142,10 @@ def renumbered(workspace: Workspace, table: BoundTable, key: bytes, delete: Rank
     stored = store_rows.load(workspace.tx, table, new_key)
     if stored is None or not stored.whole:  # it may have moved again
         new_key = trace(workspace, table, new_key)
-    return new_key if isinstance(new_key, bytes) and key_of(new_key)[table.token] == key_of(key)[table.token] else None
+    if isinstance(new_key, Fate):
+        return None
+    token = table.key_names[-1]
+    return new_key if is_starter or key_of(new_key)[token] == key_of(key)[token] else None
 
 
 def load_renumbered(workspace: Workspace, table: BoundTable, stored: StoreRow | None) -> StoreRow | None:

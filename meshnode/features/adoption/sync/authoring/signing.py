@@ -192,9 +192,9 @@ def _sign_row(workspace: Workspace, page: SigningPage, row: RowId, at_ms: int, m
 
 def _with_key(table: BoundTable, base: BaseRow, row: Values) -> BaseRow:
     """Return a base with the key of another row of the store, which has other writes. Its key in the file stays."""
-    view, key = base.file_row, {name: row[name] for name in table.app.key_names}
+    view, key = base.file_row, {name: row[name] for name in table.key_names}
     mapped = {name: value for name, value in base.mapped.items() if name not in key}
-    mapped.update({name: view[name] for name in differing(view, key, key)})
+    mapped.update({name: view[name] for name in differing(view, key, table.app.key_names)})
     return replace(base, values={**base.values, **key}, mapped=mapped, usual_clock=b"", other_clocks={})
 
 

@@ -23,7 +23,6 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
 from meshnode.features.adoption.file.app_file import FileRow, Key, Note
 from meshnode.features.adoption.file.tables import Values, differing, same_value
@@ -32,13 +31,14 @@ from meshnode.features.adoption.sync import base_rows, exemptions, limits, store
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Hidden, Role, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.capturing.likeness import Likeness
+from meshnode.features.adoption.sync.capturing.new_rows import insert_token, keys_without_base, mesh_key, new_base
 from meshnode.features.adoption.sync.repairing import id_clashes
+from meshnode.features.adoption.sync.starters.capturing import NewRows
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.store.tables import pending_rows, skipped_versions, whole_rows
 from meshnode.store.tables.adopted_files import Queue
 from meshnode.store.tables.pending_rows import RowId
-from meshnode.store.tables.token_keys import birth_token
 
 _encode = msgspec.msgpack.Encoder(
     enc_hook=lambda value: bytes(value) if isinstance(value, bytes) else repr(value)
@@ -62,11 +62,18 @@ class Capture:
     """Captures rows of one table.
 
     `migration` is given if the snapshot has one, which may explain any change. `at_ms` dates writes without a note.
+    With `starters`, the inserted rows are starter rows.
     """
 
     def __init__(
-        self, workspace: Workspace, table: BoundTable, migration: VersionChanged | None = None, at_ms: int | None = None
+        self,
+        workspace: Workspace,
+        table: BoundTable,
+        migration: VersionChanged | None = None,
+        at_ms: int | None = None,
+        starters: NewRows | None = None,
     ) -> None:
+        self._starters = starters
         self._unnoted = Note(at_ms or workspace.now_ms)
         self._workspace = workspace
         self._tx = workspace.tx
@@ -92,6 +99,8 @@ class Capture:
                     key = table.app.key_of(holder.file_row)
                     if key != row.key:
                         displaced[key] = FileRow(key, None, Note((row.note or self._unnoted).written_ms))
+        if self._starters is not None:
+            self._starters.survey(self._workspace, rows)
         replaced = self._reused_keys(rows, moved, displaced)
         for row in rows:
             self._capture_key(row.key, row.values, row.note or self._unnoted, is_replaced=row.key in replaced)
@@ -201,15 +210,21 @@ class Capture:
         return unseen
 
     def _insert(self, values: Values, note: Note) -> None:
-        workspace, table = self._workspace, self._table
+        workspace, table, starters = self._workspace, self._table, self._starters
+        if starters and (twin := starters.take_twin(workspace, values)):
+            self._save(twin[0], None, twin[1], note.written_ms)
+            return
+        is_listed = starters and starters.inserted_ms(values)
         key = mesh_key(workspace, table, values)
         # Each device's migration inserts the same rows. Take the key of another device's, so as not to add a copy.
-        if self._migration is not None and table.is_numbered:
+        if self._migration is not None and table.is_numbered and not is_listed:
             key = self._migration.seeds.take(workspace, table, values) or key
         if table.token is not None and table.token not in key:
             key[table.token] = insert_token(workspace, key, note.inserted_ms or note.written_ms)
         row = (table.no, table.encode_key(key))
         self._record_write_span(row, note)
+        if starters:
+            starters.add(workspace, values, row)
         before = base_rows.get(self._tx, row)
         action = Action.RECREATE if before is not None and before.hidden is Hidden.DELETED else Action.INSERT
         names = list(table.app.columns)
@@ -339,38 +354,6 @@ def is_trackable(workspace: Workspace, table: BoundTable, row: FileRow) -> bool:
     return False
 
 
-def mesh_key(workspace: Workspace, table: BoundTable, values: Values) -> Values:
-    """Return a row's replicated key, without the token if the row needs one of its own.
-
-    A foreign key within the key gets its parent's values in the mesh, which may differ from those in the file.
-    """
-    key = {name: values[name] for name in table.app.key_names}
-    for reference in table.app.references:
-        if not key.keys().isdisjoint(reference.columns):
-            parent = workspace.shown_parent(reference, values)
-            key.update({name: each for name, each in workspace.translate(reference, parent).items() if name in key})
-            if table.token is not None and reference is table.owner:
-                key[table.token] = (parent and workspace.token_of(reference, parent)) or 0
-    return key
-
-
-def insert_token(workspace: Workspace, key: Values, at_ms: int) -> int:
-    """Return a new row's token. It is not random, so that a restored or rebuilt store gives the same one again."""
-    return birth_token(at_ms, blake3_256(workspace.context.site + cbor.encode(key))[:4])
-
-
-def new_base(workspace: Workspace, table: BoundTable, key: Values, values: Values, unsigned: Unsigned) -> BaseRow:
-    """Return the base of a row of the file that is not signed yet."""
-    return BaseRow(
-        values=key,
-        kept={name: values[name] for name in table.app.columns if values[name] is not None},
-        mapped={name: values[name] for name in differing(values, key, table.app.key_names)},
-        claims=table.checks.claims(values),
-        parents=workspace.parent_claims(table, values),
-        unsigned=unsigned,
-    )
-
-
 class Seeds:
     """The rows that other devices' migrations have inserted and this file lacks, indexed by their inserted values.
 
@@ -389,13 +372,8 @@ class Seeds:
 
 
 def _find(workspace: Workspace, table: BoundTable) -> dict[bytes, list[Values]]:
-    absent = workspace.tx.execute(
-        "SELECT key FROM meshnode_rows AS r WHERE table_no = ?"
-        " AND NOT EXISTS (SELECT 1 FROM meshnode_base WHERE table_no = r.table_no AND key = r.key)",
-        (table.no,),
-    )
     provenance, keys = workspace.provenance(table), dict[bytes, list[Values]]()
-    for _, events in whole_rows.histories(workspace.tx, table.no, [key for (key,) in absent]):
+    for _, events in whole_rows.histories(workspace.tx, table.no, keys_without_base(workspace, table)):
         insert = events[0] if events and provenance.came_with_migration(events[0].rank) else None
         # A row from an older version than the file's came with an earlier migration than the one that just ran.
         if insert and insert.columns is not None and provenance.order(insert.rank) is not Order.OLDER:

@@ -29,9 +29,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final
 
-import msgspec
-
-from meshnode.codec.digest import blake3_256
 from meshnode.features.adoption import file_conflicts, questions
 from meshnode.features.adoption.file.app_file import FileRow, Key, Note
 from meshnode.features.adoption.file.id_blocks import LAST_ID
@@ -40,9 +37,11 @@ from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.sync import base_rows, key_changes, limits, references, store_rows
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Hidden, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.capturing.capture import insert_token, is_trackable, mesh_key, new_base
+from meshnode.features.adoption.sync.capturing.capture import is_trackable
 from meshnode.features.adoption.sync.capturing.likeness import may_identify
+from meshnode.features.adoption.sync.capturing.new_rows import content_token, insert_token, mesh_key, new_base
 from meshnode.features.adoption.sync.first_contact import former_births, reused_ids
+from meshnode.features.adoption.sync.starters.capturing import NewRows
 from meshnode.features.adoption.sync.store_rows import StoreRow, written_ms
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import SITE_OF_RANK
@@ -57,7 +56,6 @@ from meshnode.store.tables.definition import quote
 from meshnode.store.tables.pending_rows import RowId
 
 _MAX_CANDIDATES: Final = 64  # any number of rows may break an undeclared rule
-_encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode
 
 
 class Matcher:
@@ -73,6 +71,7 @@ class Matcher:
         self.moved: set[Any] = set()  # the keys of the rows that get another
         self.lacks_deleted_row = False  # the file has deleted a synced row that the store has yet to receive
         self.former_keys: dict[Key, list[Key]] = {}  # by present key, where the notes may show a key change
+        self.starters: NewRows | None = None  # if some of the rows may be starter rows
         self._table = table
         self._state = state
         self._synced_ms = synced_ms
@@ -93,9 +92,10 @@ class Matcher:
         """
         self._store_is_empty = not row_states.keys_after(workspace.tx, self._table.no, b"", 1)
         refers_to_itself = any(each.parent == self._table.app.name for each in self._table.app.references)
+        rows = [row for row in rows if is_trackable(workspace, self._table, row)]
+        if self.starters is not None:
+            self.starters.survey(workspace, rows)
         for row in rows:
-            if not is_trackable(workspace, self._table, row):
-                continue
             if row.values is not None:
                 self._match_row(workspace, row.values, row.note)
             elif row.note is not None and row.note.deleted_ms is not None:
@@ -155,6 +155,12 @@ class Matcher:
     def _match_row(self, workspace: Workspace, values: Values, note: Note | None) -> None:
         """Give a row of the file a replicated key and a base. Only a note makes its values count as new writes."""
         table, state = self._table, self._state
+        if self.starters and (twin := self.starters.take_twin(workspace, values)):
+            # A new installation has only starter rows, whose undeclared references yield to the mesh's too.
+            if state.table_names and len(table.app.key) == 1 and table.key_names[0] in twin[1].mapped:
+                self.moved.update(table.app.key_of(values))
+            self._unsaved.append((*twin, Queue.FOUND, state.modified_ms))
+            return
         own = workspace.in_mesh(table, values)
         if table.is_numbered:
             key = self._identify_by_id(workspace, own, note)
@@ -170,6 +176,8 @@ class Matcher:
         if renumbered and not self._is_matched(workspace, renumbered.values):
             key = {name: renumbered.values[name] for name in table.key_names}
             row, stored = (table.no, table.encode_key(key)), renumbered
+        if self.starters:
+            self.starters.add(workspace, values, row)
         base = new_base(workspace, table, key, values, Unsigned(Action.FOUND, unproven=list(table.app.columns)))
         if base.mapped and len(table.app.key) == 1:  # the row's key in the mesh is not its key in the file
             self.moved.update(table.app.key_of(values))
@@ -309,13 +317,13 @@ class Matcher:
         table, existing = self._table, self._state.existing
         id_column, token_column = table.key_names
         row_id = own[id_column]
-        content_token = _content_token(own)
-        inserted_ms = note and note.inserted_ms
+        hashed = content_token(own)
+        inserted_ms = (note and note.inserted_ms) or (self.starters.inserted_ms(own) if self.starters else None)
         if existing is Existing.MERGE:
             if self._births is None:
                 self._births = former_births.load(workspace.tx, table.no)
             inserted_ms = self._births.get(row_id, inserted_ms)
-        new_token = self._new_token(workspace, {id_column: row_id}, content_token, inserted_ms)
+        new_token = self._new_token(workspace, {id_column: row_id}, hashed, inserted_ms)
         if self._store_is_empty:
             return {id_column: row_id, token_column: new_token}
         same_id = token_keys.rows_with_id(workspace.tx, table.no, id_column, row_id)
@@ -324,7 +332,7 @@ class Matcher:
             key = {id_column: row_id, token_column: token}
             if found := self._load_unmatched(workspace, key):
                 stored, _ = found
-                is_certain = self._is_certain_match(own, content_token, stored)
+                is_certain = self._is_certain_match(own, hashed, stored)
                 if is_certain and not self._were_inserted_apart(workspace, key, inserted_ms):
                     return key
                 unmatched.append(key)
@@ -353,11 +361,11 @@ class Matcher:
     def _is_matched(self, workspace: Workspace, key: Values) -> bool:
         return base_rows.get(workspace.tx, (self._table.no, self._table.encode_key(key))) is not None
 
-    def _is_certain_match(self, own: Values, content_token: int, stored: StoreRow) -> bool:
+    def _is_certain_match(self, own: Values, hashed: int, stored: StoreRow) -> bool:
         """Return whether a stored row with the same id is this row: it is equal, began equal, or is the tree's root."""
         id_column, token_column = self._table.key_names
         # A row that was found at adoption has a hash of its values at that time for a token.
-        began_equal = stored.values[token_column] == content_token
+        began_equal = stored.values[token_column] == hashed
         # Until the user has said whether the file is a copy, a live row that differs now raises that question.
         must_ask_if_edited = self._state.existing is Existing.ASK and stored.whole
         is_root = own[id_column] == self._root_id and stored.whole
@@ -463,7 +471,7 @@ class Matcher:
             if not (table.app.renumbers_key and note and self._keep_apart(workspace, own, match, note)):
                 return match
         # The key identifies no stored row. The row is new, unless a merge finds it by a UNIQUE value.
-        hashed = _content_token({**own, **{each.cell: parent for each, parent in parents.items()}})
+        hashed = content_token({**own, **{each.cell: parent for each, parent in parents.items()}})
         matched = self._by_unique_value(workspace, own) if is_merge else None
         return matched or {**key, token: self._new_token(workspace, key, hashed, inserted_ms)}
 
@@ -560,12 +568,6 @@ class Matcher:
         names = [name for name, rule in workspace.merge_rules(table).items() if rule is not MergeRule.LATEST]
         stored = store_rows.load(workspace.tx, table, table.encode_key(key)) if names else None
         return stored is not None and bool(differing(own, stored.values, names))
-
-
-def _content_token(row: Values) -> int:
-    """Return a birth token that is the same for equal rows on every device."""
-    content = sorted((name, value) for name, value in row.items() if value is not None)
-    return token_keys.content_token(blake3_256(_encode(content)))
 
 
 def _terms(unique: Unique) -> list[str]:

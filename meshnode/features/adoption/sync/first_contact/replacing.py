@@ -14,7 +14,8 @@ from meshnode.features.adoption.file.tables import Values, differing
 from meshnode.features.adoption.sync import base_rows, store_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow
 from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.capturing.capture import is_trackable, mesh_key
+from meshnode.features.adoption.sync.capturing.capture import is_trackable
+from meshnode.features.adoption.sync.capturing.new_rows import mesh_key
 from meshnode.features.adoption.sync.showing.batches import BATCH_ROWS, FIRST
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.store.tables import pending_rows, row_states

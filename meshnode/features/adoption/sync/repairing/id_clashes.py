@@ -17,6 +17,7 @@ from meshnode.features.adoption.sync import base_rows, store_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden, Role
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.capturing.likeness import Likeness
+from meshnode.features.adoption.sync.starters import lists
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.hlc import hlc_of_rank
@@ -46,13 +47,16 @@ def renumberable(workspace: Workspace, table: BoundTable, hidden: Mapping[bytes,
     if not winners or column in table.app.checked:  # a CHECK may give the id a meaning
         return []
     likeness = Likeness(tx, table, winners.values())
-    return [
-        key
-        for key, (_, winner) in winners.items()
-        if _is_sequential(workspace, table, winner.values[column])  # a lone id may be a product code
-        if not likeness.shared(winner.file_row, hidden[key].file_row)  # otherwise both may stand for the same thing
-        if not _shares_id_with_other_table(workspace, table, hidden[key])
-    ]
+    listed = lists.listed_keys(workspace, table)  # a migration's ids say nothing about which row is meant
+
+    def is_counted(base: BaseRow, winner: BaseRow) -> bool:
+        return (
+            _is_sequential(workspace, table, winner.values[column])  # a lone id may be a product code
+            and not likeness.shared(winner.file_row, base.file_row)  # otherwise both may stand for the same thing
+            and not _shares_id_with_other_table(workspace, table, base)
+        )
+
+    return [key for key, (other, winner) in winners.items() if {key, other} & listed or is_counted(hidden[key], winner)]
 
 
 def hidden_neighbors(workspace: Workspace, rows: Iterable[RowId]) -> list[RowId]:

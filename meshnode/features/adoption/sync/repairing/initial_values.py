@@ -9,6 +9,9 @@ because only the loser's file has a checkout to make.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+
 from msgspec.structs import replace
 
 from meshnode.engine.apply.local_changes import LocalChange, View
@@ -63,7 +66,9 @@ def overrule(workspace: Workspace, row: RowId) -> list[LocalChange]:
     replicated = context.destination(tx, context.tables.numbered(tx, table.no))
     assert replicated is not None
     heads = HeadReader(tx, context.sites, replicated, periods(context, tx)).of_history(row[1], stored.state)
-    cells, settled = _settle_conflicts(table, heads, conflicts, context.site)
+    cells, settled = settle_conflicts(
+        table, heads, conflicts, context.site, partial(_is_inserted_default, table, heads)
+    )
     for name in latest:
         winner = heads.winner(name)
         for write in heads.heads(name):
@@ -75,10 +80,17 @@ def overrule(workspace: Workspace, row: RowId) -> list[LocalChange]:
     return [change] if settled or cells else []
 
 
-def _settle_conflicts(
-    table: BoundTable, heads: RowHeads, conflicts: list[conflict_store.Conflict], site: bytes
+def settle_conflicts(
+    table: BoundTable,
+    heads: RowHeads,
+    conflicts: list[conflict_store.Conflict],
+    site: bytes,
+    is_default: Callable[[str, Write, Write], bool],
 ) -> tuple[Values, set[bytes]]:
-    """Return the cells to write again, and the ids of the conflicts over a default in which `site` has lost."""
+    """Return the cells to write again, and the ids of the conflicts over a default in which `site` has lost.
+
+    `is_default` gets a column, the write to judge, and the concurrent one.
+    """
     cells: Values = {}
     settled = set()
     for conflict in conflicts:
@@ -88,16 +100,21 @@ def _settle_conflicts(
         loser = min((each for each in sides if each is not winner), key=lambda each: each.rank, default=None)
         if winner is None or loser is None or loser.site != site:
             continue
-        if _is_inserted_default(table, heads, name, loser, winner):  # our default lost, as it should
+        if is_default(name, loser, winner):  # our default lost, as it should
             settled.add(conflict.id)
-        elif _is_inserted_default(table, heads, name, winner, loser):  # another device's default beat our edit
+        elif is_default(name, winner, loser):  # another device's default beat our edit
             settled.add(conflict.id)
             cells.update(_group_cells(table, loser, name))
     return cells, settled
 
 
 def _is_inserted_default(table: BoundTable, heads: RowHeads, name: str, write: Write, rival: Write) -> bool:
-    """Return whether a write has the default and replaces nothing. An edit back to the default is a user's choice.
+    """Return whether a write has the default and replaces nothing. An edit back to the default is a user's choice."""
+    return is_insert(heads, name, write, rival) and is_initial(table, dict(write.cells), name)
+
+
+def is_insert(heads: RowHeads, name: str, write: Write, rival: Write | None) -> bool:
+    """Return whether a write replaces nothing in a cell.
 
     `rival` is the concurrent write to the cell. A write's `claim` says which earlier writes it has replaced.
     """
@@ -107,7 +124,7 @@ def _is_inserted_default(table: BoundTable, heads: RowHeads, name: str, write: W
         return False
     # Compaction may have dropped its author's earlier write, but a rival that edited that one still names it.
     is_first = not any(each.site == write.site and each.rank < write.rank for each in heads.history(name))
-    return is_first and not rival.included(name).last_of(write.site) and is_initial(table, dict(write.cells), name)
+    return is_first and not (rival and rival.included(name).last_of(write.site))
 
 
 def _group_cells(table: BoundTable, write: Write, name: str) -> Values:
@@ -115,6 +132,6 @@ def _group_cells(table: BoundTable, write: Write, name: str) -> Values:
 
     A foreign key in the group brings along its internal cell, which identifies the parent row.
     """
-    group = group_of(table, name)
+    group, cells = group_of(table, name), {**write.payload, **write.cells}
     parents = (each.cell for each in table.app.references if not set(group).isdisjoint(each.columns))
-    return {each: write.cells[each] for each in (*group, *parents) if each in write.cells}
+    return {each: cells[each] for each in (*group, *parents) if each in cells}

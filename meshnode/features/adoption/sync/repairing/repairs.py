@@ -4,6 +4,7 @@
 |---------------------------------------|-------------------------|---------------------------------------|
 | Refers to a key that has changed      | The reference's author  | Makes it refer to the new key         |
 | Refers to a deleted parent            | The reference's author  | Restores the parent                   |
+| Is a starter row with a twin          | Its author              | Makes them one row (`starters/`)      |
 | Has the id of an older row            | Its author              | Gives it a new id (`id_clashes.py`)   |
 | Has lost a dense id or a number       | Its author              | Renumbers it (`renumbering.py`)       |
 | Was renumbered without a write        | The write's author      | Repeats it (`missed_writes.py`)       |
@@ -48,6 +49,7 @@ from meshnode.features.adoption.sync.repairing import (
     renumbering,
 )
 from meshnode.features.adoption.sync.showing.visibility import UNFIT, Verdict
+from meshnode.features.adoption.sync.starters import conflicts, folding
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.blobs import LargeValue
@@ -91,9 +93,35 @@ class Repairs:
         verdicts = {row: self._verdicts[row] for row in self._unexamined if row in self._verdicts}
         # Each of these is signed on its own, because other repairs might write to the old keys.
         changes = (
-            self._repeat_missed(decided) or self._move(verdicts) or self._renumber(verdicts) or self._merge(verdicts)
+            self._repeat_missed(decided)
+            or self._unite_starter_rows()
+            or self._move(verdicts)
+            or self._renumber(verdicts)
+            or self._merge(verdicts)
         )
+        folding.record_moves(self._workspace, changes)
         return changes or self._repair_in_place(verdicts)
+
+    def _unite_starter_rows(self) -> dict[RowId, list[LocalChange]]:
+        workspace = self._workspace
+        arrived = {row for row in self._unexamined if self._before[row] is None}
+        starters = may_write(workspace.context) and folding.load_if_changed(workspace, self._unexamined, arrived)
+        if not starters:
+            return {}
+        folds = folding.Folding(workspace, starters)
+        if changes := folds.changes():
+            self.moved += folds.moved
+            return changes
+        changes = conflicts.settle(workspace, starters, self._restore_if_known)
+        changes = {row: each for row, each in changes.items() if row not in self._repaired}
+        self._repaired.update(changes)
+        return changes
+
+    def _restore_if_known(self, row: RowId) -> list[LocalChange]:
+        try:
+            return restore_row(self._workspace, self._workspace.tables[row[0]], row[1], self._before.get(row))
+        except MissingValuesError:
+            return []
 
     def _repair_in_place(self, verdicts: Mapping[RowId, Verdict]) -> dict[RowId, list[LocalChange]]:
         for row, verdict in verdicts.items():

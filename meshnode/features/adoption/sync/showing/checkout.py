@@ -87,8 +87,7 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits
     # A row that is hidden over its id can be renumbered once a neighboring id shows that the ids are a counter.
     rows = list(dict.fromkeys([*batch.rows, *postponed, *id_clashes.hidden_neighbors(workspace, batch.rows)]))
     # A repair writes events, so its rows are decided again until no repair is left.
-    while rows:
-        changes = repairs.find(affected.update(incoming.take(rows)))
+    while changes := repairs.find(affected.update(incoming.take(rows))):
         write_captured(workspace.context, tx, ((workspace.now_ms, each) for row in changes for each in changes[row]))
         rows = list(changes)
     edits = FileEdits(workspace, affected.before, affected.after)

@@ -1,0 +1,285 @@
+"""The rows that an application's migrations insert exist once, however its devices meet."""
+
+import zlib
+from contextlib import closing, nullcontext
+
+import pytest
+
+from meshnode.features.adoption.sync.starters import lists
+from meshnode.features.adoption.sync.starters.originals import Original, digest
+
+pytestmark = pytest.mark.slow
+
+NOW = "strftime('%Y-%m-%d %H:%M:%f', 'now')"
+RANDOM = "lower(hex(randomblob(16)))"
+KEYS = {"numbered": ("INTEGER", "NULL"), "random": ("TEXT", RANDOM), "chosen": ("TEXT", "lower(column1)")}
+NAMES = "SELECT name FROM folder"
+NOTES = "SELECT body, name FROM note LEFT JOIN folder ON folder.id = folder"
+
+
+def folders(keys="numbered"):
+    kind, new_key = KEYS[keys]
+    return f"""
+    CREATE TABLE folder (id {kind} PRIMARY KEY NOT NULL, name TEXT, colour TEXT, created TEXT DEFAULT ({NOW}));
+    CREATE TABLE note (id INTEGER PRIMARY KEY, folder {kind} REFERENCES folder ON DELETE CASCADE, body TEXT);
+    INSERT INTO folder (id, name) SELECT {new_key}, column1 FROM (VALUES ('Inbox'), ('Work'), ('Samples'), ('Old'));
+    {add_note("Welcome", "Inbox")}; {add_note("Example", "Samples")}; {add_note("Hint", "Old")}
+    """
+
+
+def add_note(body, folder):
+    return f"INSERT INTO note (folder, body) SELECT id, '{body}' FROM folder WHERE name = '{folder}'"
+
+
+class App:
+    def __init__(self, node):
+        self.node, self.db, self.version = node, node.database(node.home.path / "app.db"), 0
+
+    def migrate(self, *releases, declared=True):
+        self.version += len(releases)
+        with self.db.migration(version=self.version) if declared else nullcontext():
+            self.run(*releases)
+        self.db.query("SELECT 1")
+        return self
+
+    def run(self, *statements):
+        with closing(self.db.connect()) as sql:
+            sql.executescript(f"BEGIN IMMEDIATE; {'; '.join(statements)}; COMMIT")
+
+    def rows(self, query):
+        with closing(self.db.connect()) as sql:
+            return sorted((row if len(row) > 1 else row[0] for row in sql.execute(query)), key=str)
+
+
+def assert_synced(mesh, apps, expected, conflicts=0):
+    """Assert that every file has the same rows, and the `expected` result for each query."""
+    for _ in range(3):  # a repair may follow another device's
+        mesh.wait_synced()
+    for app in apps:
+        assert {query: app.rows(query) for query in expected} == expected
+        assert app.rows("PRAGMA foreign_key_check") == []
+        for table in app.rows("SELECT name FROM sqlite_master WHERE type = 'table'"):
+            if not table.startswith(("meshnode_", "sqlite_")):
+                assert app.rows(f"SELECT * FROM {table}") == apps[0].rows(f"SELECT * FROM {table}")
+        assert len(app.node.conflicts()) == conflicts, app.node.conflicts()
+
+
+class Devices:
+    """Desk and lap. Lap installs after it has "paired" and caught up, while they are "apart", or before a "join"."""
+
+    def __init__(self, mesh, meeting):
+        self._mesh, self._meeting = mesh, meeting
+        self.desk = App(next(iter(mesh)))
+        if meeting == "apart":
+            self._node = mesh.add("lap")
+            mesh.wait_synced()
+            mesh.partition()
+
+    def install(self, *releases, declared=True):
+        if self._meeting != "apart":
+            self._node = self._mesh.add("lap", paired=self._meeting == "paired")
+            self._mesh.wait_synced()
+        self.lap = App(self._node).migrate(*releases, declared=declared)
+        return self.lap
+
+    def meet(self, expected, conflicts=0):
+        if self._meeting == "join":
+            self._node.join(self.desk.node.invite().invite)
+        elif self._meeting == "apart":
+            self._mesh.heal()
+        assert_synced(self._mesh, [self.desk, self.lap], expected, conflicts)
+
+
+@pytest.fixture(params=["paired", "apart", "join"])
+def devices(request, mesh):
+    return Devices(mesh, request.param)
+
+
+only_unconnected = pytest.mark.parametrize("devices", ["apart", "join"], indirect=True)
+every_key = pytest.mark.parametrize(
+    "keys", ["numbered", *(pytest.param(each, marks=pytest.mark.full) for each in ("random", "chosen"))]
+)
+
+
+@every_key
+def test_untouched_rows_yield_to_a_compacted_rename_and_delete(devices, keys):
+    desk = devices.desk.migrate(folders(keys))
+    desk.run("UPDATE folder SET name = 'Office' WHERE name = 'Work'", "DELETE FROM folder WHERE name = 'Samples'")
+    desk.db.query("SELECT 1")
+    desk.node.compact()
+    devices.install(folders(keys))
+    devices.meet({NAMES: ["Inbox", "Office", "Old"], NOTES: [("Hint", "Old"), ("Welcome", "Inbox")]})
+
+
+@every_key
+@only_unconnected
+def test_edits_and_children_of_both_devices_stay(devices, keys):
+    desk = devices.desk.migrate(folders(keys))
+    desk.run("UPDATE folder SET name = 'Office' WHERE name = 'Work'", "DELETE FROM folder WHERE name = 'Samples'")
+    lap = devices.install(folders(keys))
+    lap.run(add_note("Mine", "Samples"), add_note("Plan", "Work"), "DELETE FROM folder WHERE name = 'Old'")
+    lap.run(
+        "UPDATE folder SET colour = 'red' WHERE name = 'Work'", "UPDATE folder SET name = 'In' WHERE name = 'Inbox'"
+    )
+    devices.meet(
+        {
+            "SELECT name, colour FROM folder": [("In", None), ("Office", "red"), ("Samples", None)],
+            NOTES: [("Mine", "Samples"), ("Plan", "Office"), ("Welcome", "In")],
+        }
+    )
+
+
+@pytest.mark.full
+@only_unconnected
+def test_two_renames_conflict(devices):
+    devices.desk.migrate(folders()).run("UPDATE folder SET name = 'Office' WHERE name = 'Work'")
+    devices.install(folders()).run("UPDATE folder SET name = 'Job' WHERE name = 'Work'")
+    devices.meet({NAMES: ["Inbox", "Office", "Old", "Samples"]}, conflicts=1)
+    assert "Job" in repr(devices.desk.node.conflicts())
+
+
+@pytest.mark.full
+def test_rows_seeded_with_their_table_need_no_block(devices):
+    desk = devices.desk.migrate(folders(), declared=False)
+    desk.run("UPDATE folder SET name = 'Office' WHERE name = 'Work'", "DELETE FROM folder WHERE name = 'Samples'")
+    devices.install(folders(), declared=False)
+    devices.meet({NAMES: ["Inbox", "Office", "Old"], NOTES: [("Hint", "Old"), ("Welcome", "Inbox")]})
+
+
+@pytest.mark.full
+def test_one_block_meets_several_releases(devices):
+    releases = [
+        folders(),
+        f"""ALTER TABLE folder ADD COLUMN uuid TEXT; UPDATE folder SET uuid = {RANDOM};
+        UPDATE folder SET name = 'Archive' WHERE name = 'Old'; INSERT INTO folder (name) VALUES ('Trash')""",
+        f"{add_note('Tip', 'Trash')}; {add_note('More', 'Samples')}; ALTER TABLE note RENAME COLUMN body TO text",
+    ]
+    desk = devices.desk.migrate(releases[0])
+    desk.run("INSERT INTO folder (name) VALUES ('Own')", "DELETE FROM folder WHERE name = 'Samples'")
+    desk.run("UPDATE folder SET name = 'Office' WHERE name = 'Work'")
+    desk.migrate(releases[1]).migrate(releases[2])
+    devices.install(*releases)
+    notes = [("Hint", "Archive"), ("Tip", "Trash"), ("Welcome", "Inbox")]
+    devices.meet({NAMES: ["Archive", "Inbox", "Office", "Own", "Trash"], NOTES.replace("body", "text"): notes})
+
+
+@pytest.mark.full
+def test_links_and_extensions_follow_rows_with_other_ids(devices):
+    def release(order):
+        return f"""
+        CREATE TABLE role (id INTEGER PRIMARY KEY, name TEXT UNIQUE);
+        CREATE TABLE detail (role INTEGER PRIMARY KEY REFERENCES role, text TEXT, made DEFAULT ({NOW}));
+        CREATE TABLE implies (one INTEGER REFERENCES role, other INTEGER REFERENCES role, PRIMARY KEY (one, other));
+        INSERT INTO role (name) SELECT column1 FROM (VALUES ('a'), ('b'), ('c')) ORDER BY 1 {order};
+        INSERT INTO detail (role, text) SELECT id, upper(name) FROM role;
+        INSERT INTO implies SELECT x.id, y.id FROM role x, role y WHERE x.name < y.name"""
+
+    desk = devices.desk.migrate(release("ASC"))
+    desk.run("DELETE FROM implies WHERE one = 2", "UPDATE detail SET text = 'edited' WHERE role = 1")
+    devices.install(release("DESC"))
+    devices.meet(
+        {
+            "SELECT name, text FROM role JOIN detail ON role = id": [("a", "edited"), ("b", "B"), ("c", "C")],
+            "SELECT x.name || y.name FROM implies JOIN role x ON x.id = one JOIN role y ON y.id = other": ["ab", "ac"],
+        }
+    )
+
+
+@pytest.mark.full
+def test_different_rows_stay_under_one_id(devices):
+    release = "CREATE TABLE visit (id INTEGER PRIMARY KEY, day TEXT); INSERT INTO visit (day) VALUES ('{}')"
+    days = ["2001-05-06 10:00", "2001-05-07 10:00"]  # no migration has generated these times
+    devices.desk.migrate(release.format(days[0]))
+    devices.install(release.format(days[1]))
+    devices.meet({"SELECT day FROM visit": days})
+
+
+@pytest.mark.full
+def test_rows_outside_a_block_are_no_starter_rows(devices):
+    first_use = "CREATE TABLE folder (id INTEGER PRIMARY KEY, name TEXT); INSERT INTO folder (name) VALUES ('{}')"
+    devices.desk.migrate("SELECT 1").run(first_use.format("Harbour"))
+    devices.desk.run("UPDATE folder SET name = 'Port'")
+    devices.install("SELECT 1").run(first_use.format("Harbour"))
+    devices.meet({NAMES: ["Harbour", "Port"]})
+
+
+PEOPLE = """
+CREATE TABLE person (id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE);
+INSERT INTO person (name) SELECT DISTINCT owner FROM card ORDER BY owner;
+ALTER TABLE card ADD COLUMN person INTEGER REFERENCES person;
+UPDATE card SET person = (SELECT id FROM person WHERE name = owner)
+"""
+CARDS = "CREATE TABLE card (id INTEGER PRIMARY KEY, owner TEXT)"
+OWNERS = "SELECT owner, name FROM card LEFT JOIN person ON person.id = person"
+
+
+def test_three_devices_number_a_lookup_table_differently(mesh, desk):
+    apps = [App(node).migrate(CARDS) for node in (desk, mesh.add("lap"), mesh.add("phone"))]
+    apps[0].run("INSERT INTO card (owner) VALUES ('c'), ('d')")
+    mesh.wait_synced()
+    mesh.partition()
+    for app, owners in zip(apps, ["('e')", "('b')", "('a'), ('b')"], strict=True):
+        app.run(f"INSERT INTO card (owner) VALUES {owners}")
+        app.migrate(PEOPLE)
+    mesh.heal()
+    assert_synced(mesh, apps, {OWNERS: [(each, each) for each in "abbcde"], "SELECT name FROM person": [*"abcde"]})
+
+
+@pytest.mark.full
+def test_a_late_migration_does_not_revive_a_parent_that_it_assigns(mesh, desk):
+    here, there = (App(node).migrate(CARDS) for node in (desk, mesh.add("lap")))
+    here.run("INSERT INTO card (owner) VALUES ('a'), ('b')")
+    mesh.wait_synced()
+    here.migrate(PEOPLE).run("UPDATE card SET person = 2", "DELETE FROM person WHERE id = 1")
+    mesh.wait_synced()
+    there.migrate(PEOPLE)
+    assert_synced(mesh, [here, there], {OWNERS: [("a", "b"), ("b", "b")], "SELECT name FROM person": ["b"]})
+
+
+@pytest.mark.full
+def test_a_third_device_writes_to_a_row_that_is_folded_meanwhile(mesh, desk):
+    here, there, third = (App(node) for node in (desk, mesh.add("lap"), mesh.add("phone")))
+    mesh.wait_synced()
+    mesh.partition(desk)
+    for app in here, there, third:
+        app.migrate(folders())
+        mesh.wait_synced()
+    mesh.partition(desk, there.node)
+    third.run(add_note("Plan", "Work"), "UPDATE folder SET name = 'Office' WHERE name = 'Work'")
+    assert_synced(mesh, [here, there], {NAMES: ["Inbox", "Old", "Samples", "Work"]})
+    mesh.heal()
+    notes = [("Example", "Samples"), ("Hint", "Old"), ("Plan", "Office"), ("Welcome", "Inbox")]
+    assert_synced(mesh, [here, there, third], {NAMES: ["Inbox", "Office", "Old", "Samples"], NOTES: notes})
+
+
+@pytest.mark.full
+def test_a_row_that_is_seeded_if_missing_returns_as_in_a_plain_file(devices):
+    desk = devices.desk.migrate(folders())
+    desk.run("DELETE FROM folder WHERE name = 'Work'")
+    with desk.db.migration(version=1):
+        desk.run("INSERT INTO folder (name) VALUES ('Work')")
+    devices.install(folders())
+    devices.meet({NAMES: ["Inbox", "Old", "Samples", "Work"]})
+
+
+@pytest.mark.full
+def test_rows_that_no_device_lists_are_found_in_the_log(devices, monkeypatch):
+    with monkeypatch.context() as patch:  # such rows are signed as by release 0.3.0
+        patch.setattr("meshnode.features.adoption.sync.starters.capturing.LISTED_CELLS", 0)
+        desk = devices.desk.migrate(folders(), declared=False)
+    desk.run("UPDATE folder SET name = 'Office' WHERE name = 'Work'", "DELETE FROM folder WHERE name = 'Samples'")
+    devices.install(folders(), declared=False)
+    devices.meet({NAMES: ["Inbox", "Office", "Old"], NOTES: [("Hint", "Old"), ("Welcome", "Inbox")]})
+
+
+def test_an_invalid_or_oversized_list_counts_as_empty():
+    oversized = b"\x91\x91\x93\xc6\x01\0\0\0" + bytes(2**24) + b"\0\x80"
+    for data in b"text", zlib.compress(b"\x91\x01"), zlib.compress(oversized):
+        assert lists.unpack(data) == lists.StarterList()
+
+
+def test_a_long_list_is_cut_to_fit_in_a_record():
+    originals = [Original(digest(n), n, {"name": digest(-n)}) for n in range(12_000)]
+    kept = lists.unpack(lists.pack(lists.StarterList(originals))).originals
+    assert lists.LISTED_CELLS // 2 < len(kept) < len(originals)
+    assert kept == originals[: len(kept)]
