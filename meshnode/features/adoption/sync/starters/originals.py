@@ -77,7 +77,9 @@ def mesh_form(workspace: Workspace, table: BoundTable, file_row: Values) -> Valu
     row = workspace.in_mesh(table, file_row)
     for reference in table.app.references:
         parent = workspace.shown_parent(reference, file_row)
-        row[reference.cell] = references.encode(reference, row, workspace.token_of(reference, parent) if parent else None)
+        row[reference.cell] = references.encode(
+            reference, row, workspace.token_of(reference, parent) if parent else None
+        )
     return row
 
 
