@@ -180,6 +180,12 @@ def test_edits_of_lines_with_hidden_identities_land_where_they_were_meant_or_con
     assert merges > 95
 
 
+def test_a_new_heading_gains_no_blank_line_after_the_other_sides_item():
+    old = "# A\n\n- one\n\n\n# C\n"
+    with_item, with_heading = "# A\n\n- one\n\n- two\n\n# C\n", "# A\n\n- one\n\n\n# B\n\n\n# C\n"
+    assert "- two\n\n# B\n" in merge_text(old, with_item, with_heading)
+
+
 def test_a_text_that_only_one_side_has_changed_comes_out_exactly(rng):
     pieces = ["a", "b c", "1. ", "2) ", "- ", "# ", "[x] ", "  ", "\t", "\n", "\n", "\n\n", "\0", "字"]
     for _ in range(500):

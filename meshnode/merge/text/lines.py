@@ -152,8 +152,10 @@ class _Merge:
         ]
         if len(known) == 2 and below == above + 1:
             return _changed(self._old.gaps[below], *known)
-        choose = max if line.depth < 0 else min  # a heading keeps its distance
-        return known[0] if known else choose(self._gaps_beside(above, below), key=len, default="")
+        if known:
+            return known[0]
+        is_heading = line.depth < 0  # it stays apart from the line above
+        return min((gap for gap in self._gaps_beside(above, below) if gap or not is_heading), key=len, default="")
 
     def _gaps_beside(self, above: int, below: int) -> Iterator[str]:
         """Yield the gap after one line and the gap before the other, unless the line is at an end of the text."""
