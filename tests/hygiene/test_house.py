@@ -13,7 +13,7 @@ MODULES = sorted((ROOT / "meshnode").rglob("*.py"))
 PRIVATE_MODULE = ROOT / "meshnode" / "net" / "quic" / "aioquic_private.py"
 ALLOWED = re.compile("__|hiddenimports$")  # PyInstaller reads `hiddenimports` from a hook
 TEXT_SUFFIXES = {".py", ".md", ".toml", ".txt", ""}
-FOREIGN = re.compile(r"/work/|/tmp/venv|/tmp/design")
+LOCAL_PATH = re.compile(rf"(?<![\w./~-]){re.escape(ROOT.as_posix())}/")  # wherever this checkout is
 
 
 @pytest.fixture(scope="module")
@@ -58,16 +58,16 @@ def test_private_names_of_aioquic_stay_in_one_module(trees) -> None:
     assert found == []
 
 
-@pytest.mark.parametrize("folder", ["meshnode", "tests", "certs", "examples", "docs", ".ci", "."])
-def test_no_file_mentions_local_machine_paths(folder: str) -> None:
+@pytest.mark.parametrize("folder", ["meshnode", "tests", "certs", "examples", "docs", ".ci", ".github", "."])
+def test_no_file_mentions_the_path_of_the_checkout(folder: str) -> None:
     files = (ROOT / folder).iterdir() if folder == "." else (ROOT / folder).rglob("*")
     foreign = [
         str(file)
         for file in files
         if file.is_file()
         and file.suffix in TEXT_SUFFIXES
-        and file not in (Path(__file__), ROOT / ".git")  # in a git worktree, .git is a file
-        and FOREIGN.search(file.read_text(encoding="utf-8", errors="replace"))
+        and file != ROOT / ".git"  # in a git worktree, .git is a file
+        and LOCAL_PATH.search(file.read_text(encoding="utf-8", errors="replace"))
     ]
     assert foreign == []
 
