@@ -57,7 +57,9 @@ class Terminal:
         return await asyncio.create_subprocess_exec(
             *command,
             cwd=self.home.parent,
-            env=environment({"MESHNODE_HOME": str(self.home), "PYTHONPATH": str(ROOT)}),
+            env=environment(
+                {"MESHNODE_HOME": str(self.home), "XDG_DATA_HOME": f"{self.home}-apps", "PYTHONPATH": str(ROOT)}
+            ),
             start_new_session=True,
             **dict.fromkeys(("stdin", "stdout", "stderr"), asyncio.subprocess.PIPE),
         )
@@ -236,7 +238,7 @@ async def test_diagnosing_a_blocked_port(desk):
 
 async def test_embedding_and_attachments(desk):
     await desk.run("meshnode", "init")
-    assert await desk.python("README.md") == ["Note(id='n2', title='Bread')\n"]
+    assert await desk.python("README.md") == ["[{'body': 'Bread'}]\n"]
     for page in ("docs/building.md", "docs/modelling.md", "docs/reference/embedding.md", "docs/reference/memory.md"):
         assert await desk.python(page) == blocks(page, "text")
 
