@@ -6,13 +6,15 @@ import argparse
 import sys
 from collections import Counter
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[2]))
 
 from meshnode.util.gc_tuning import tune_gc
 from sim.apps.plan import EVERYDAY, FEATURES, TRANSACTIONS, plan_of
-from sim.apps.run import Outcome, run
+from sim.apps.progress import Progress
+from sim.apps.run import Outcome, random_steps, run
 
 
 def shrink(outcome: Outcome) -> Outcome:
@@ -25,6 +27,7 @@ def shrink(outcome: Outcome) -> Outcome:
             smaller = run(replace(outcome.plan, steps=steps[:start] + steps[start + size :], is_shortened=True))
             if checker in smaller.failed:
                 outcome = smaller
+                print(f"seed {outcome.plan.seed}: shrunk to {len(outcome.plan.steps)} steps", file=sys.stderr)
     return outcome
 
 
@@ -41,9 +44,12 @@ def main() -> int:
     options = parser.parse_args()
     tune_gc()
     failed, happened = Counter[str](), Counter[str]()
+    progress = Progress(options.seeds)
     for seed in range(options.seed, options.seed + options.seeds):
         plan = plan_of(seed, options.features, options.steps, options.tier)
-        outcome = run(plan, tell=print if options.trace else None)
+        script = partial(random_steps, on_step=partial(progress.step, plan))
+        outcome = run(plan, script, tell=print if options.trace else None)
+        progress.finish(outcome)
         failed.update(outcome.failed)
         happened += outcome.happened
         if outcome.findings:

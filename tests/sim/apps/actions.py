@@ -12,7 +12,7 @@ from meshnode.features.integrity.repair_service import repair_home
 from meshnode.home.directory import Home
 from meshnode.limits import MIB
 from meshnode.node.local import open_local
-from sim.apps import commands, notes, typed
+from sim.apps import commands, typed
 from sim.apps.application import Transaction
 from sim.apps.checkers import QUICK, attachment_names
 from sim.apps.device import Device
@@ -76,6 +76,10 @@ async def edit_note(mesh: Mesh, device: Device, chance: Chance) -> None:
         await mesh.notes.edit(device, chance)
 
 
+async def write_tasks(mesh: Mesh, device: Device, chance: Chance) -> None:
+    await mesh.tasks.write_random(_writer(mesh, device), chance)
+
+
 async def migrate(mesh: Mesh, device: Device, _chance: Chance) -> None:
     """Run the application's next migration. Devices that take turns all upgrade before they write again."""
     for each in mesh.members if mesh.plain_file else [device]:
@@ -129,6 +133,13 @@ async def connect(mesh: Mesh, device: Device, chance: Chance) -> None:
     await device.node.request_sync()
     mesh.did(device, "connects", f"to {other.name}")
     await asyncio.sleep(chance.spread(1))
+
+
+async def interrupt(mesh: Mesh, device: Device, chance: Chance) -> None:
+    """Cut a device off while it sends a transaction."""
+    await write_tasks(mesh, device, chance)
+    await asyncio.sleep(chance.spread(10 * mesh.plan.job_s + 2 * mesh.plan.latency_s))
+    await cut(mesh, device, chance)
 
 
 async def sync(mesh: Mesh, device: Device, _chance: Chance) -> None:
@@ -411,7 +422,7 @@ async def undo(mesh: Mesh, device: Device, chance: Chance) -> None:
     """Undo one of the latest transactions, whichever device made it."""
     if await _is_current(device := _writer(mesh, device)):
         latest = (await device.node.activity(limit=5)).transactions
-        for each in chance.shuffled([each for each in latest if notes.TABLE not in each.tables])[:1]:
+        for each in chance.shuffled([each for each in latest if {*each.tables} <= {*mesh.schema.synced}])[:1]:
             if await commands.revert(mesh, device, transaction=each.id):
                 mesh.did(device, "undoes", f"{each.name}'s {[(row.action, row.table, row.key) for row in each.rows]}")
 

@@ -195,6 +195,14 @@ async def edits_merge(state: State) -> Findings:
                 yield Finding(f"on {device.name}, {text}")
 
 
+async def tasks_arrive(state: State) -> Findings:
+    """Every device shows every transaction on the tasks."""
+    tasks = state.mesh.tasks
+    for device in state.mesh.members if tasks.exist else ():
+        for transaction, lacking in tasks.missing(await tasks.shown(device)):
+            yield Finding(f"on {device.name}, {lacking} lack the transaction in which {transaction}")
+
+
 async def hidden_rows_cannot_be_shown(state: State) -> Findings:
     """SQLite or the profile refuses every row that a conflict hides."""
     for device in state.mesh.members:
@@ -487,6 +495,7 @@ QUICK: Final[tuple[Checker, ...]] = (
     conflicts_are_concurrent,
     equals_plain_file,
     edits_merge,
+    tasks_arrive,
     converted_once,
     files_valid,
     profile_holds,

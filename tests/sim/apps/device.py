@@ -5,15 +5,19 @@ from __future__ import annotations
 import asyncio
 import shutil
 import sqlite3
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager
 from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 from meshnode import Node
 from meshnode.home.config_file import change_settings
 from meshnode.home.directory import Home
 from sim.apps.sandbox import Sandbox
 from sim.apps.udp import HOST
+
+if TYPE_CHECKING:
+    from sim.apps.program import Program
 
 FIRST_PORT = 5000
 LOCK_POLL_S = 0.002
@@ -32,6 +36,10 @@ class Device:
         self.has_synced_events = False  # its store has all that the members had at the last `wait`
         self.is_running = self.is_released = self.is_isolated = self.is_full = self.is_reader = False
         self.node: Node
+        self.program: Program | None = None  # the application, if it embeds the node and uses `node.database`
+        self.on_ready: Callable[[], None] = lambda: None  # called whenever the node has started and has its tables
+        self._is_installed = False
+        self._background: list[asyncio.Task[None]] = []
         self._sandbox, self._wal = sandbox, Path(f"{self.file}-wal")
         self.folder.mkdir()
         sandbox.track(self.file)
@@ -48,10 +56,26 @@ class Device:
             self._sandbox.date_files()
             self.node = await Node.open(self.home, invite=invite, freeze=False).__aenter__()
             self.is_running = True
+            if self.program:
+                await self.program.start()
+            if self._is_installed:
+                self.on_ready()
+
+    def mark_installed(self) -> None:
+        self._is_installed = True
+        self.on_ready()
+
+    def run_in_background(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run something until the node stops."""
+        self._background.append(asyncio.create_task(work))
 
     async def stop(self) -> None:
         if self.is_running:
             self.is_running = False
+            while self._background:
+                self._background.pop().cancel()
+            if self.program:
+                self.program.stop()
             await self.node.close()
 
     async def crash(self) -> None:
@@ -115,10 +139,26 @@ class Device:
     def connect(self, *, foreign_keys: bool = False) -> Iterator[sqlite3.Connection]:
         """Open the file as the application. Do not await in the block: the node would wait for a lock in real time."""
         with closing(sqlite3.connect(self.file, isolation_level=None, timeout=0)) as db:
-            db.create_function("julianday", 0, lambda: self._wall_ms() / 86_400e3 + UNIX_EPOCH_JULIAN_DAY)
+            self.set_clock_of(db)
             db.execute(f"PRAGMA foreign_keys = {foreign_keys}")
             yield db
         self._sandbox.date_files()
+
+    async def transact(self, work: Callable[[sqlite3.Connection], None], *, foreign_keys: bool = True) -> None:
+        """Run a write transaction of the application, and commit it unless `work` has ended it."""
+        if self.program:
+            await self.start()
+            await self.program.transact(work, foreign_keys=foreign_keys)
+            return
+        await self.until_unlocked()
+        with self.connect(foreign_keys=foreign_keys) as db:
+            db.execute("BEGIN IMMEDIATE")
+            work(db)
+            db.commit()
+
+    def set_clock_of(self, db: sqlite3.Connection) -> None:
+        """Give a connection the device's clock, which the node's triggers read."""
+        db.create_function("julianday", 0, lambda: self._wall_ms() / 86_400e3 + UNIX_EPOCH_JULIAN_DAY)
 
     def _wall_ms(self) -> float:
         return self._sandbox.wall_ns() / 10**6 + self._sandbox.clock_errors_ms.get(self.home, 0)

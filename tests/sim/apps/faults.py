@@ -9,6 +9,7 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
+from meshnode.engine.apply import changesets
 from meshnode.engine.conflicts import conflict_store
 from meshnode.features.adoption import file_conflicts, resolution
 from meshnode.features.adoption.file import checkout_schema, writer
@@ -26,6 +27,7 @@ from meshnode.merge import rules
 from meshnode.merge.heads import RowHeads
 from meshnode.model import event
 from meshnode.model.conflict import SITE_OF_RANK, Status
+from meshnode.model.hlc import Hlc
 from meshnode.store.delivery import peers
 
 Patch = AbstractContextManager[object]
@@ -187,6 +189,11 @@ def conflicts_listed_twice() -> Patch:
 def undeclared_rules_ignored() -> Patch:
     """A profile's `unique` rule applies only if the schema declares it too."""
     return patch.object(Rule, "covers", lambda rule, _row: rule.is_declared)
+
+
+def closing_entries_ignore_their_clock() -> Patch:
+    """A peer that has sent an author's earlier transactions also ends the wait for later ones."""
+    return _around(changesets, "end_up_to", lambda end, tx, site, hlc: end(tx, site, Hlc(2 * hlc.physical, 0)))
 
 
 def background_task_raises() -> Patch:

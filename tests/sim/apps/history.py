@@ -19,7 +19,7 @@ from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 
 from meshnode.api.views.conflicts import ConflictView, SideView
-from sim.apps.cells import Cell, Identities, Missing, Row, Rows, Snapshot, key_of, row_of
+from sim.apps.cells import EXISTS, Cell, Identities, Missing, Row, Rows, Snapshot, key_of, row_of
 from sim.apps.profiles import LOCAL, LOCAL_ID
 from sim.apps.schema import Schema
 
@@ -225,6 +225,11 @@ class History:
         return [
             write for each in self.identities.alike(row) if each in self._by_row for write in self._by_row[each][column]
         ]
+
+    def always_had_tag(self, row: Row) -> bool:
+        """Return whether every insert under a key had a tag, and no delete can have cleared it."""
+        writes = [each for known in self.identities.under(row) for each in self._by_row.get(known, {}).get(EXISTS, ())]
+        return bool(writes) and all(each.cell.row.tag and each.cell.value is True for each in writes)
 
     def behind(self, cell: Cell, file: Snapshot | None = None) -> list[Write]:
         """Return the writes that may have given a cell its value, in a file or else in a conflict."""

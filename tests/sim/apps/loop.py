@@ -134,11 +134,13 @@ class _Thread(threading.Thread):
         self._own_turn.acquire()
 
 
-def run_coroutine_threadsafe(work: Coroutine[Any, Any, Any], _loop: Loop) -> asyncio.Task[Any]:
+def run_coroutine_threadsafe(work: Coroutine[Any, Any, Any], _loop: Loop) -> Future[Any]:
     """Replace asyncio's function. This one returns only once the result is there."""
     thread = threading.current_thread()
     assert isinstance(thread, _Thread)
-    return thread.block_on(work)
+    future: Future[Any] = Future()
+    _complete(future, thread.block_on(work).result)
+    return future
 
 
 class SerialExecutor(Executor):

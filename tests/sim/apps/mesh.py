@@ -8,6 +8,7 @@ import sqlite3
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from itertools import combinations, pairwise
 from pathlib import Path
 from typing import NamedTuple
@@ -15,6 +16,7 @@ from typing import NamedTuple
 from meshnode.api.views.conflicts import ConflictView
 from meshnode.errors import BusyError
 from meshnode.home.directory import Home
+from sim.apps import tasks
 from sim.apps.application import Statement
 from sim.apps.cells import Rows
 from sim.apps.device import Device
@@ -23,6 +25,7 @@ from sim.apps.notes import Notes
 from sim.apps.plain_file import PlainFile
 from sim.apps.plan import ACCIDENT_FEATURES, Plan
 from sim.apps.profiles import LOCAL
+from sim.apps.program import Program
 from sim.apps.sandbox import Sandbox
 from sim.apps.schema import version_of
 from sim.apps.shared_folder import SharedFolder
@@ -34,6 +37,8 @@ WAIT_S = 150  # longer than the dial backoff, and the minute before a peer resta
 STALLED_S = 15  # longer than a node looks for content before it reports that nobody has it
 ROUNDS = 10  # a device may answer what it receives with a repair
 SHOWN_CHARACTERS = 24  # of a value in the trace
+
+Statements = Callable[[sqlite3.Connection], Iterable[Statement]]
 
 
 class Finding(NamedTuple):
@@ -49,6 +54,7 @@ class Mesh:
         self.schema = plan.schema
         self.history = History(self.schema, enforces_references=not self.has("dangling"))
         self.notes = Notes(self, by_sql=self.has("adopted"))
+        self.tasks = tasks.Tasks(self)
         self.plain_file = PlainFile(self.schema, foreign_keys=not self.has("dangling")) if self.has("turns") else None
         self.had_accident = not ACCIDENT_FEATURES.keys().isdisjoint(plan.features)
         self.happened = Counter[str]()
@@ -88,6 +94,10 @@ class Mesh:
         if self._tell is not None:
             self._tell(f"{self.sandbox.loop.now_s:10.3f} {text.replace(str(self.folder), '')}")
 
+    def report(self, finding: Finding) -> None:
+        self.note(f"{finding.checker}: {finding.text}")
+        self.findings.append(finding)
+
     def did(self, device: Device, action: str, detail: object = "") -> None:
         """Count an action that took effect, and trace it."""
         self.happened[action] += 1
@@ -105,17 +115,30 @@ class Mesh:
         device.configure(peers, history_days=int(self.has("history_days")), **settings)
         device.is_reader = self.has("reader") and device is self.devices[-1]
         await device.start(await self._invite("reader" if device.is_reader else "member") if self.members else "")
+        await self._install(device)
+        self.members.append(device)
+        self.synced_ms = 0
+
+    async def _install(self, device: Device) -> None:
+        """Create the application's tables."""
+        sql = ";".join([self.schema.sql, *[tasks.SQL] * self.has("file_tasks")])
+        profile = None
+        if self.schema.profile.toml:
+            profile = self.folder / "profile.toml"
+            profile.write_text(self.schema.profile.toml)
         if self.has("typed"):
             device.file = Home(device.home).database_path
             await device.node.table("t0", Item).create(key="id")
+        elif self.has("database"):
+            device.program = Program(self, device, sql, profile)
+            await device.program.start()
         else:
             with device.connect() as db:
-                db.executescript(self.schema.sql)
-            profile = self.folder / "profile.toml"
-            profile.write_text(self.schema.profile.toml)
-            await device.adopt(profile if self.schema.profile.toml else None)
-        self.members.append(device)
-        self.synced_ms = 0
+                db.executescript(sql)
+            await device.adopt(profile)
+        if self.tasks.is_typed:
+            await self.tasks.create_typed(device)
+        device.mark_installed()
 
     async def _invite(self, role: str) -> str:
         inviter = self.members[0]
@@ -211,29 +234,30 @@ class Mesh:
         self.history.record_rows(listed)
         return [each for each in listed if each.table in self.schema.synced]
 
-    async def write(self, device: Device, statements: Callable[[sqlite3.Connection], Iterable[Statement]]) -> None:
+    async def write(self, device: Device, statements: Statements) -> None:
         """Run a transaction of the application, without the statements that break a constraint."""
-        await device.until_unlocked()
-        with device.connect(foreign_keys=not self.has("dangling")) as db:
-            db.execute("BEGIN IMMEDIATE")
-            states, done = [self.history.rows(db)], []
-            for sql, values in statements(db):
-                with suppress(sqlite3.IntegrityError):
-                    if (cursor := db.execute(sql, values)).rowcount:
-                        done.append((sql, values, cursor.lastrowid))
-                        states.append(self.history.rows(db))
-            for table in self.schema.profile.with_local:
-                db.execute(f"UPDATE {table} SET {LOCAL} = 'on {device.name}' WHERE id = (SELECT max(id) FROM {table})")
-            # It keeps stated references itself. SQLite overlooks a REPLACE that deletes the new row's own parent.
-            is_dangling = self.schema.profile.dangling(db) or db.execute("PRAGMA foreign_key_check").fetchone()
-            if is_dangling and not self.has("dangling"):
-                db.execute("ROLLBACK")
-                return
-            try:
-                db.execute("COMMIT")
-            except sqlite3.IntegrityError:  # a deferred foreign key
-                db.execute("ROLLBACK")
-                return
+        work = partial(self._write, device, statements)
+        await device.transact(work, foreign_keys=not self.has("dangling"))
+
+    def _write(self, device: Device, statements: Statements, db: sqlite3.Connection) -> None:
+        states, done = [self.history.rows(db)], []
+        for sql, values in statements(db):
+            with suppress(sqlite3.IntegrityError):
+                if (cursor := db.execute(sql, values)).rowcount:
+                    done.append((sql, values, cursor.lastrowid))
+                    states.append(self.history.rows(db))
+        for table in self.schema.profile.with_local:
+            db.execute(f"UPDATE {table} SET {LOCAL} = 'on {device.name}' WHERE id = (SELECT max(id) FROM {table})")
+        # It keeps stated references itself. SQLite overlooks a REPLACE that deletes the new row's own parent.
+        is_dangling = self.schema.profile.dangling(db) or db.execute("PRAGMA foreign_key_check").fetchone()
+        if is_dangling and not self.has("dangling"):
+            db.execute("ROLLBACK")
+            return
+        try:
+            db.execute("COMMIT")
+        except sqlite3.IntegrityError:  # a deferred foreign key
+            db.execute("ROLLBACK")
+            return
         for before, after in pairwise(states):
             self.history.record(device.name, before, after)
         self.history.record_broken_rules(states[0], states[-1])

@@ -16,7 +16,7 @@ async def check(mesh: Mesh, checkers: Iterable[Checker]) -> None:
     """Check that `wait` ends, that the files are then equal, and what the checkers require."""
     for name, problem in (("wait_ends", await mesh.wait()), ("files_equal", mesh.difference())):
         if problem:
-            _report(mesh, Finding(problem, checker=name))
+            mesh.report(Finding(problem, checker=name))
             raise Failed  # the other checkers need equal files
     state = await State.of(mesh)
     for conflict in state.every_conflict if mesh.is_traced else ():
@@ -26,9 +26,4 @@ async def check(mesh: Mesh, checkers: Iterable[Checker]) -> None:
             if checker in COUNTED_AFTER_ACCIDENTS and mesh.had_accident:
                 mesh.happened[f"after an accident: {checker.__name__}"] += 1
             else:
-                _report(mesh, finding._replace(checker=checker.__name__))
-
-
-def _report(mesh: Mesh, finding: Finding) -> None:
-    mesh.note(f"{finding.checker}: {finding.text}")
-    mesh.findings.append(finding)
+                mesh.report(finding._replace(checker=checker.__name__))

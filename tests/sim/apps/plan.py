@@ -10,13 +10,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from meshnode.limits import CATCH_UP_BACKLOG
+from meshnode.limits import CATCH_UP_BACKLOG, LIVE_BACKLOG
 from sim.apps.schema import Schema, TypedSchema, random_schema
 from sim.chance import Chance
 
 EVERYDAY, ACCIDENTS = "everyday", "accidents"
 TRANSACTIONS: Final = {EVERYDAY: 150, ACCIDENTS: 50}
-TRANSACTIONS_IN: Final = {"write": 1, "race": 2, "crash": 1, "put": 1}  # in each action
+TRANSACTIONS_IN: Final = {"write": 1, "race": 2, "crash": 1, "put": 1, "write_tasks": 1}  # in each action
 
 ALWAYS: Final = {"write": 42, "race": 7, "pause": 3, "cut": 5, "connect": 5, "sync": 2, "restart": 2}
 """The actions of every run, with their weights. Each is a function in `actions`."""
@@ -41,6 +41,12 @@ EVERYDAY_FEATURES: Final = {
     "typed": {},  # the application embeds the node, and has a typed table instead of a file
     "turns": {},  # the devices sync after every step
 }
+PROGRAM_FEATURES: Final = {
+    "observer": {},  # every commit is read and judged
+    "database": {},  # the application embeds the node, and uses `node.database`
+    "typed_tasks": {"write_tasks": 20, "interrupt": 3},  # further tables show whether transactions are whole
+    "file_tasks": {"write_tasks": 20, "interrupt": 3},  # the same, in the application's file
+}
 ACCIDENT_FEATURES: Final = {
     "backups": {"back_up": 4, "restore": 3},
     "repair": {"repair": 1, "rebuild": 2},
@@ -51,7 +57,7 @@ ACCIDENT_FEATURES: Final = {
     "retirement": {"retire": 1},
     "upgrade": {"upgrade": 3},  # of two devices, one starts with a release that has no ancestry
 }
-FEATURES: Final = EVERYDAY_FEATURES | ACCIDENT_FEATURES
+FEATURES: Final = EVERYDAY_FEATURES | PROGRAM_FEATURES | ACCIDENT_FEATURES
 """A run has about a third of its tier's features, so that each pair meets often and no run is too disturbed."""
 
 RARE: Final = ("typed", "turns")  # half as likely as the others, because they exclude so much
@@ -79,6 +85,7 @@ class Plan:
     latency_s: float = 0.005
     batch_events: int = 128  # events per frame; with few, a cut connection delivers part of a transaction
     catch_up_backlog: int = CATCH_UP_BACKLOG  # backlog length from which current state is sent first
+    live_backlog: int = LIVE_BACKLOG  # backlog length from which new events overtake it
 
 
 def plan_of(
@@ -105,6 +112,7 @@ def plan_of(
         latency_s=chance.pick((0.001, 0.005, 0.04)),
         batch_events=chance.pick((128, 128, 1, 3)),
         catch_up_backlog=chance.pick((CATCH_UP_BACKLOG, CATCH_UP_BACKLOG, 10)),
+        live_backlog=chance.pick((LIVE_BACKLOG, 6)) if "observer" in features else LIVE_BACKLOG,
     )
 
 
@@ -123,7 +131,7 @@ def _steps(chance: Chance, features: Sequence[str], transactions: int) -> list[t
     weights = [*ALWAYS.items(), *(each for name in features for each in FEATURES[name].items())]
     actions = [action for action, weight in weights for _ in range(weight)]
     if "turns" in features:
-        actions = [each for each in actions if each not in ("race", "cut", "connect", "fill_quota")]
+        actions = [each for each in actions if each not in ("race", "cut", "interrupt", "connect", "fill_quota")]
     steps: list[tuple[int, str]] = []
     while transactions > 0:
         steps.append((len(steps), action := chance.pick(actions)))

@@ -7,7 +7,7 @@ import logging
 import traceback
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -15,6 +15,7 @@ from sim.apps import actions
 from sim.apps.checkers import CHECKERS
 from sim.apps.earlier_release import earlier_releases
 from sim.apps.mesh import Finding, Mesh
+from sim.apps.observer import Observer
 from sim.apps.oracle import Failed, check
 from sim.apps.plan import Plan
 from sim.apps.sandbox import Sandbox
@@ -47,8 +48,9 @@ class Outcome:
         return "\n".join([*lines, f"    {' '.join(map(str, command))}"])
 
 
-async def random_steps(mesh: Mesh) -> None:
+async def random_steps(mesh: Mesh, on_step: Callable[[int], None] = lambda _number: None) -> None:
     for number, action in mesh.plan.steps:
+        on_step(number)
         chance = Chance(mesh.plan.seed, f"step {number}")
         mesh.history.step = number
         mesh.step_times_ms.append(mesh.now_ms)
@@ -65,7 +67,8 @@ def run(plan: Plan, script: Script = random_steps, tell: Callable[[str], None] |
     sandbox = Sandbox(plan)
     with memory_folder() as folder, remembered_signatures(), sandbox.entered(), closing(sandbox.loop) as loop:
         mesh = Mesh(plan, sandbox, Path(folder), tell)
-        with logged_errors(mesh), earlier_releases(mesh):
+        observing = Observer(mesh).watching() if mesh.has("observer") else nullcontext()
+        with logged_errors(mesh), earlier_releases(mesh), observing:
             loop.run_until_complete(_run(mesh, script))
     return Outcome(plan, mesh.findings, mesh.happened)
 

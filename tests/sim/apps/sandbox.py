@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import random
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -20,7 +20,7 @@ from support.schema_template import migrate_from_template
 from meshnode.engine.core.environment import Environment
 from meshnode.features.adoption.file.access import Timing
 from meshnode.home.database_file import DatabaseFile
-from meshnode.limits import CAPTURE_RETRY_S, KIB
+from meshnode.limits import CAPTURE_RETRY_S, KIB, LIVE_EVENTS, LIVE_WAITING
 from meshnode.net.host.adapters import Selection
 from meshnode.node.network_loading import load_network
 from meshnode.runtime.storage import environment
@@ -42,7 +42,8 @@ class Sandbox:
 
     def __init__(self, plan: Plan) -> None:
         self.loop = loops.Loop(Chance(plan.seed, "jobs"), plan.job_s)
-        self.loop.after_thread = self.date_files
+        self.loop.after_thread = self._after_thread
+        self.on_written: Callable[[Path], None] = lambda _: None  # gets each database that a thread has written
         self.network = udp.Network(self.loop, plan.latency_s)
         self.watches: list[_Watch] = []
         self.clock_errors_ms: dict[Path, int] = {}  # by home
@@ -56,8 +57,13 @@ class Sandbox:
         """Keep the modification times of a database and its WAL in virtual time."""
         self._modified_ns |= {f"{database}{suffix}": 0 for suffix in ("", "-wal")}
 
-    def date_files(self) -> None:
-        """Give the files that were just written the virtual time, and notify their watches."""
+    def _after_thread(self) -> None:
+        for path in sorted(self.date_files()):
+            self.on_written(path)
+
+    def date_files(self) -> set[Path]:
+        """Give the files that were just written the virtual time, notify their watches, and return their databases."""
+        written = set()
         for path, known_ns in self._modified_ns.items():
             with suppress(FileNotFoundError):
                 if os.stat(path).st_mtime_ns != known_ns:
@@ -65,6 +71,8 @@ class Sandbox:
                     os.utime(path, ns=(now_ns, now_ns))
                     for watch in self.watches:
                         watch.written(path)
+                    written.add(Path(path.removesuffix("-wal")))
+        return written
 
     @contextmanager
     def entered(self) -> Iterator[None]:
@@ -123,6 +131,9 @@ class Sandbox:
             "meshnode.features.tables.base_edits.INLINE_MERGE_CHARACTERS": PAYLOAD_BYTES,
             "meshnode.sync.send_window.SendWindow.events": self._plan.batch_events,
             "meshnode.engine.delivery.catch_up.CATCH_UP_BACKLOG": self._plan.catch_up_backlog,
+            "meshnode.engine.delivery.staging.LIVE_BACKLOG": self._plan.live_backlog,
+            "meshnode.engine.delivery.staging.LIVE_WAITING": min(LIVE_WAITING, self._plan.live_backlog),
+            "meshnode.engine.delivery.staging.LIVE_EVENTS": min(LIVE_EVENTS, self._plan.live_backlog),
         }
 
 

@@ -18,8 +18,9 @@ SCHEMA = Schema(
 TEXT_KEYS = Schema([Table("text", ("t0", "t0"), uniques=("(u)",)), Table("text", ("t0", "t0"))], [("convert", "t0")])
 
 
-def play(script: Script, *features: str, devices: int = 2, schema: Schema = SCHEMA) -> Outcome:
-    return run(Plan(seed=0, schema=schema, features=features, devices=devices), script, tell=print)
+def play(script: Script, *features: str, devices: int = 2, schema: Schema = SCHEMA, **options: int) -> Outcome:
+    """Run a script. `options` are further fields of `Plan`."""
+    return run(Plan(seed=0, schema=schema, features=features, devices=devices, **options), script, tell=print)
 
 
 async def act(mesh: Mesh, device: Device, *names: str) -> None:

@@ -24,6 +24,7 @@ CAUGHT_BY = {
     "conflicts_are_concurrent": faults.seen_values_conflict,
     "equals_plain_file": faults.conversions_undone,
     "edits_merge": faults.increments_dropped,
+    "tasks_arrive": faults.deletes_thrown_away,
     "same_conflicts": faults.conflicts_only_at_the_loser,
     "listed_once": faults.conflicts_listed_twice,
     "converted_once": faults.versions_not_checked,
@@ -73,7 +74,15 @@ async def counting_apart(mesh):
         mesh.notes.expected[KEPT].views += 1
 
 
+async def deleting_a_task(mesh):
+    a = mesh.members[0]
+    keys = await mesh.tasks.write(a, inserts=1)
+    await a.flush()
+    await mesh.tasks.write(a, deleted=keys)
+
+
 SCENARIOS = {
+    "tasks_arrive": (deleting_a_task, "file_tasks"),
     "conflicts_are_concurrent": (overwriting,),
     "equals_plain_file": (migrating_in_turn, "migrations", "turns"),
     "edits_merge": (counting_apart, "rules"),

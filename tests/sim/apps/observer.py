@@ -1,0 +1,117 @@
+"""Read each device's rows at every commit, as its application might. The checkers see only a mesh that has synced."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import AsyncIterator, Iterator
+from contextlib import closing, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Final
+from unittest.mock import patch
+
+from meshnode.errors import MeshError
+from meshnode.store.sqlite.database import Database, Tx
+from sim.apps import tasks
+from sim.apps.cells import Rows, row_of
+from sim.apps.device import Device
+from sim.apps.mesh import Finding, Mesh
+from sim.apps.tasks import Task
+
+PROMISES: Final = ("reads_succeed", "rows_were_written", "transactions_are_whole", "no_conflict_flashes")
+
+# The API answers only after further commits, by when a conflict may have ended.
+TASK_CONFLICTS: Final = f"""
+SELECT name, key FROM meshnode_conflicts JOIN meshnode_tables ON meshnode_tables.no = table_no
+WHERE status = 'open' AND name IN {tasks.TABLES}"""
+
+
+class Observer:
+    def __init__(self, mesh: Mesh) -> None:
+        self._mesh = mesh
+        self._reported: set[tuple[str, str]] = set()
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        original = Database.transaction
+
+        @contextmanager
+        def transaction(store: Database) -> Iterator[Tx]:
+            changes = store.total_changes
+            with original(store) as tx:
+                yield tx
+            if store.total_changes != changes:  # a connection of our own would parse the large schema every time
+                self._read_store(store.path, store._connection)
+
+        self._mesh.sandbox.on_written = self._read_file
+        for device in self._mesh.devices:
+            device.on_ready = partial(self._subscribe, device)
+        with patch.object(Database, "transaction", transaction):
+            yield
+
+    # --- Reading
+
+    def _read_store(self, path: Path, db: sqlite3.Connection) -> None:
+        mesh = self._mesh
+        for device in (each for each in mesh.members if each.home == path.parent):
+            with self._reading(device):
+                if mesh.has("typed"):
+                    self._check_rows(device, mesh.history.rows(db))
+                if mesh.tasks.is_typed:
+                    self._check_tasks(device, tasks.read(db))
+                for table, key in db.execute(TASK_CONFLICTS).fetchall() if mesh.tasks.exist else ():
+                    self._report("no_conflict_flashes", f"{device.name} lists a conflict on {table}[{key!r}]")
+
+    def _read_file(self, path: Path) -> None:
+        mesh = self._mesh
+        for device in (each for each in mesh.members if each.file == path):
+            with self._reading(device), closing(sqlite3.connect(path, timeout=0)) as db:
+                self._check_rows(device, mesh.history.rows(db))
+                if mesh.has("file_tasks"):
+                    self._check_tasks(device, tasks.read(db))
+
+    @contextmanager
+    def _reading(self, device: Device) -> Iterator[None]:
+        try:
+            yield
+            self._mesh.happened["observed commits"] += 1
+        except sqlite3.Error as error:
+            if error.sqlite_errorcode != sqlite3.SQLITE_BUSY:  # the writer has yet to commit
+                self._report("reads_succeed", f"a read on {device.name} raises {error!r}")
+
+    def _subscribe(self, device: Device) -> None:
+        """Follow the tasks with a live query, for as long as the device's node runs."""
+        source = device.node if self._mesh.tasks.is_typed else device.program and device.program.database
+        if self._mesh.tasks.exist and source is not None:
+            device.run_in_background(self._follow(device, source.live(tasks.QUERY, row=Task)))
+
+    async def _follow(self, device: Device, results: AsyncIterator[list[Task]]) -> None:
+        try:
+            async for shown in results:
+                self._mesh.happened["live results"] += 1
+                self._check_tasks(device, shown)
+        except MeshError as error:
+            self._report("reads_succeed", f"the live query on {device.name} ends with {error!r}")
+
+    # --- Judging
+
+    def _check_tasks(self, device: Device, shown: list[Task]) -> None:
+        mesh = self._mesh
+        for task in mesh.tasks.unwritten(shown):
+            self._report("rows_were_written", f"{device.name} shows {task} without its insert")
+        for transaction, lacking in mesh.tasks.torn(shown):
+            text = f"{device.name} shows the transaction in which {transaction}, except in {lacking}"
+            self._report("transactions_are_whole", text)
+
+    def _check_rows(self, device: Device, rows: Rows) -> None:
+        """Look in the random tables for a row without a tag, under a key that was only ever inserted with one."""
+        history = self._mesh.history
+        for table in self._mesh.schema.tables:
+            for values in (each for each in rows[table] if each["tag"] is None):
+                if history.always_had_tag(row_of(table, values)):
+                    self._report("rows_were_written", f"{device.name} shows {f'{values}':.200} without its insert")
+
+    def _report(self, promise: str, text: str) -> None:
+        if (promise, text) not in self._reported:
+            self._reported.add((promise, text))
+            self._mesh.report(Finding(text, checker=promise))
