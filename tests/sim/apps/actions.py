@@ -17,10 +17,9 @@ from sim.apps.application import Transaction
 from sim.apps.checkers import QUICK, attachment_names
 from sim.apps.device import Device
 from sim.apps.history import Write
-from sim.apps.mesh import GLANCE_S, Mesh, describe
+from sim.apps.mesh import GLANCE_S, Finding, Mesh, describe
 from sim.apps.oracle import check
 from sim.apps.sandbox import PAYLOAD_BYTES
-from sim.apps.schema import version_of
 from sim.chance import Chance
 
 DAY_S = 86_400
@@ -42,7 +41,14 @@ async def write(mesh: Mesh, device: Device, chance: Chance) -> None:
     await mesh.write(
         device,
         lambda db: Transaction(
-            db, mesh.schema, mesh.history, chance, name=device.name, large=mesh.has("blobs"), attachments=attachments
+            db,
+            mesh.schema,
+            mesh.history,
+            chance,
+            name=device.name,
+            large=mesh.has("blobs"),
+            attachments=attachments,
+            is_paired=device in mesh.members,
         ).statements(),
     )
 
@@ -86,6 +92,29 @@ async def migrate(mesh: Mesh, device: Device, _chance: Chance) -> None:
         await mesh.migrate(each)
     if mesh.plain_file:
         mesh.plain_file.migrate()
+
+
+async def fail_to_migrate(mesh: Mesh, device: Device, chance: Chance) -> None:
+    """Upgrade by one or more releases in a block that raises or is killed. Work on, and then complete the upgrade."""
+    program, last = device.program, len(mesh.schema.migrations)
+    if program is None or program.release == last:
+        return
+    await device.start()
+    version, is_killed = program.release, chance.hit(0.5)
+    program.release = chance.between(version + 1, last)
+    await program.fail_to_migrate(chance.between(version, program.release), is_killed=is_killed)
+    mesh.did(device, "is killed in a migration" if is_killed else "raises in a migration")
+    await device.start()
+    for each in chance.some([device, *mesh.members], 0.5):
+        await write(mesh, each, chance)
+    await asyncio.sleep(GLANCE_S)
+    if mesh.version(device) != version and not any(file.problem for file in await device.node.adopted_files()):
+        mesh.report(Finding(f"{device.name} reports no problem with its file", checker="failed_migrations_pause"))
+    await program.migrate()
+
+
+async def change_starter_row(mesh: Mesh, device: Device, chance: Chance) -> None:
+    await mesh.starter_rows.change_random(_writer(mesh, device), chance)
 
 
 async def copy_file(mesh: Mesh, device: Device, _chance: Chance) -> None:
@@ -146,7 +175,7 @@ async def sync(mesh: Mesh, device: Device, _chance: Chance) -> None:
     """Connect all devices and wait. That must succeed, unless the users have given it a reason not to."""
     await mesh.connect(mesh.members)
     mesh.did(device, "syncs all")
-    is_migrated = all(_version(mesh, each) == mesh.newest_version for each in mesh.members)
+    is_migrated = all(mesh.version(each) == mesh.newest_version for each in mesh.members)
     if is_migrated and not any(each.is_released or each.is_full for each in mesh.members):
         await _attach_again(mesh)
         await check(mesh, QUICK)
@@ -162,13 +191,8 @@ async def end_turn(mesh: Mesh, action: str) -> None:
     """Let every change reach every file. That usually needs no `wait`, which would take most of a run's time."""
     await mesh.connect(mesh.members)
     await asyncio.sleep(0.5)
-    if action == "put" or mesh.difference():  # a `put` of the value that a cell has leaves the files equal
+    if action in ("put", "change_starter_row") or mesh.difference():  # these may leave the compared rows equal
         await check(mesh, QUICK)
-
-
-def _version(mesh: Mesh, device: Device) -> int:
-    with device.connect() as db:
-        return version_of(db) if mesh.schema.migrations else 0
 
 
 async def set_clock(mesh: Mesh, device: Device, chance: Chance) -> None:
@@ -209,12 +233,30 @@ async def crash(mesh: Mesh, device: Device, chance: Chance) -> None:
         await device.start()
 
 
-async def join(mesh: Mesh, _device: Device, _chance: Chance) -> None:
+async def join(mesh: Mesh, _device: Device, chance: Chance) -> None:
+    """Add the next device. Its release is usually the newest in use, but may be older or newer."""
     for device in mesh.devices[len(mesh.members) :][:1]:
-        await mesh.join(device)
-        while mesh.plain_file and _version(mesh, device) < mesh.newest_version:
+        release = mesh.newest_version
+        if mesh.has("migrations") and not mesh.plain_file and chance.hit(0.4):
+            release = chance.between(0, len(mesh.schema.migrations))
+        await install(mesh, device, chance, release)
+        while mesh.plain_file and mesh.version(device) < mesh.newest_version:
             await mesh.migrate(device)
         mesh.did(device, "joins")
+
+
+async def install(mesh: Mesh, device: Device, chance: Chance, release: int = 0) -> None:
+    """Install and pair. With `late_pairing`, the user may work in between."""
+    if not (mesh.has("late_pairing") and mesh.members):
+        await mesh.join(device, release)
+        return
+    async with mesh.pairing_later(device, release):
+        for _ in range(0 if device.is_reader or mesh.plain_file else chance.pick((0, 2, 4))):
+            await write(mesh, device, chance)
+            if mesh.has("starter_rows"):
+                await change_starter_row(mesh, device, chance)
+        await pause(mesh, device, chance)
+    mesh.did(device, "pairs late")
 
 
 async def retire(mesh: Mesh, _device: Device, _chance: Chance) -> None:
@@ -431,7 +473,7 @@ async def heal(mesh: Mesh) -> None:
     """Remove every reason for the files to differ."""
     mesh.note("healing")
     for device in mesh.devices[len(mesh.members) :]:
-        await mesh.join(device)
+        await install(mesh, device, Chance(mesh.plan.seed, "heal"), mesh.newest_version)
     await mesh.connect(mesh.members)
     for device in mesh.members:
         await device.node.set_config({"blob_quota_mib": 0})

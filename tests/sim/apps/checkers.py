@@ -13,6 +13,7 @@ from typing import Final
 from meshnode import Attachment
 from meshnode.api.views.conflicts import ConflictView, SideView
 from meshnode.errors import MeshError
+from sim.apps import starter_rows
 from sim.apps.cells import EXISTS, Cell, Missing, Row, Rows, Snapshot, key_of, row_of
 from sim.apps.device import Device
 from sim.apps.history import HIDING, Kind, Replacements, Write
@@ -201,6 +202,20 @@ async def tasks_arrive(state: State) -> Findings:
     for device in state.mesh.members if tasks.exist else ():
         for transaction, lacking in tasks.missing(await tasks.shown(device)):
             yield Finding(f"on {device.name}, {lacking} lack the transaction in which {transaction}")
+
+
+async def starter_rows_exist_once(state: State) -> Findings:
+    """Every file has the same starter rows, once each and as the users left them, with their children."""
+    mesh, files = state.mesh, []
+    for device in mesh.members if mesh.has("starter_rows") else ():
+        conflicts = await device.node.conflicts()
+        with device.connect() as db:
+            problems = list(mesh.starter_rows.problems(db, conflicts))
+            files.append(set(starter_rows.read(db)))
+        for text in problems:
+            yield Finding(f"on {device.name}, {text}")
+        if differing := files[0] ^ files[-1]:
+            yield Finding(f"{mesh.members[0].name} and {device.name} differ in {sorted(map(repr, differing))}")
 
 
 async def hidden_rows_cannot_be_shown(state: State) -> Findings:
@@ -496,6 +511,7 @@ QUICK: Final[tuple[Checker, ...]] = (
     equals_plain_file,
     edits_merge,
     tasks_arrive,
+    starter_rows_exist_once,
     converted_once,
     files_valid,
     profile_holds,

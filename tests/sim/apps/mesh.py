@@ -16,7 +16,7 @@ from typing import NamedTuple
 from meshnode.api.views.conflicts import ConflictView
 from meshnode.errors import BusyError
 from meshnode.home.directory import Home
-from sim.apps import tasks
+from sim.apps import starter_rows, tasks
 from sim.apps.application import Statement
 from sim.apps.cells import Rows
 from sim.apps.device import Device
@@ -55,6 +55,7 @@ class Mesh:
         self.history = History(self.schema, enforces_references=not self.has("dangling"))
         self.notes = Notes(self, by_sql=self.has("adopted"))
         self.tasks = tasks.Tasks(self)
+        self.starter_rows = starter_rows.StarterRows(self)
         self.plain_file = PlainFile(self.schema, foreign_keys=not self.has("dangling")) if self.has("turns") else None
         self.had_accident = not ACCIDENT_FEATURES.keys().isdisjoint(plan.features)
         self.happened = Counter[str]()
@@ -105,8 +106,30 @@ class Mesh:
 
     # --- Devices and connections
 
-    async def join(self, device: Device) -> None:
-        """Pair a device, and adopt the application's new file. The first one creates the mesh."""
+    async def join(self, device: Device, release: int = 0) -> None:
+        """Pair a device, and then install the application. The first one creates the mesh."""
+        self._configure(device)
+        await device.start(await self._invite(device) if self.members else "")
+        await self._install(device, release)
+        self._add_member(device)
+
+    @asynccontextmanager
+    async def pairing_later(self, device: Device, release: int = 0) -> AsyncIterator[None]:
+        """Install the application on a device that is alone, and pair it after the block."""
+        self._configure(device)
+        device.is_isolated = True
+        await device.start()
+        await self._install(device, release)
+        yield
+        await device.node.join(await self._invite(device))
+        device.is_isolated = False
+        self._add_member(device)
+
+    def _add_member(self, device: Device) -> None:
+        self.members.append(device)
+        self.synced_ms = 0
+
+    def _configure(self, device: Device) -> None:
         peers = [each for each in self.devices if each is not device and self._are_neighbors(device, each)]
         settings = {}
         if self.has("folder"):
@@ -114,14 +137,11 @@ class Mesh:
             settings["sync_folder"] = str(device.sync_folder)
         device.configure(peers, history_days=int(self.has("history_days")), **settings)
         device.is_reader = self.has("reader") and device is self.devices[-1]
-        await device.start(await self._invite("reader" if device.is_reader else "member") if self.members else "")
-        await self._install(device)
-        self.members.append(device)
-        self.synced_ms = 0
 
-    async def _install(self, device: Device) -> None:
-        """Create the application's tables."""
-        sql = ";".join([self.schema.sql, *[tasks.SQL] * self.has("file_tasks")])
+    async def _install(self, device: Device, release: int) -> None:
+        """Create the application's tables. A `Program` also runs the migrations of its release."""
+        optional = {"file_tasks": tasks.SQL, "starter_rows": starter_rows.SQL}
+        sql = ";".join([self.schema.sql, *(sql for feature, sql in optional.items() if self.has(feature))])
         profile = None
         if self.schema.profile.toml:
             profile = self.folder / "profile.toml"
@@ -130,7 +150,7 @@ class Mesh:
             device.file = Home(device.home).database_path
             await device.node.table("t0", Item).create(key="id")
         elif self.has("database"):
-            device.program = Program(self, device, sql, profile)
+            device.program = Program(self, device, sql, profile, release)
             await device.program.start()
         else:
             with device.connect() as db:
@@ -140,8 +160,8 @@ class Mesh:
             await self.tasks.create_typed(device)
         device.mark_installed()
 
-    async def _invite(self, role: str) -> str:
-        inviter = self.members[0]
+    async def _invite(self, device: Device) -> str:
+        inviter, role = self.members[0], "reader" if device.is_reader else "member"
         await inviter.start()
         try:
             return (await inviter.node.invite(role=role)).invite
@@ -273,16 +293,29 @@ class Mesh:
 
     async def migrate(self, device: Device) -> bool:
         """Run the application's next migration. Return False if the file has had them all."""
-        await device.until_unlocked()
-        with device.connect() as db:
-            script, before = self.schema.migration(db), self.history.rows(db)
-            db.executescript(script)
-            self.history.record(device.name, before, self.history.rows(db), Kind.MIGRATION)
-            self.newest_version = max(self.newest_version, version_of(db))
-        if script:
-            self.did(device, "migrates", script[:80])
+        if self.version(device) == len(self.schema.migrations):
+            return False
+        if device.program:
+            await device.stop()
+            device.program.release += 1
+            await device.start()
+        else:
+            await device.until_unlocked()
+            with device.connect() as db:
+                self.run_migration(device, db)
             await asyncio.sleep(3)  # docs/reference/migrations.md: typing at once can be mistaken for the migration
-        return bool(script)
+        return True
+
+    def run_migration(self, device: Device, db: sqlite3.Connection) -> None:
+        script, before = self.schema.migration(db), self.history.rows(db)
+        db.executescript(script)
+        self.history.record(device.name, before, self.history.rows(db), Kind.MIGRATION)
+        self.newest_version = max(self.newest_version, version_of(db))
+        self.did(device, "migrates", script[:80])
+
+    def version(self, device: Device) -> int:
+        with device.connect() as db:
+            return version_of(db) if self.schema.migrations else 0
 
     @asynccontextmanager
     async def deciding(self, device: Device, kind: Kind = Kind.IMPLIED) -> AsyncIterator[None]:

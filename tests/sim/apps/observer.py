@@ -12,13 +12,11 @@ from unittest.mock import patch
 
 from meshnode.errors import MeshError
 from meshnode.store.sqlite.database import Database, Tx
-from sim.apps import tasks
+from sim.apps import starter_rows, tasks
 from sim.apps.cells import Rows, row_of
 from sim.apps.device import Device
 from sim.apps.mesh import Finding, Mesh
 from sim.apps.tasks import Task
-
-PROMISES: Final = ("reads_succeed", "rows_were_written", "transactions_are_whole", "no_conflict_flashes")
 
 # The API answers only after further commits, by when a conflict may have ended.
 TASK_CONFLICTS: Final = f"""
@@ -65,8 +63,12 @@ class Observer:
     def _read_file(self, path: Path) -> None:
         mesh = self._mesh
         for device in (each for each in mesh.members if each.file == path):
+            if device.program and device.program.is_upgrading:
+                continue
             with self._reading(device), closing(sqlite3.connect(path, timeout=0)) as db:
                 self._check_rows(device, mesh.history.rows(db))
+                if mesh.has("starter_rows") and starter_rows.is_half_migrated(db):
+                    self._report("rows_were_written", f"{device.name} shows a lane from the middle of a migration")
                 if mesh.has("file_tasks"):
                     self._check_tasks(device, tasks.read(db))
 

@@ -7,7 +7,7 @@ clocks or membership.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from meshnode.limits import CATCH_UP_BACKLOG, LIVE_BACKLOG
@@ -44,6 +44,10 @@ EVERYDAY_FEATURES: Final = {
 PROGRAM_FEATURES: Final = {
     "observer": {},  # every commit is read and judged
     "database": {},  # the application embeds the node, and uses `node.database`
+    "declared_versions": {},  # it passes `version` to `db.migration`
+    "failed_migrations": {"fail_to_migrate": 2},
+    "starter_rows": {"change_starter_row": 6},
+    "late_pairing": {},  # devices are paired after the application was installed and used
     "typed_tasks": {"write_tasks": 20, "interrupt": 3},  # further tables show whether transactions are whole
     "file_tasks": {"write_tasks": 20, "interrupt": 3},  # the same, in the application's file
 }
@@ -100,6 +104,8 @@ def plan_of(
     if "reader" in features or "late_join" in features:
         devices = max(devices, 3)  # two write from the start
     schema = random_schema(Chance(seed, "schema"), with_profile="profile" in features)
+    if "database" in features:  # the application never closes its file
+        schema.profile = replace(schema.profile, when_closed=False)
     return Plan(
         seed=seed,
         schema=TypedSchema() if "typed" in features else schema,
@@ -124,6 +130,23 @@ def _features(chance: Chance, tier: str) -> list[str]:
     for name, excluded in EXCLUDED_BY.items():
         if name in features:
             features = [each for each in features if each not in excluded]
+    if tier == EVERYDAY:
+        features += _program_features(chance.branch("program"), features)
+    return features
+
+
+def _program_features(chance: Chance, others: Sequence[str]) -> list[str]:
+    """Choose how the application uses the node. Most use `node.database`, and the others' files are adopted."""
+    if "typed" in others:
+        return ["observer", "typed_tasks"]
+    if chance.hit(0.25):
+        return ["observer", *chance.some(["typed_tasks"], 0.5)]
+    features = ["observer", "database", *chance.some(["starter_rows", "late_pairing", "declared_versions"], 0.55)]
+    features += chance.pick((["file_tasks"], ["file_tasks"], ["typed_tasks"], []))
+    # Upgrades and new installations are what such an application must get right, so they have a second chance.
+    features += chance.some([name for name in ("migrations", "late_join") if name not in others], 0.4)
+    if "migrations" in (*others, *features) and "turns" not in others and chance.hit(0.5):
+        features.append("failed_migrations")
     return features
 
 

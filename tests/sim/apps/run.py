@@ -77,7 +77,7 @@ async def _run(mesh: Mesh, script: Script) -> None:
     mesh.note(f"{mesh.plan.features}\n{mesh.schema.sql}\n{mesh.schema.profile.toml}".rstrip())
     try:
         for device in mesh.devices[: -1 if mesh.has("late_join") else None]:
-            await mesh.join(device)
+            await actions.install(mesh, device, Chance(mesh.plan.seed, f"install {device.name}"))
         await check(mesh, ())
         if mesh.has("rules"):
             await mesh.notes.add_to(mesh.members[0])
