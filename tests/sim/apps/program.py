@@ -37,7 +37,7 @@ class Program:
 
     async def start(self) -> None:
         """Open the database and migrate it. After a failed upgrade, the caller decides when to try again."""
-        self.database = await self._device.node.database(self._device.file, profile=self._profile)
+        self.database = await self._device.node.database(self._device.file, profile=self._profile, local=["total"])
         await self._device.until_unlocked()
         self._db = self._resources.enter_context(closing(self.database.connect()))
         self._db.execute("PRAGMA busy_timeout = 0")  # SQLite would wait in real time
