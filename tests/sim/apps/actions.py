@@ -108,7 +108,8 @@ async def fail_to_migrate(mesh: Mesh, device: Device, chance: Chance) -> None:
     for each in chance.some([device, *mesh.members], 0.5):
         await write(mesh, each, chance)
     await asyncio.sleep(GLANCE_S)
-    if mesh.version(device) != version and not any(file.problem for file in await device.node.adopted_files()):
+    has_changed = mesh.version(device) != version or program.is_half_migrated()
+    if has_changed and not any(file.problem for file in await device.node.adopted_files()):
         mesh.report(Finding(f"{device.name} reports no problem with its file", checker="failed_migrations_pause"))
     await program.migrate()
 

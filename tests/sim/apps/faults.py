@@ -15,6 +15,7 @@ from meshnode.features.adoption import file_conflicts, resolution
 from meshnode.features.adoption.file import checkout_schema, writer
 from meshnode.features.adoption.file.row_checks import RowChecks
 from meshnode.features.adoption.file.tables import Rule
+from meshnode.features.adoption.migrations import blocks
 from meshnode.features.adoption.service import AdoptionService
 from meshnode.features.adoption.sync import base_rows, references
 from meshnode.features.adoption.sync.authoring import signing
@@ -194,6 +195,11 @@ def undeclared_rules_ignored() -> Patch:
 def closing_entries_ignore_their_clock() -> Patch:
     """A peer that has sent an author's earlier transactions also ends the wait for later ones."""
     return _around(changesets, "end_up_to", lambda end, tx, site, hlc: end(tx, site, Hlc(2 * hlc.physical, 0)))
+
+
+def failed_migrations_count_as_complete() -> Patch:
+    """A block that raises is published like one that completes."""
+    return _around(blocks, "end", lambda end, *args, **options: end(*args, **options | {"completed": True}))
 
 
 def background_task_raises() -> Patch:

@@ -91,6 +91,9 @@ class Program:
                         await after_block.enter_async_context(self._device.undone())
                     raise MigrationFailed
 
+    def is_half_migrated(self) -> bool:
+        return self._mesh.has("starter_rows") and starter_rows.is_half_migrated(self._db)
+
     def _block(self) -> AbstractAsyncContextManager[object]:
         return self.database.migration(version=self.release + 1 if self._mesh.has("declared_versions") else None)
 

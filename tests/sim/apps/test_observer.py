@@ -76,3 +76,20 @@ def test_a_relay_that_is_behind_does_not_end_the_wait_for_a_transaction():
 def test_the_observer_catches_a_closing_entry_that_ignores_its_clock():
     with faults.closing_entries_ignore_their_clock():
         assert observe(relay_that_is_behind, TYPED, devices=3, batch_events=1).failed == {"transactions_are_whole"}
+
+
+async def failed_upgrade(mesh):
+    a, b = mesh.members
+    a.program.release = 1
+    await a.program.fail_to_migrate(0, is_killed=False)  # at the old version, which b would show
+    await asyncio.sleep(3)
+    await a.program.migrate()
+    await act(mesh, b, "fail_to_migrate")
+
+
+@pytest.mark.full
+def test_a_failed_migration_that_is_published_is_caught():
+    features = ("database", "starter_rows", "migrations")
+    assert observe(failed_upgrade, features).findings == []
+    with faults.failed_migrations_count_as_complete():
+        assert observe(failed_upgrade, features).failed >= {"failed_migrations_pause", "rows_were_written"}

@@ -25,6 +25,7 @@ CAUGHT_BY = {
     "equals_plain_file": faults.conversions_undone,
     "edits_merge": faults.increments_dropped,
     "tasks_arrive": faults.deletes_thrown_away,
+    "starter_rows_exist_once": faults.deletes_thrown_away,
     "same_conflicts": faults.conflicts_only_at_the_loser,
     "listed_once": faults.conflicts_listed_twice,
     "converted_once": faults.versions_not_checked,
@@ -81,7 +82,12 @@ async def deleting_a_task(mesh):
     await mesh.tasks.write(a, deleted=keys)
 
 
+async def deleting_a_starter_row(mesh):
+    await mesh.starter_rows.change(mesh.members[0], "delete", "lane", "todo")
+
+
 SCENARIOS = {
+    "starter_rows_exist_once": (deleting_a_starter_row, "database", "starter_rows"),
     "tasks_arrive": (deleting_a_task, "file_tasks"),
     "conflicts_are_concurrent": (overwriting,),
     "equals_plain_file": (migrating_in_turn, "migrations", "turns"),
