@@ -140,7 +140,7 @@ class Mesh:
 
     async def _install(self, device: Device, release: int) -> None:
         """Create the application's tables. A `Program` also runs the migrations of its release."""
-        optional = {"file_tasks": tasks.SQL, "starter_rows": starter_rows.SQL}
+        optional = {"tasks": tasks.SQL, "starter_rows": starter_rows.SQL}
         sql = ";".join([self.schema.sql, *(sql for feature, sql in optional.items() if self.has(feature))])
         profile = None
         if self.schema.profile.toml:

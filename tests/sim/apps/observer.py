@@ -69,7 +69,7 @@ class Observer:
                 self._check_rows(device, mesh.history.rows(db))
                 if mesh.has("starter_rows") and starter_rows.is_half_migrated(db):
                     self._report("rows_were_written", f"{device.name} shows a lane from the middle of a migration")
-                if mesh.has("file_tasks"):
+                if mesh.has("tasks"):
                     self._check_tasks(device, tasks.read(db))
 
     @contextmanager

@@ -48,8 +48,7 @@ PROGRAM_FEATURES: Final = {
     "failed_migrations": {"fail_to_migrate": 2},
     "starter_rows": {"change_starter_row": 6},
     "late_pairing": {},  # devices are paired after the application was installed and used
-    "typed_tasks": {"write_tasks": 20, "interrupt": 3},  # further tables show whether transactions are whole
-    "file_tasks": {"write_tasks": 20, "interrupt": 3},  # the same, in the application's file
+    "tasks": {"write_tasks": 20, "interrupt": 3},  # further tables show whether transactions are whole
 }
 ACCIDENT_FEATURES: Final = {
     "backups": {"back_up": 4, "restore": 3},
@@ -138,11 +137,11 @@ def _features(chance: Chance, tier: str) -> list[str]:
 def _program_features(chance: Chance, others: Sequence[str]) -> list[str]:
     """Choose how the application uses the node. Most use `node.database`, and the others' files are adopted."""
     if "typed" in others:
-        return ["observer", "typed_tasks"]
+        return ["observer", "tasks"]
     if chance.hit(0.25):
-        return ["observer", *chance.some(["typed_tasks"], 0.5)]
+        return ["observer", *chance.some(["tasks"], 0.5)]
     features = ["observer", "database", *chance.some(["starter_rows", "late_pairing", "declared_versions"], 0.55)]
-    features += chance.pick((["file_tasks"], ["file_tasks"], ["typed_tasks"], []))
+    features += chance.some(["tasks"], 0.75)
     # Upgrades and new installations are what such an application must get right, so they have a second chance.
     features += chance.some([name for name in ("migrations", "late_join") if name not in others], 0.4)
     if "migrations" in (*others, *features) and "turns" not in others and chance.hit(0.5):

@@ -61,8 +61,8 @@ class Tasks:
     """The tables are typed, or else in the application's file."""
 
     def __init__(self, mesh: Mesh) -> None:
-        self.is_typed = mesh.has("typed_tasks")
-        self.exist = self.is_typed or mesh.has("file_tasks")
+        self.exist = mesh.has("tasks")
+        self.is_typed = self.exist and mesh.has("typed")
         self._mesh = mesh
         self._origins: dict[str, Origin] = {}
         self._transactions: list[Transaction] = []

@@ -10,7 +10,7 @@ from sim.apps.schema import TypedSchema
 
 pytestmark = pytest.mark.slow
 
-TYPED, DATABASE = ("typed", "typed_tasks"), ("database", "file_tasks")
+TYPED, DATABASE = ("typed", "tasks"), ("database", "tasks")
 both_ways = pytest.mark.parametrize("features", [TYPED, DATABASE], ids=lambda each: each[0])
 
 

@@ -88,7 +88,7 @@ async def deleting_a_starter_row(mesh):
 
 SCENARIOS = {
     "starter_rows_exist_once": (deleting_a_starter_row, "database", "starter_rows"),
-    "tasks_arrive": (deleting_a_task, "file_tasks"),
+    "tasks_arrive": (deleting_a_task, "tasks"),
     "conflicts_are_concurrent": (overwriting,),
     "equals_plain_file": (migrating_in_turn, "migrations", "turns"),
     "edits_merge": (counting_apart, "rules"),

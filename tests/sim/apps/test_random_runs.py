@@ -49,7 +49,8 @@ def test_a_short_run_passes():
 def test_an_everyday_run_passes(plan):
     outcome = run(plan)
     assert not outcome.findings, outcome.text
-    assert outcome.happened["writes"] + outcome.happened["puts"] > 120
+    assert sum(outcome.happened[each] for each in ("writes", "puts", "writes tasks")) > 120
+    assert outcome.happened["observed commits"] > 120
     excuses = Counter({name.removeprefix(EXCUSE): n for name, n in outcome.happened.items() if EXCUSE in name})
     assert excuses.keys() <= EVERYDAY_EXCUSES
     # An excuse that spreads may hide a fault.
