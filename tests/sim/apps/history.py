@@ -226,10 +226,17 @@ class History:
             write for each in self.identities.alike(row) if each in self._by_row for write in self._by_row[each][column]
         ]
 
-    def always_had_tag(self, row: Row) -> bool:
-        """Return whether every insert under a key had a tag, and no delete can have cleared it."""
+    def lacks_insert(self, table: str, values: Mapping[str, Any]) -> bool:
+        """Return whether a row has no tag, although its key and one of its values belong only to rows with one."""
+        row = row_of(table, values)
+        if row.tag is not None:
+            return False
         writes = [each for known in self.identities.under(row) for each in self._by_row.get(known, {}).get(EXISTS, ())]
-        return bool(writes) and all(each.cell.row.tag and each.cell.value is True for each in writes)
+        if not writes or any(each.cell.row.tag is None or each.cell.value is Missing.ROW for each in writes):
+            return False  # a delete clears the tag
+        # The key alone proves nothing, because a row without a tag may have been renumbered.
+        cells = (each for each in Snapshot(self._schema, {}).cells(row, values) if each.value is not None)
+        return any(all(write.cell.row.tag for write in self.behind(cell)) for cell in cells)
 
     def behind(self, cell: Cell, file: Snapshot | None = None) -> list[Write]:
         """Return the writes that may have given a cell its value, in a file or else in a conflict."""

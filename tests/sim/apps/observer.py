@@ -13,7 +13,7 @@ from unittest.mock import patch
 from meshnode.errors import MeshError
 from meshnode.store.sqlite.database import Database, Tx
 from sim.apps import starter_rows, tasks
-from sim.apps.cells import Rows, row_of
+from sim.apps.cells import Rows
 from sim.apps.device import Device
 from sim.apps.mesh import Finding, Mesh
 from sim.apps.tasks import Task
@@ -106,11 +106,9 @@ class Observer:
             self._report("transactions_are_whole", text)
 
     def _check_rows(self, device: Device, rows: Rows) -> None:
-        """Look in the random tables for a row without a tag, under a key that was only ever inserted with one."""
-        history = self._mesh.history
         for table in self._mesh.schema.tables:
-            for values in (each for each in rows[table] if each["tag"] is None):
-                if history.always_had_tag(row_of(table, values)):
+            for values in rows[table]:
+                if self._mesh.history.lacks_insert(table, values):
                     self._report("rows_were_written", f"{device.name} shows {f'{values}':.200} without its insert")
 
     def _report(self, promise: str, text: str) -> None:
