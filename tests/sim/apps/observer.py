@@ -16,7 +16,8 @@ from sim.apps import starter_rows, tasks
 from sim.apps.cells import Rows
 from sim.apps.device import Device
 from sim.apps.mesh import Finding, Mesh
-from sim.apps.tasks import Task
+from sim.apps.tasks import Task, Transaction
+from sim.watch import EXCUSE
 
 # The API answers only after further commits, by when a conflict may have ended.
 TASK_CONFLICTS: Final = f"""
@@ -28,6 +29,7 @@ class Observer:
     def __init__(self, mesh: Mesh) -> None:
         self._mesh = mesh
         self._reported: set[tuple[str, str]] = set()
+        self._excused: set[tuple[Device, Transaction]] = set()
 
     @contextmanager
     def watching(self) -> Iterator[None]:
@@ -102,8 +104,21 @@ class Observer:
         for task in mesh.tasks.unwritten(shown):
             self._report("rows_were_written", f"{device.name} shows {task} without its insert")
         for transaction, lacking in mesh.tasks.torn(shown):
+            if self._awaits_upgrade(device, transaction, lacking):
+                continue
             text = f"{device.name} shows the transaction in which {transaction}, except in {lacking}"
             self._report("transactions_are_whole", text)
+
+    def _awaits_upgrade(self, device: Device, transaction: Transaction, lacking: list[str]) -> bool:
+        """Return whether the rest of a transaction is in rows that a newer version wrote (docs/reference/sync.md)."""
+        mesh = self._mesh
+        if (device, transaction) in self._excused:  # the rest appears only in the checkout after the migration
+            return True
+        if transaction.version <= mesh.version(device) < min(map(mesh.tasks.newest_version, lacking)):
+            self._excused.add((device, transaction))
+            mesh.happened[EXCUSE + "a newer version has rewritten the rest of the transaction"] += 1
+            return True
+        return False
 
     def _check_rows(self, device: Device, rows: Rows) -> None:
         for table in self._mesh.schema.tables:

@@ -45,10 +45,10 @@ class Origin(NamedTuple):
     is_private: bool  # only its author writes it, and so can delete it without a conflict
 
 
-@dataclass
+@dataclass(eq=False)
 class Transaction:
     device: str
-    time_ms: int
+    version: int  # of its device's file
     inserted: list[str]
     edited: list[str]
     deleted: list[str]
@@ -102,7 +102,7 @@ class Tasks:
         is_private: bool = False,
     ) -> list[str]:
         """Run one transaction, and return the keys that it inserted."""
-        transaction = Transaction(device.name, self._mesh.now_ms, [], list(edited), list(deleted))
+        transaction = Transaction(device.name, self._mesh.version(device), [], list(edited), list(deleted))
         for number in range(len(self._origins), len(self._origins) + inserts):
             transaction.inserted.append(key := f"k{number:03}")
             self._origins[key] = Origin(TABLES[number % 2], device.name, len(self._transactions), is_private)
@@ -152,6 +152,10 @@ class Tasks:
     def missing(self, shown: list[Task]) -> Iterator[tuple[Transaction, list[str]]]:
         """Like `torn`, but also yield the transactions that are not shown at all."""
         return self._incomplete(range(len(self._transactions)), shown)
+
+    def newest_version(self, key: str) -> int:
+        """Return the newest version of the application that has written a row."""
+        return max(each.version for each in self._transactions if key in (*each.inserted, *each.edited, *each.deleted))
 
     def _incomplete(self, numbers: Iterable[int], shown: list[Task]) -> Iterator[tuple[Transaction, list[str]]]:
         by_key = {task.id: task for task in shown}
