@@ -16,7 +16,7 @@ from sim.watch import EXCUSE
 
 ROOT = Path(__file__).parents[3]
 EVERYDAY_PLANS = [plan_of(seed) for seed in EVERYDAY_SEEDS]
-LONG_SEEDS = (15, 285)  # each takes over a minute
+FULL_SEEDS = (8, 15, 31, 285)  # the other three have one way each to use the node
 ACCIDENT_PLANS = [plan_of(seed, tier=ACCIDENTS) for seed in (2, 7, 9, 12)]
 
 # None of these lets a value be lost or return.
@@ -44,7 +44,7 @@ def test_a_short_run_passes():
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "plan",
-    [pytest.param(each, marks=[pytest.mark.full] if each.seed in LONG_SEEDS else []) for each in EVERYDAY_PLANS],
+    [pytest.param(each, marks=[pytest.mark.full] if each.seed in FULL_SEEDS else []) for each in EVERYDAY_PLANS],
     ids=lambda plan: plan.seed,
 )
 def test_an_everyday_run_passes(plan):
