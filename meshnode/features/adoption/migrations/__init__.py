@@ -12,6 +12,7 @@ So each device publishes its file's versions and what its migrations did to each
 | block     | A run of `Database.migration`, by which an application *declares* its migrations               |
 | period    | The span of a device's clock from one of its published version changes to the next             |
 | filler    | The value that a migration gave to the existing rows in a new column                           |
+| result    | A value that a migration wrote                                                                 |
 | rewrite   | A migration's change to the values of an existing column                                       |
 | seed      | A row that a migration inserted                                                                |
 """

@@ -11,9 +11,11 @@ from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import may_write, write_captured
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.core.ancestry_periods import periods
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Values
 from meshnode.features.adoption.file_conflicts import Version
+from meshnode.features.adoption.migrations.results import Results
 from meshnode.features.adoption.migrations.versions import Order
 from meshnode.features.adoption.sync import store_rows
 from meshnode.features.adoption.sync.authoring.cells import Source, decide
@@ -28,6 +30,7 @@ from meshnode.model.schema_records import MergeRule
 from meshnode.store.tables import pending_rows, whole_rows
 from meshnode.store.tables.adopted_files import FileState, Queue
 from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.row_heads import HeadReader
 
 _PAGE: Final = 1024
 _REASON: Final = "one of the values came from a migration"
@@ -69,7 +72,7 @@ def restore_edits(workspace: Workspace, state: FileState) -> None:
 
 
 def _restore_edit(workspace: Workspace, conflict: Conflict) -> list[LocalChange]:
-    """End a conflict whose loser is a filler, or return the writes with which this device's loser wins after all."""
+    """End a conflict whose loser is expendable, or return the writes with which this device's loser wins."""
     table, column, row = workspace.tables[conflict.table_no], conflict.column, (conflict.table_no, conflict.key_bytes)
     provenance, site = workspace.provenance(table), workspace.context.site
     loser, winner = sorted((conflict.ours, conflict.theirs), key=lambda side: side.rank)
@@ -83,7 +86,7 @@ def _restore_edit(workspace: Workspace, conflict: Conflict) -> list[LocalChange]
     ranks = [each.rank for each in events]
     if loser.rank not in ranks or winner.rank not in ranks:
         return []
-    if _is_filler(workspace, conflict, stored, loser, winner):
+    if _is_expendable(workspace, conflict, stored, loser, winner):
         conflict_store.resolve(workspace.tx, conflict.id, _REASON)
         return []
     is_shown = winner.rank == (stored.latest if column is None else stored.state.columns.get(column))
@@ -91,7 +94,7 @@ def _restore_edit(workspace: Workspace, conflict: Conflict) -> list[LocalChange]
         return []
     if any(each.rank > loser.rank and each.site == site and column in (each.columns or ()) for each in events):
         return []  # this device has a later value, whose write would replace this one without a conflict
-    if _is_filler(workspace, conflict, stored, winner, loser):
+    if _is_expendable(workspace, conflict, stored, winner, loser):
         if column is None and (loser.is_write or _has_other_writes(workspace, conflict, stored, winner)):
             return []
         conflict_store.resolve(workspace.tx, conflict.id, _REASON)
@@ -113,6 +116,23 @@ def _restore_edit(workspace: Workspace, conflict: Conflict) -> list[LocalChange]
     view = FileView(workspace, row, stored, [table.change(stored.values, {column: loser.value})], base)
     view.add_conflict(column, Version(loser.rank, loser.value), Version(winner.rank, stored.values.get(column)))
     return view.changes()
+
+
+def _is_expendable(workspace: Workspace, conflict: Conflict, stored: StoreRow, side: Side, rival: Side) -> bool:
+    """Return whether a side has only fillers, or results of a declared migration that its rival makes needless."""
+    if _is_filler(workspace, conflict, stored, side, rival):
+        return True
+    results, context, tx = Results(workspace, conflict.row), workspace.context, workspace.tx
+    if column := conflict.column:
+        return all(results.is_arbitrary(column, each.value, results.migrated_ms(each.rank)) for each in (side, rival))
+    replicated = context.destination(tx, context.tables.numbered(tx, conflict.table_no))
+    if not (replicated and side.cells and side.kept):
+        return False
+    heads = HeadReader(tx, context.sites, replicated, periods(context, tx)).of_history(conflict.key_bytes, stored.state)
+    delete = next((each for each in heads.writes if each.rank == rival.rank), None)
+    return delete is not None and all(
+        results.has_seen_input(rank, lambda name, edit: edit in delete.included(name)) for rank in side.cells.values()
+    )
 
 
 def _is_filler(workspace: Workspace, conflict: Conflict, stored: StoreRow, side: Side, rival: Side) -> bool:

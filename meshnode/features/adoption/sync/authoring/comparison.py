@@ -19,6 +19,7 @@ from meshnode.engine.core.ancestry_periods import derives_conflict_with
 from meshnode.features.adoption.file.tables import Values, differing, same_value
 from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.migrations.follow_up import has_latest_input
+from meshnode.features.adoption.migrations.results import Results
 from meshnode.features.adoption.migrations.versions import Order
 from meshnode.features.adoption.sync import base_rows, key_changes, store_rows
 from meshnode.features.adoption.sync.authoring.cells import Outcome, Source, decide
@@ -29,7 +30,9 @@ from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
 from meshnode.model.hlc import CLOCK_BYTES, Rank
+from meshnode.model.schema_records import VersionChange
 from meshnode.model.tokens import is_internal, without_internal
+from meshnode.store.log import event_log
 from meshnode.store.tables import row_states, whole_rows
 from meshnode.store.tables.pending_rows import RowId
 
@@ -45,6 +48,7 @@ class Comparison:
         self._workspace, self._row, self._base, self._stored, self._at_ms = workspace, row, base, stored, at_ms
         self._table, self._binding = workspace.tables[row[0]], workspace.bindings[row[0]]
         self._provenance = workspace.provenance(self._table)
+        self._results = Results(workspace, row)
         self._site = workspace.context.site
         self.clocks = store_rows.shown_clocks(workspace.tx, self._table, base, stored)
         self._replaced: set[str] = set()  # the columns whose unseen write needs no conflict
@@ -65,7 +69,8 @@ class Comparison:
         stored = self._stored
         names = self._table.app.columns.keys() & stored.values.keys() - self._workspace.latest_columns(self._table)
         missed = {name: Version(rank, stored.values[name]) for name, rank in self.unseen(sorted(names)).items()}
-        return missed | {name: each for name, each in self._in_other_columns() if self._is_missed(name, each)}
+        missed |= {name: each for name, each in self._in_other_columns() if self._is_missed(name, each)}
+        return {name: each for name, each in missed.items() if not self._shows_input(each.rank)}
 
     # --- Cells
 
@@ -87,11 +92,14 @@ class Comparison:
         if ours is Source.MIGRATED and theirs is Source.SHOWN and self._was_wrong_input(name, rank):
             theirs = Source.EDITED
         if theirs is Source.MIGRATED and ours in (Source.MIGRATED, Source.GENERATED):
+            if self._own_block and (outcome := self._decide_generated(name, value, rank)):
+                return self._apply(outcome, {name: value}, rank)
             is_guessed_filler = self._provenance.seems_filler(name, rank, self._stored.values[name])
             has_input = has_latest_input(self._workspace, self._row, self._stored, name, self._site)
             if has_input and not (is_guessed_filler or self._repeats_migration(name, value)):
                 ours = Source.MIGRATED  # it may only look like a filler, and be computed from an edit
             is_newer = has_input or is_guessed_filler or (not unsigned.watched and self._had_same_input(name, rank))
+            is_newer = is_newer or (self._shows_input(rank) and self._was_used_since(rank))
         else:  # a renamed column's value is as old as the write that it copies
             copied = self._stored.state.columns.get(self._copied_from(unsigned, name, value) or "")
             is_newer = rank < copied if copied else written_ms(rank) <= self._at_ms
@@ -191,8 +199,7 @@ class Comparison:
     def _was_wrong_input(self, name: str, rank: Rank) -> bool:
         """Return whether the file's migration has converted a value that was converted already, or not far enough."""
         is_converted = self._provenance.order(rank) is Order.SAME and rank[SITE_OF_RANK] != self._site
-        own = self._workspace.mesh.versions.latest(self._site, self._workspace.file_no)
-        if is_converted and own is not None and own.change.declared:
+        if is_converted and self._own_block:
             # A block need not change the version, so only another migration's update counts as converted.
             is_update = any(each.rank < rank for each in self._history)
             is_converted = is_update and self._provenance.came_with_migration(rank)
@@ -213,6 +220,36 @@ class Comparison:
     @cached_property
     def _history(self) -> list[Event]:
         return whole_rows.history(self._workspace.tx, *self._row)
+
+    # --- Declared migrations
+
+    @property
+    def _own_block(self) -> VersionChange | None:
+        """The declared migration whose writes are being signed, if any."""
+        own = self._workspace.mesh.versions.latest(self._site, self._workspace.file_no)
+        return own.change if own is not None and own.change.declared else None
+
+    def _shows_input(self, rank: Rank) -> bool:
+        """Return whether a write is a declared migration's, and the file has shown the row's edits before it."""
+        return self._results.has_seen_input(rank, lambda name, edit: self.clocks.get(name, b"") >= edit[:CLOCK_BYTES])
+
+    def _decide_generated(self, name: str, value: Any, rank: Rank) -> Outcome | None:
+        """Choose between two migrations' random ids or times. Return None if they may be something else."""
+        results = self._results
+        both = (value, self._workspace.now_ms), (self._stored.values[name], results.migrated_ms(rank))
+        if all(results.is_arbitrary(name, *each) for each in both):
+            return Outcome.YIELDS
+        if all(results.seems_generated(name, *each) for each in both) and self._shows_input(rank):
+            return Outcome.REPLACES  # ours may follow from an edit that theirs has missed, but not the reverse
+        return None
+
+    def _was_used_since(self, rank: Rank) -> bool:
+        """Return whether this device wrote anything between another's migration and its own."""
+        tx, block = self._workspace.tx, self._own_block
+        site_no = self._workspace.context.sites.number(tx, self._site)
+        last = block and event_log.position_up_to(tx, site_no, block.after)
+        event = event_log.read_row(tx, last) if last else None
+        return event is not None and event.rank > rank
 
     # --- Columns that the file lacks
 
@@ -280,7 +317,8 @@ class Comparison:
         sources = (
             self._our_source(unsigned, name, row[name]) for name in unsigned.unproven if row.get(name) is not None
         )
-        if is_edit or action is Action.FOUND or Source.MIGRATED in sources:
+        is_result = action is Action.UPDATE and self._own_block  # any edit that it converts has its own conflict
+        if is_edit or action is Action.FOUND or (Source.MIGRATED in sources and not is_result):
             self.conflicts.append((None, row, Version(tombstone, None)))
         # Only a later edit brings the row back, and not without its children, or beside the same row under a new key.
         if not is_edit or written_ms(tombstone) > self._at_ms or self._has_deleted_children():

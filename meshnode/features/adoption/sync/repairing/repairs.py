@@ -33,6 +33,8 @@ from meshnode.errors import UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference, Rule, Values, differing
 from meshnode.features.adoption.file_conflicts import Version
+from meshnode.features.adoption.migrations.results import Results
+from meshnode.features.adoption.migrations.versions import Order
 from meshnode.features.adoption.profiles import catalog
 from meshnode.features.adoption.sync import base_rows, key_changes, limits, references, store_rows
 from meshnode.features.adoption.sync.authoring.comparison import Comparison
@@ -332,6 +334,8 @@ class Repairs:
                 continue  # a device repairs only its own references, and never undoes its own delete
             if self._was_restored(parent_row, self._rank_of(row, reference)):
                 continue  # a user has deleted it again
+            if workspace.provenance(table).order(tombstone) is Order.OLDER and Results(workspace, row).is_whole_row:
+                continue  # had the delete arrived in time, the migration would not have inserted the row
             if moved_parent(workspace, reference, base):  # the row could not follow; the old key would be a second copy
                 continue
             if not self._can_repair(row, (table.no, tombstone)):
