@@ -133,7 +133,7 @@ def column_of(row: Sequence[Any], *, strict: bool) -> Column:
 def _is_strict_table(tx: Tx, entry: TableEntry) -> bool:
     """Return whether the table is STRICT. Raises RegistrationError if it is missing or not an ordinary table."""
     row = tx.execute(
-        "SELECT type, strict FROM pragma_table_list WHERE schema = 'main' AND name = ?", (entry.text,)
+        "SELECT type, strict FROM pragma_table_list(?) WHERE schema = 'main' AND name = ?", (entry.text, entry.text)
     ).fetchone()
     if row is None:
         _raise_missing(tx, entry)
