@@ -48,7 +48,7 @@ async def write(mesh: Mesh, device: Device, chance: Chance) -> None:
             name=device.name,
             large=mesh.has("blobs"),
             attachments=attachments,
-            is_paired=device in mesh.members,
+            awaits_merge=device in mesh.awaiting_merge,
         ).statements(),
     )
 

@@ -31,12 +31,12 @@ class Transaction:
         name: str,
         large: bool,
         attachments: list[str],
-        is_paired: bool,
+        awaits_merge: bool,
     ) -> None:
         self._db, self._schema, self._history, self._chance = db, schema, history, chance
         self._own_chance = chance.branch(name)
         self._large, self._attachments = large, attachments
-        self._is_paired = is_paired
+        self._awaits_merge = awaits_merge
 
     def statements(self) -> Iterator[Statement]:
         """Yield statements. Each is chosen by what the file shows after the one before."""
@@ -86,7 +86,7 @@ class Transaction:
 
     def _value(self, table: str, column: str) -> Any:
         chance, number, issue = self._chance, self._history.next_number(), self._history.issue
-        if column in ("u", "w") and not self._is_paired:
+        if column in ("u", "w") and self._awaits_merge:
             return None  # pairing joins two rows that share a UNIQUE value, and no conflict need tell the oracle
         if column == "u":
             return chance.pick(("x", "y", "z", "X", None))

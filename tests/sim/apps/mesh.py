@@ -65,6 +65,7 @@ class Mesh:
         self.devices = [Device(sandbox, folder, number) for number in range(plan.devices)]
         self.shared_folder = SharedFolder()
         self.members: list[Device] = []
+        self.awaiting_merge: set[Device] = set()  # they paired late, and no `wait` has succeeded since
         self.not_upgraded = self.devices[-1:] if self.has("upgrade") else []
         self.cuts: set[frozenset[Device]] = set()
         self.synced_ms = 0  # when `wait` last succeeded on every device, or 0 if one has joined since
@@ -117,6 +118,7 @@ class Mesh:
     async def pairing_later(self, device: Device, release: int = 0) -> AsyncIterator[None]:
         """Install the application on a device that is alone, and pair it after the block."""
         self._configure(device)
+        self.awaiting_merge.add(device)
         device.is_isolated = True
         await device.start()
         await self._install(device, release)
@@ -196,6 +198,7 @@ class Mesh:
                             self.shared_folder.finish([each.sync_folder for each in self.members])
                         await asyncio.sleep(1)  # `wait` returns at once if it has found rows that differ
             if before == [self.rows(device) for device in self.members]:
+                self.awaiting_merge.clear()
                 return ""
         return "the files keep changing"
 
