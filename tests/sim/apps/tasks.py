@@ -21,16 +21,17 @@ TABLES: Final = ("task0", "task1")
 DEVICE_COLUMNS: Final = "abcde"
 # A file would show a partial row of the first table, and hide one of the second with a conflict.
 SQL: Final = """
-CREATE TABLE task0 (id TEXT PRIMARY KEY, author TEXT, a INT, b INT, c INT, d INT, e INT);
-CREATE TABLE task1 (id TEXT PRIMARY KEY, author TEXT NOT NULL, a INT, b INT, c INT, d INT, e INT)"""
-QUERY: Final = " UNION ALL ".join(f"SELECT id, author, a, b, c, d, e FROM {table}" for table in TABLES)
+CREATE TABLE task0 (id TEXT PRIMARY KEY, title TEXT, a INT, b INT, c INT, d INT, e INT);
+CREATE TABLE task1 (id TEXT PRIMARY KEY, title TEXT NOT NULL, a INT, b INT, c INT, d INT, e INT)"""
+QUERY: Final = " UNION ALL ".join(f"SELECT id, title, a, b, c, d, e FROM {table}" for table in TABLES)
+TITLE: Final = "Water the beans"  # only an insert writes it
 RECENT: Final = 6  # most edits go to this many of the newest tasks
 
 
 @dataclass
 class Task:
     id: str
-    author: str
+    title: str
     a: int | None = None
     b: int | None = None
     c: int | None = None
@@ -121,7 +122,7 @@ class Tasks:
         cell = {device.name: number}
         async with device.node.transaction() as rows:
             for key in transaction.inserted:
-                rows.upsert(tables[self._origins[key].table], Task(key, device.name, **cell))
+                rows.upsert(tables[self._origins[key].table], Task(key, TITLE, **cell))
             for key in transaction.edited:
                 rows.patch(tables[self._origins[key].table], key, **cell)
             for key in transaction.deleted:
@@ -130,7 +131,7 @@ class Tasks:
     def _write_sql(self, db: sqlite3.Connection, transaction: Transaction, number: int) -> None:
         name = transaction.device
         for keys, sql in (
-            (transaction.inserted, f"INSERT INTO {{}} (id, author, {name}) VALUES (?, '{name}', {number})"),
+            (transaction.inserted, f"INSERT INTO {{}} (id, title, {name}) VALUES (?, '{TITLE}', {number})"),
             (transaction.edited, f"UPDATE {{}} SET {name} = {number} WHERE id = ?"),
             (transaction.deleted, "DELETE FROM {} WHERE id = ?"),
         ):
@@ -141,7 +142,7 @@ class Tasks:
 
     def unwritten(self, shown: list[Task]) -> list[Task]:
         """Return the rows that lack their insert."""
-        return [task for task in shown if task.author != self._origins[task.id].author]
+        return [task for task in shown if task.title != TITLE]
 
     def torn(self, shown: list[Task]) -> Iterator[tuple[Transaction, list[str]]]:
         """Yield each transaction that is shown in part, with the keys of the rows that lack it."""
