@@ -191,9 +191,12 @@ Claims: TypeAlias = Mapping[str | None, Claim]
 _NO_CLAIMS: Final[Claims] = {None: Claim(reading(Hlc(U64_MAX, U64_MAX)))}
 
 
-def encode(claims: Claims, *, is_annotation: bool = False) -> bytes:
-    """Return the ancestry cell. Past the limits it leaves out the oldest ranges, which can only add conflicts."""
-    if len(claims) == 1 and not is_annotation and (simple := _encode_simple(claims[None])):
+def encode(claims: Claims, *, is_annotation: bool = False, follows: Rank | None = None) -> bytes:
+    """Return the ancestry cell. Past the limits it leaves out the oldest ranges, which can only add conflicts.
+
+    The write that the event `follows` is named in a claim for no column, so the event does not include it.
+    """
+    if len(claims) == 1 and not (is_annotation or follows) and (simple := _encode_simple(claims[None])):
         return simple
     ranges_per_author = ANCESTRY_RANGES
     named_columns = sorted(each for each in claims if each is not None) if len(claims) > 1 else ()
@@ -204,6 +207,9 @@ def encode(claims: Claims, *, is_annotation: bool = False) -> bytes:
         groups = [cbor.array((_NULL, *_encode_claim(claims[None], ranges_per_author)))]  # for all other columns
         for claim, names in columns_by_claim.items():
             groups.append(cbor.array((cbor.dump(names, floats=False), *claim)))
+        if follows:
+            named = Claim(0, Ranges.up_to(follows, 0))
+            groups.append(cbor.array((cbor.array(()), *_encode_claim(named, ranges_per_author))))
         cell = is_annotation.to_bytes() + cbor.array(groups)  # an annotation is an event that writes no cell
         if len(cell) <= ANCESTRY_BYTES or not ranges_per_author:
             return cell
@@ -280,8 +286,7 @@ def _decode(cell: bytes) -> Claims:
     """Decode an ancestry cell. A malformed one claims nothing, which can only add conflicts."""
     claims = dict(_NO_CLAIMS)
     try:
-        groups = cbor.load_untrusted(cell[1:])  # the first byte is a flag
-        for each in msgspec.convert([groups], _Cell, builtin_types=(bytes,)).groups:
+        for each in _groups(cell):
             is_write_back = each.is_write_back and bool(each.parents)  # a merged value must name the edits in it
             others = _checked_ranges(each.others)
             claim = Claim(reading(each.own_after), others, each.parents, is_write_back, each.is_deliberate)
@@ -296,6 +301,20 @@ def _decode(cell: bytes) -> Claims:
 
 
 _decode_cached: Final = lru_cache(maxsize=1024)(_decode)  # an author repeats a cell until another writes
+
+
+def named_untrusted(cell: bytes, sites: Collection[bytes]) -> list[bytes]:
+    """Return the clocks of the writes that a cell names: the latest of each of these sites in each claim."""
+    try:
+        groups = _groups(cell) if len(cell) <= ANCESTRY_BYTES else []
+        return [clock for each in groups for clock in _checked_ranges(each.others).last_clocks(sites)]
+    except (CodecError, msgspec.ValidationError):
+        return []
+
+
+def _groups(cell: bytes) -> list[_Group]:
+    groups = cbor.load_untrusted(cell[1:])  # the first byte is a flag
+    return msgspec.convert([groups], _Cell, builtin_types=(bytes,)).groups
 
 
 def _checked_ranges(others: _Bounds) -> Ranges:

@@ -225,7 +225,8 @@ class AncestryWriter:
         # Default claims need no cell, except about a column that an upsert does not write: that one ends a conflict.
         is_default = countOf(claims.values(), self._default) == len(claims) and not (change.lost or self._is_explicit)
         covers_claims = columns is None or (not is_annotation and claims.keys() <= written.keys())
-        if is_default and covers_claims:
+        follows = None if is_annotation or earlier.claims else self._unnamed_insert(row.state, written)
+        if is_default and covers_claims and not follows:
             yield change
         elif is_annotation:
             cell = ancestry.encode({None: self._default, **claims}, is_annotation=True)
@@ -233,7 +234,17 @@ class AncestryWriter:
             if columns is None:
                 yield change
         else:
-            yield replace(change, ancestry=ancestry.encode(_without_common_names(claims, written)))
+            yield replace(change, ancestry=ancestry.encode(_without_common_names(claims, written), follows=follows))
+
+    def _unnamed_insert(self, state: RowState, written: Iterable[str]) -> Rank | None:
+        """Return a row's oldest winner, if another site wrote it and this edit sets only unwritten cells.
+
+        Such an edit replaces no write, so a peer that lacks the row would take it for an insert (`early_edits.py`).
+        """
+        if not state.columns or not state.columns.keys().isdisjoint(written):
+            return None
+        oldest = min(state.columns.values())
+        return None if oldest[SITE_OF_RANK] == self._context.site else oldest
 
     def _over_winners(self, row: _Row, columns: Iterable[str]) -> dict[str | None, Claim] | None:
         """Return an upsert's claims from the winners that it overwrites, without loading events.

@@ -76,9 +76,10 @@ def missing_write(context: Context, table: ReplicatedTable, state: RowState | No
     tombstone = max([(state and state.tombstone) or b"", *deletes])
     upserts = [event for rank, event in sorted(ranked, key=itemgetter(0)) if rank > tombstone]
     written = {table.current_name(name) for each in upserts for name in each.columns or ()}
-    if not upserts or written >= table.columns.keys():
+    if not upserts or upserts[0].ancestry is None or written >= table.columns.keys():
         return None
-    return min(_named_writes(context, upserts[0], tombstone), default=None)
+    named = ancestry.named_untrusted(upserts[0].ancestry, context.membership.by_site)
+    return min((clock for clock in named if tombstone < clock < upserts[0].rank[:CLOCK_BYTES]), default=None)
 
 
 def _awaited_write(
@@ -100,13 +101,6 @@ def _changeset_id(table_no: int, key: bytes) -> bytes:
 def _with_claims(events: _ByRow) -> set[bytes]:
     """Return the keys of the rows in which an event has an ancestry cell. The others name no write."""
     return {key for key, ranked in events.items() for _, event in ranked if event.ancestry}
-
-
-def _named_writes(context: Context, event: Event, after: Rank) -> list[bytes]:
-    """Return the clocks of the writes above `after` that an event names: the latest of each author in each column."""
-    claims = ancestry.decode_untrusted(event.ancestry).values() if event.ancestry else ()
-    clocks = (clock for claim in claims for clock in claim.others.last_clocks(context.membership.by_site))
-    return [clock for clock in clocks if after[:CLOCK_BYTES] < clock < event.rank[:CLOCK_BYTES]]
 
 
 def _may_arrive(context: Context, tx: Tx, table: ReplicatedTable, clock: bytes) -> bool:

@@ -73,6 +73,13 @@ def test_an_edit_waits_for_a_row_that_was_inserted_again(devices):
     assert shown(shed, again) == shown(lap)
 
 
+def test_an_edit_of_a_column_that_the_insert_left_out_waits_too(devices):
+    desk, lap, shed = devices
+    insert = commit(desk, a={"title": "beans"})
+    assert shown(shed, commit(lap, insert, a=TICK)) == []
+    assert (shown(shed, insert), shed.conflicts()) == ([("a", "beans", 1)], [])
+
+
 def test_an_upsert_of_a_row_that_nobody_inserted_applies(devices):
     _, lap, shed = devices
     assert (shown(shed, commit(lap, a=TICK)), reported(shed)) == ([("a", None, 1)], False)
