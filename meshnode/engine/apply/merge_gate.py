@@ -15,13 +15,16 @@ because its next write would claim to have seen them.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
+from itertools import islice
 from typing import Final, TypeAlias
 
 import msgspec
 
 from meshnode.engine.apply import early_edits
 from meshnode.engine.apply.changesets import GIVE_UP_MS
+from meshnode.engine.apply.parsed_events import ParsedEvents
 from meshnode.engine.core.context import Context
 from meshnode.limits import WAITING_EVENTS
 from meshnode.merge.rows import merge_events
@@ -38,11 +41,11 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.pending_rows import RowId
-from meshnode.store.tables.value_lookup import lookup_logged
 
 Ranked: TypeAlias = list[tuple[Rank, Event]]
 
 LARGE_ROWS_PER_STEP: Final = 2  # each has at least a megabyte to write; only changesets make a step longer
+_ROWS_PER_READ: Final = 16  # released rows whose events are read together; each may have a megabyte
 _REVIEW_RATIO: Final = 16  # a batch reviews all waiting events only if they are at most this many times its work
 
 
@@ -52,7 +55,7 @@ class _Row(msgspec.Struct, gc=False):
     table: ReplicatedTable
     blobs: dict[Rank, int | None]  # by event, the missing blob that it was found to wait for
     arriving: dict[Rank, Event]
-    has_waited: bool  # some of the events are stored as waiting
+    stored: Collection[Rank]  # the events that are stored as waiting
     changesets: list[bytes | None] = []  # by event, the changeset that it must be merged with
     ready: int = 0  # this many of the first events may be merged
     checked: int = 0  # the value of `ready` when those were last found to lack no content
@@ -68,6 +71,7 @@ class MergeGate:
         self._context = context
         self._tx = tx
         self._positions = positions  # by event id; gains the log positions of the released events
+        self._parsed = context.cache(ParsedEvents)
         self._local = local
         self._is_state = is_state  # the batch has current rows of a catch-up
         self._rows: dict[RowId, _Row] = {}
@@ -77,11 +81,16 @@ class MergeGate:
 
     def add(self, table: ReplicatedTable, events: Mapping[bytes, Ranked]) -> None:
         """Add a table's arriving events, by row key."""
+        if self._is_state and self._newest_state and table.no not in self._tx.adopted:
+            authors = {event.site for ranked in events.values() for _, event in ranked}
+            if self._context.site not in authors:  # all must wait, so there is nothing to sort
+                self._enqueue([(table.no, key, *each) for key, ranked in events.items() for each in ranked])
+                return
         waiting = {} if self._local else waiting_rows.of_rows(self._tx, table.no, list(events))
         for key, ranked in events.items():
             arriving = dict(ranked)  # a replayed event may be waiting already
             blobs = {**waiting.get(key, {}), **dict.fromkeys(arriving)}
-            self._rows[table.no, key] = _Row(table, blobs, arriving, has_waited=key in waiting)
+            self._rows[table.no, key] = _Row(table, blobs, arriving, waiting.get(key, ()))
 
     def add_all_waiting(self) -> None:
         """Add the waiting events of all usable tables, so that any of them can be released."""
@@ -90,7 +99,7 @@ class MergeGate:
         for entry in self._context.tables.registered(self._tx):
             if table := self._context.destination(self._tx, entry):
                 for key, blobs in waiting_rows.of_rows(self._tx, table.no).items():
-                    self._rows.setdefault((table.no, key), _Row(table, blobs, {}, has_waited=True))
+                    self._rows.setdefault((table.no, key), _Row(table, blobs, {}, stored=blobs))
 
     def admit(self, completed: Mapping[bytes, int]) -> Iterator[tuple[ReplicatedTable, bytes, Ranked]]:
         """Yield each row's events that are to be merged now, and store the others as waiting.
@@ -98,45 +107,58 @@ class MergeGate:
         `completed` has the changesets that need not wait any longer because of this batch, with their sizes.
         """
         waiting = waiting_rows.count_events(self._tx)
-        work = len(self._rows) + sum(completed.values())
         is_full = waiting > WAITING_EVENTS and not self._local
-        # Reviewing a long queue after every batch would take quadratic time. The peer's next watermarks review it.
-        if not (self._sees_all or self._local) and (is_full or (completed and waiting <= _REVIEW_RATIO * work)):
+        if not (self._sees_all or self._local) and (is_full or self._is_review_due(completed, waiting)):
             self.add_all_waiting()
         for row in self._rows.values():
             row.ready = len(row.blobs)
             if row.ready > 1:
                 row.blobs = dict(sorted(row.blobs.items()))
-        if not (is_full or self._local):
+        has_blobs = references.exist(self._tx)
+        may_wait = has_blobs or not self._sees_all or changesets.exist(self._tx)
+        if may_wait and not (is_full or self._local):
             self._note_changesets()
             self._delay(list(self._blocked_events(completed)))
-        if references.exist(self._tx):
+        if has_blobs:
             self._delay_for_content()
         while not self._is_state and (early := self._early_edits()):
             self._delay(early)
             self._delay_for_content()
         self._update_queue(has_waiting=bool(waiting))
-        for (_, key), row in self._rows.items():
-            if row.ready == len(row.blobs) and not row.has_waited:  # the usual case
-                yield row.table, key, list(row.arriving.items())
-            elif row.ready and (ranked := self._ready_events(row)):
-                yield row.table, key, ranked
+        ready = [(key, row) for (_, key), row in self._rows.items() if row.ready]
+        for start in range(0, len(ready), _ROWS_PER_READ):
+            yield from self._with_events(ready[start : start + _ROWS_PER_READ])
+
+    def _is_review_due(self, completed: Mapping[bytes, int], waiting: int) -> bool:
+        """Return whether this batch may release waiting events, and is worth looking at all of them."""
+        if not completed or (self._is_state and self._newest_state):
+            return False
+        # Reviewing a long queue after every batch would take quadratic time. The peer's next watermarks review it.
+        return waiting <= _REVIEW_RATIO * (len(self._rows) + sum(completed.values()))
 
     def _update_queue(self, *, has_waiting: bool) -> None:
         """Queue the arriving events that are delayed, and take the waiting ones that are ready off the queue."""
-        delayed, released, pending = [], [], self._context.pending
+        tx, delayed, released, pending = self._tx, [], [], self._context.pending
         for at, row in self._rows.items():
-            if self._local and has_waiting and waiting_rows.make_due(self._tx, at):
+            if self._local and has_waiting and waiting_rows.make_due(tx, at):
                 pending.waiting_rows = True  # the write may have replaced the value that they wait for
             for index, rank in enumerate(row.blobs):
                 if index >= row.ready:
                     pending.has_waiting_rows = True
                     if rank in row.arriving:
-                        delayed.append((*at, rank))
-                elif row.has_waited:
+                        delayed.append((*at, rank, row.arriving[rank]))
+                elif rank in row.stored:
                     released.append((*at, rank))
-        waiting_rows.add(self._tx, delayed)
-        waiting_rows.remove_events(self._tx, released)
+        waiting_rows.remove_events(tx, released)
+        self._enqueue(delayed)
+
+    def _enqueue(self, events: Sequence[tuple[int, bytes, Rank, Event]]) -> None:
+        """Store events as waiting, given each one's table number, row key and rank."""
+        waiting_rows.add(self._tx, [each[:3] for each in events])
+        self._context.pending.has_waiting_rows |= bool(events)
+        for _, _, rank, event in events:
+            if position := self._positions.get(event.event_id):
+                self._parsed.keep(rank, position, event)
 
     # --- Changesets
 
@@ -155,18 +177,22 @@ class MergeGate:
         for at in early_edits.waiting_among(self._tx, self._rows):
             yield self._rows[at], 0
         # A catch-up's events carry no mark of it, so all that had to wait and are no newer than they count as its own.
-        states = self._awaited(state_mark(site).changeset for site in self._context.membership.by_site)
-        newest_state = max((tally.newest for tally in states.values()), default=b"")
         for row in self._rows.values():
-            for index, rank in enumerate(row.blobs) if row.has_waited or self._is_state else ():
+            for index, rank in enumerate(row.blobs) if row.stored or self._is_state else ():
                 has_waited = rank not in row.arriving
-                is_state = (has_waited or self._is_state) and rank[:CLOCK_BYTES] <= newest_state
+                is_state = (has_waited or self._is_state) and rank[:CLOCK_BYTES] <= self._newest_state
                 if has_waited and row.changesets[index] and not self._sees_all:
                     # Its changeset is out of view. A later review finds out if this batch has replaced a large value.
                     self._context.pending.waiting_rows |= row.blobs[rank] is not None
                     yield row, index
                 elif is_state and not self._is_exempt(row, rank):
                     yield row, index
+
+    @cached_property
+    def _newest_state(self) -> bytes:
+        """The newest clock among the current rows that catch-ups are still sending, or empty bytes."""
+        states = self._awaited(state_mark(site).changeset for site in self._context.membership.by_site)
+        return max((tally.newest for tally in states.values()), default=b"")
 
     def _is_exempt(self, row: _Row, rank: Rank) -> bool:
         return row.table.no in self._tx.adopted or rank[SITE_OF_RANK] == self._context.site
@@ -187,10 +213,10 @@ class MergeGate:
     def _early_edits(self) -> list[tuple[_Row, int]]:
         """Return the edits that need no insert only thanks to later events, such as a delete, which are delayed."""
         early = []
-        for at, row in self._rows.items():
+        for (table_no, key), row in self._rows.items():
             if 0 < row.ready < len(row.blobs):
-                state = row_states.get(self._tx, *at)
-                if early_edits.missing_write(self._context, row.table, state, self._ready_events(row)):
+                state = row_states.get(self._tx, table_no, key)
+                if early_edits.missing_write(self._context, row.table, state, self._ready_events(key, row)):
                     early.append((row, 0))
         return early
 
@@ -231,7 +257,7 @@ class MergeGate:
         A blob that is not known yet is recorded as missing.
         """
         tx, table = self._tx, row.table
-        writes = ((rank, each.columns and table.accepted(each.columns)) for rank, each in self._ready_events(row))
+        writes = ((rank, each.columns and table.accepted(each.columns)) for rank, each in self._ready_events(key, row))
         for value in merge_events(row_states.get(tx, table.no, key), writes).values.values():
             if type(value) is LargeValue and not content.has(tx, value.blob):
                 return content.expect(tx, value.blob)
@@ -243,19 +269,24 @@ class MergeGate:
         is_recent = self._context.env.wall_ms() - hlc_of_rank(written).physical <= GIVE_UP_MS
         return problem is Problem.NONE or (problem is Problem.UNAVAILABLE and is_recent)
 
-    def _ready_events(self, row: _Row) -> Ranked:
-        """Return a row's ready events, except those that were removed or revoked meanwhile, or do not fit its key."""
-        ranked = []
-        for rank in list(row.blobs)[: row.ready]:
-            event = row.arriving.get(rank) or self._load(rank)
-            if event and row.table.takes(event):
-                ranked.append((rank, event))
-        return ranked
+    # --- Reading waiting events
 
-    def _load(self, rank: Rank) -> Event | None:
-        """Return a waiting event, unless it was removed or revoked."""
-        if (found := lookup_logged(self._tx, self._context.sites, rank)) is None:
-            return None
-        position, event = found
-        self._positions[event.event_id] = position
-        return event if self._context.membership.judge(event.site, event.hlc) is None else None
+    def _ready_events(self, key: bytes, row: _Row) -> Ranked:
+        return next((ranked for _, _, ranked in self._with_events([(key, row)])), [])
+
+    def _with_events(self, rows: Sequence[tuple[bytes, _Row]]) -> Iterator[tuple[ReplicatedTable, bytes, Ranked]]:
+        """Yield these rows' ready events, except those that were removed or revoked meanwhile, or do not fit a key."""
+        keys = {rank: key for key, row in rows for rank in islice(row.blobs, row.ready) if rank not in row.arriving}
+        logged, judge = self._parsed.take(self._tx, keys), self._context.membership.judge
+        for key, row in rows:
+            ranked = []
+            for rank in islice(row.blobs, row.ready):
+                if rank in row.arriving:
+                    ranked.append((rank, row.arriving[rank]))
+                elif rank in logged:
+                    position, event = logged[rank]
+                    self._positions[event.event_id] = position
+                    if judge(event.site, event.hlc) is None and row.table.takes(event):
+                        ranked.append((rank, event))
+            if ranked:
+                yield row.table, key, ranked

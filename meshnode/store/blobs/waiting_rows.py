@@ -44,16 +44,19 @@ def of_rows(tx: Tx, table_no: int, row_keys: Sequence[bytes] | None = None) -> d
 
 def add(tx: Tx, events: Sequence[Entry], blob_no: int | None = None) -> None:
     """Let events wait, and record the blob that they are known to wait for."""
-    sql = (
-        "INSERT INTO meshnode_waiting (table_no, key, rank, blob_no) VALUES (?, ?, ?, ?)"
-        " ON CONFLICT DO UPDATE SET blob_no = coalesce(excluded.blob_no, blob_no)"
-    )
-    if events:
-        tx.executemany(sql, [(*each, blob_no) for each in events])
+    for values, parameters in values_lists([(*each, blob_no) for each in events]):
+        tx.execute(
+            f"INSERT INTO meshnode_waiting (table_no, key, rank, blob_no) {values}"
+            " ON CONFLICT DO UPDATE SET blob_no = coalesce(excluded.blob_no, blob_no)",
+            parameters,
+        )
 
 
 def remove_events(tx: Tx, events: Sequence[Entry]) -> None:
-    if events:
+    """Take events off the queue. Each must be on it, and be given once."""
+    if events and len(events) == count_events(tx):
+        tx.execute("DELETE FROM meshnode_waiting")  # much faster, and usual
+    elif events:
         tx.executemany("DELETE FROM meshnode_waiting WHERE table_no = ? AND key = ? AND rank = ?", events)
 
 

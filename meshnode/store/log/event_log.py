@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, NoReturn, TypeAlias
@@ -17,6 +17,7 @@ from meshnode.model.event import (
     ancestry_untrusted,
     key_bytes_untrusted,
     parse_event_untrusted,
+    reparse_event,
     split_event_untrusted,
 )
 from meshnode.model.hlc import LAST, RANK_BYTES, ZERO, Hlc, Rank, hlc_of_rank
@@ -188,6 +189,18 @@ def position_of(tx: Tx, site_no: int, hlc: Hlc, short_id: bytes) -> int | None:
 def positions_of(tx: Tx, ranks: Iterable[Rank]) -> Iterator[int]:
     """Yield the positions of the events whose site, clock and id prefix match a rank, without reading the events."""
     return (position for (position,) in _select_by_rank(tx, ranks, "position"))
+
+
+def read_known(tx: Tx, keys: Mapping[Rank, bytes]) -> dict[Rank, tuple[int, Event]]:
+    """Return the position and event of those of these ranks that are logged, given the row key of each.
+
+    A rank ends with its event's hash, so bytes that match it need not be validated again.
+    """
+    found = {}
+    for rank, position, stored in _select_by_rank(tx, keys, "column5, position, CAST(event AS BLOB)"):
+        if rank.endswith(blake3_256(data := load(tx, stored))):
+            found[rank] = position, reparse_event(data, keys[rank])
+    return found
 
 
 def ancestry_cells(tx: Tx, ranks: Iterable[Rank]) -> dict[Rank, bytes | None]:
