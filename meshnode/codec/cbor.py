@@ -117,6 +117,11 @@ def text(value: str) -> bytes:
     return head(0x60, len(data)) + data
 
 
+def integer(value: int) -> bytes:
+    """Encode an integer of at most 64 bits, faster than `dump`."""
+    return head(0, value) if value >= 0 else head(0x20, -1 - value)
+
+
 def array(items: Collection[bytes]) -> bytes:
     """Join encoded items into an array. For small nested arrays, this is several times faster than `dump`."""
     return head(0x80, len(items)) + b"".join(items)

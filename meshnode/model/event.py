@@ -406,9 +406,11 @@ def _encode_map(given: Mapping[str, Any], *, is_key: bool) -> tuple[dict[str, An
             if not _INT_MIN <= value <= _INT_MAX:
                 what = "key column" if is_key else "column"
                 raise MalformedError(f"{what} {name!r}: an integer must be in the signed 64-bit range")
-        elif is_key and kind is not bytes:
+            pieces += encoded_name, cbor.integer(value)
+            continue
+        if is_key and kind is not bytes:
             raise MalformedError(f"key column {name!r}: a key must be an integer, text or a byte string")
-        elif not (math.isfinite(value) if kind is float else kind in _PLAIN):
+        if not (math.isfinite(value) if kind is float else kind in _PLAIN):
             raise MalformedError(f"column {name!r}: a value must be null, bool, integer, finite float, text or bytes")
         pieces += encoded_name, cbor.dump_scalar(value)
     return ordered, b"".join(pieces)

@@ -54,7 +54,7 @@ def count_arrivals(
             pending_rows.add(tx, [(table_no, event.key_bytes) for _, (_, _, table_no, _, event) in marked], changeset)
         if marked and not is_whole:
             total = next((mark.place + 1 for mark, _ in marked if mark.last), None)
-            newest = max(clock_bytes(each[-1].hlc, each[-1].site) for _, each in marked)
+            newest = clock_bytes(*max((each[-1].hlc, each[-1].site) for _, each in marked))
             tally = changesets.add(tx, changeset, Tally(len(marked), total, newest, context.env.wall_ms()))
             if tally.is_complete:
                 changesets.end(tx, changeset)

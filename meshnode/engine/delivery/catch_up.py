@@ -121,6 +121,7 @@ class CatchUp:
         self._peer_filter = offered  # the peer's scope and features
         self._linked = linked or frozenset()  # the sites that the peer is connected to
         self._outbound = at
+        self._cursors = at.cursors
         plans = context.cache(CatchUpPlans).by_stream
         if stream.key not in plans:
             plans[stream.key] = self._make_plan(may_begin=all(row.items.kind not in _CATCH_UP_FRAMES for row in staged))
@@ -171,7 +172,7 @@ class CatchUp:
     @property
     def _lower_cursor(self) -> int:
         """The log position up to which the stream has passed both this site's events and relayed ones."""
-        return min(self._outbound.cursors)
+        return min(self._cursors)
 
     def _is_worthwhile(self, state_sent_to: int) -> bool:
         """Return whether the backlog is long, and may hold enough history to justify reading every row's state.
@@ -232,7 +233,7 @@ class CatchUp:
     def _goes_ahead(self, position: int, site_no: int, table_no: int, hlc: Hlc) -> bool:
         """Return whether the peer needs this event from this node, rather than from its author."""
         author = self._context.sites.site_of(self._tx, site_no)
-        if author == self._stream.peer or position <= self._outbound.cursors.of(own=author == self._context.site):
+        if author == self._stream.peer or position <= self._cursors.of(own=author == self._context.site):
             return False  # the peer wrote it, or was sent it before
         omits_history = self._progress is not None and self._progress.omits
         # An author that is connected to the peer (`_linked`) can send it, unless history is to be left out: the peer
@@ -292,8 +293,11 @@ class CatchUp:
 
     @property
     def awaits_state_ack(self) -> bool:
-        """Whether history must wait, because it may be left out only once the peer has accepted what replaces it."""
-        return self.sends_history and self.omits_to > 0 and not self._is_state_acknowledged
+        """Whether history must wait until the peer has the state.
+
+        Verifying it would slow down the peer's merge, and it may be left out only once what replaces it is accepted.
+        """
+        return self.sends_history and not self._is_state_acknowledged
 
     def skip(self) -> Callable[[int], bool] | None:
         """Return a test for log positions that went ahead or are declined history, or None if all must be sent."""

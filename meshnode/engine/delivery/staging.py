@@ -323,8 +323,7 @@ class FrameStager:
         """Stage a catch-up's current state, which moves no cursor (profile §25)."""
         catch_up = self._catch_up
         if not catch_up.sends_state:
-            # Hold back the later steps: history that the peer declined may be skipped only after the state's ack.
-            self._log_scan_pending = catch_up.awaits_state_ack
+            self._log_scan_pending = catch_up.awaits_state_ack  # holds back the later steps
         elif not catch_up.scan_state():
             self._log_scan_pending = True
         else:

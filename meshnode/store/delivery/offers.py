@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import closing
-from itertools import takewhile
+from itertools import islice, takewhile
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -20,12 +20,14 @@ from meshnode.limits import BATCH_BYTES, BATCH_EVENTS, MIB
 from meshnode.model.hlc import Hlc
 from meshnode.store.delivery.schema_filter import SchemaFilter
 from meshnode.store.log import event_log, removed_ranges
+from meshnode.store.sqlite.bulk import values_lists
 from meshnode.store.sqlite.database import Tx, fetch_cached
 from meshnode.store.sqlite.u64 import from_sql
 
 SCAN_ROWS: Final = 8_192  # log rows scanned per frame; the rest wait for the next transaction
 SCAN_BYTES: Final = 16 * MIB  # the same limit for the bytes of filtered-out events
 SKIP_ROWS: Final = 2_048  # the same limit for events that a catch-up examines one by one
+_POSITIONS_PER_QUERY: Final = 16
 
 Allowed = Callable[[int, "int | bytes"], bool]
 """Returns whether the peer may receive an event, given its table number and stored physical time."""
@@ -202,27 +204,36 @@ def events_at(
     `allowed` applies the policy by table and time, and `wanted` can also leave out single events. The result is not
     `exhausted` if the frame filled up, or too many unwanted bytes were read.
     """
-    sql = "SELECT site_no, table_no, physical, logical, state, id_prefix, event FROM meshnode_log WHERE position = ?"
     content = FrameContent.after(0, most)
     handled: list[int] = []
     unwanted_bytes = 0
-    for position in positions:
+    for position, is_logged, *origin, state, prefix, event in _rows_at(tx, positions):
         if unwanted_bytes > SCAN_BYTES:
             return content, handled
-        row = tx.execute(sql, (position,)).fetchone()
-        if row is None:
+        _, table_no, physical, _ = origin
+        if not is_logged:
             check_removed(tx, position, position)
-        else:
-            _, table_no, physical, _, state, prefix, event = row
-            if wanted is not None and not wanted(position, *_origin(position, row[:4])):
-                unwanted_bytes += len(event) if type(event) is bytes else 0
-            elif state != event_log.UNRESOLVED and allowed(table_no, physical):
-                data = event_log.checked_bytes(tx, position, event, prefix)
-                if not content.add(position, data):
-                    return content, handled  # the frame is full
+        elif wanted is not None and not wanted(position, *_origin(position, origin)):
+            unwanted_bytes += len(event) if type(event) is bytes else 0
+        elif state != event_log.UNRESOLVED and allowed(table_no, physical):
+            data = event_log.checked_bytes(tx, position, event, prefix)
+            if not content.add(position, data):
+                return content, handled  # the frame is full
         handled.append(position)
     content.exhausted = True
     return content, handled
+
+
+def _rows_at(tx: Tx, positions: Iterable[int]) -> Iterator[Any]:
+    """Yield each position, whether it is in the log, and its row. Events are read lazily."""
+    remaining = iter(positions)
+    while page := [(each,) for each in islice(remaining, _POSITIONS_PER_QUERY)]:
+        for values, parameters in values_lists(page):
+            yield from tx.execute(
+                "SELECT column1, position NOT NULL, site_no, table_no, physical, logical, state, id_prefix, event"  # noqa: S608
+                f" FROM ({values}) LEFT JOIN meshnode_log ON position = column1",
+                parameters,
+            )
 
 
 def _origin(position: int, stored: Sequence[Any]) -> tuple[int, int, Hlc]:
