@@ -105,10 +105,8 @@ class IngestBatch:
         self._validator = EventValidator(context, tx, scope, author, self._watermarks, local=peer is None)
         self._counts_changesets = peer is not None or (bool(tx.adopted) and not captured)
         detector = ConflictDetector(context, tx, local=peer is None, captured=captured)
-        local, is_state = peer is None and not states_only, stage is Stage.STATE
-        self.rows = Materializer(
-            context, tx, states_only=states_only, local=local, is_state=is_state, detector=detector
-        )
+        local = peer is None and not states_only
+        self.rows = Materializer(context, tx, states_only=states_only, local=local, stage=stage, detector=detector)
         self._log: list[event_log.NewEvent] = []
         self._held: Counter[tuple[int, int]] = Counter()  # events, by site number and table number
         self._held_bytes: Counter[tuple[int, int]] = Counter()

@@ -16,6 +16,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
 from meshnode.store.tables.value_lookup import lookup_values
 from meshnode.store.tables.withholding import Cause
+from meshnode.wire.frames import Stage
 
 _UNINDEXED: Final = "unindexed_blobs"  # meta key, set by the migration to format 10
 
@@ -38,11 +39,11 @@ def step(context: Context, tx: Tx) -> bool:
     return more
 
 
-def release(context: Context, tx: Tx, *, is_state: bool = False) -> bool:
+def release(context: Context, tx: Tx, stage: Stage | None = None) -> bool:
     """Merge the events that need not wait any longer. Return whether rows with large values remain to be merged."""
     if not waiting_rows.exist(tx):
         return False
-    materializer = Materializer(context, tx, is_state=is_state, detector=ConflictDetector(context, tx, local=False))
+    materializer = Materializer(context, tx, stage=stage, detector=ConflictDetector(context, tx, local=False))
     return materializer.write_released(context.env.wall_ms())
 
 

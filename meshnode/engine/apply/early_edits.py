@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from operator import itemgetter
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from meshnode.codec.digest import blake3_256
 from meshnode.engine.core.context import Context
@@ -26,15 +26,13 @@ from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.value_lookup import waiting_events
 
-ID_PREFIX: Final = b"missing write "  # of the changeset ids that stand for a row's missing write
-
 _Ranked: TypeAlias = Sequence[tuple[Rank, Event]]
 _ByRow: TypeAlias = Mapping[bytes, _Ranked]
 
 
 def waiting_among(tx: Tx, rows: Iterable[RowId]) -> list[RowId]:
     """Return those of these rows that wait for a missing write."""
-    if not changesets.exist(tx, ID_PREFIX):
+    if not changesets.exist(tx, changesets.MISSING_WRITE):
         return []
     by_id = {_changeset_id(*row): row for row in rows}
     return [by_id[each] for each in changesets.incomplete(tx, by_id)]
@@ -95,7 +93,7 @@ def _awaited_write(
 
 
 def _changeset_id(table_no: int, key: bytes) -> bytes:
-    return ID_PREFIX + blake3_256(table_no.to_bytes(8) + key)[:16]
+    return changesets.MISSING_WRITE + blake3_256(table_no.to_bytes(8) + key)[:16]
 
 
 def _with_claims(events: _ByRow) -> set[bytes]:

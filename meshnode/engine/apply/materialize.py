@@ -48,6 +48,7 @@ from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.queries import old_values, visible_rows, written_columns
 from meshnode.store.tables.table_writer import MergedRow, TableWriter, Upsert
 from meshnode.store.tables.withholding import Cause
+from meshnode.wire.frames import Stage
 
 Old: TypeAlias = Mapping[bytes, dict[str, Any]]
 """Previous column values, by encoded row key."""
@@ -68,7 +69,7 @@ class Materializer:
         replay: bool = False,
         states_only: bool = False,
         local: bool = False,
-        is_state: bool = False,
+        stage: Stage | None = None,
         detector: ConflictDetector | None = None,
     ) -> None:
         self._context = context
@@ -77,8 +78,9 @@ class Materializer:
         self._replay = replay  # a replay: ignored columns have already been counted
         self._states_only = states_only  # the tables already have these values
         self._local = local  # the events are being written on this device
-        self._is_state = is_state  # the events are current rows of a catch-up, which lack only superseded writes
-        self._may_be_early = not (replay or states_only or local or is_state)  # an edit may precede its row
+        self._stage = stage  # of the catch-up that brought the events
+        # Whether an edit may have overtaken its row. The current state lacks only writes that are superseded.
+        self._may_be_early = not (replay or states_only or local or stage is Stage.STATE)
         self._has_references = False
         self._tables: dict[int, tuple[TableEntry, ReplicatedTable, dict[bytes, Ranked]]] = {}
         self._ignored: Counter[tuple[int, str, bytes]] = Counter()  # by table, column and author
@@ -108,7 +110,7 @@ class Materializer:
             ended = early_edits.track(self._context, self._tx, destination, events, may_wait=self._may_be_early)
             completed.update(dict.fromkeys(ended, 1))
         if self._has_references or waiting_rows.exist(self._tx) or (not self._local and changesets.exist(self._tx)):
-            gate = MergeGate(self._context, self._tx, self._positions, local=self._local, is_state=self._is_state)
+            gate = MergeGate(self._context, self._tx, self._positions, local=self._local, stage=self._stage)
             for _, destination, events in self._tables.values():
                 gate.add(destination, events)
             self._write_admitted(gate.admit(completed))
@@ -119,7 +121,7 @@ class Materializer:
 
     def write_released(self, now_ms: int) -> bool:
         """Merge the events that need not wait any longer. Return whether rows with large values remain to be merged."""
-        gate = MergeGate(self._context, self._tx, self._positions, is_state=self._is_state)
+        gate = MergeGate(self._context, self._tx, self._positions, stage=self._stage)
         gate.add_all_waiting()
         self._write_admitted(gate.admit({}))
         self._finish(now_ms)

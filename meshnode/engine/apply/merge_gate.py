@@ -41,6 +41,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.pending_rows import RowId
+from meshnode.wire.frames import Stage
 
 Ranked: TypeAlias = list[tuple[Rank, Event]]
 
@@ -65,7 +66,7 @@ class MergeGate:
     """Sorts one batch's events, together with the waiting events that they depend on or may release."""
 
     def __init__(
-        self, context: Context, tx: Tx, positions: dict[bytes, int], *, local: bool = False, is_state: bool = False
+        self, context: Context, tx: Tx, positions: dict[bytes, int], *, local: bool = False, stage: Stage | None = None
     ) -> None:
         """`local` writes go ahead of waiting events, as if those had not arrived, so the writer can read them back."""
         self._context = context
@@ -73,7 +74,8 @@ class MergeGate:
         self._positions = positions  # by event id; gains the log positions of the released events
         self._parsed = context.cache(ParsedEvents)
         self._local = local
-        self._is_state = is_state  # the batch has current rows of a catch-up
+        self._in_catch_up = stage is not None
+        self._is_state = stage is Stage.STATE  # the batch has current rows of a catch-up
         self._rows: dict[RowId, _Row] = {}
         self._members: dict[bytes, list[tuple[_Row, int]]] = {}  # by changeset, each event's row and index there
         self._sees_all = False  # every waiting event is in `_rows`
@@ -131,7 +133,7 @@ class MergeGate:
 
     def _is_review_due(self, completed: Mapping[bytes, int], waiting: int) -> bool:
         """Return whether this batch may release waiting events, and is worth looking at all of them."""
-        if not completed or (self._is_state and self._newest_state):
+        if not completed or (self._in_catch_up and self._newest_state):
             return False
         # Reviewing a long queue after every batch would take quadratic time. The peer's next watermarks review it.
         return waiting <= _REVIEW_RATIO * (len(self._rows) + sum(completed.values()))
@@ -178,9 +180,9 @@ class MergeGate:
             yield self._rows[at], 0
         # A catch-up's events carry no mark of it, so all that had to wait and are no newer than they count as its own.
         for row in self._rows.values():
-            for index, rank in enumerate(row.blobs) if row.stored or self._is_state else ():
+            for index, rank in enumerate(row.blobs) if row.stored or self._in_catch_up else ():
                 has_waited = rank not in row.arriving
-                is_state = (has_waited or self._is_state) and rank[:CLOCK_BYTES] <= self._newest_state
+                is_state = (has_waited or self._in_catch_up) and rank[:CLOCK_BYTES] <= self._newest_state
                 if has_waited and row.changesets[index] and not self._sees_all:
                     # Its changeset is out of view. A later review finds out if this batch has replaced a large value.
                     self._context.pending.waiting_rows |= row.blobs[rank] is not None

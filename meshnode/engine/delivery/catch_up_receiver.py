@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from msgspec.structs import replace
 
-from meshnode.engine.apply import deferred_merges, early_edits
+from meshnode.engine.apply import deferred_merges
 from meshnode.engine.core.context import Context
-from meshnode.model.changeset import state_mark
-from meshnode.model.hlc import Hlc, future_limit, split_clock
+from meshnode.model.changeset import is_state, state_mark
+from meshnode.model.hlc import ZERO, Hlc, future_limit, split_clock
 from meshnode.store.delivery import catch_ups, inbound
 from meshnode.store.delivery.catch_ups import Receiving
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import changesets, event_log, gaps, history_gaps
+from meshnode.store.log.changesets import Tally
 from meshnode.store.log.history_gaps import Gap
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import Phase, Stage
@@ -59,19 +62,31 @@ def _end(tx: Tx, peer: bytes) -> None:
 
 
 def _end_changesets(context: Context, tx: Tx, peer: bytes, until: Hlc) -> None:
-    """Mark the state and the changesets up to `until` as complete. Any events that they lack are superseded."""
-    changesets.end(tx, state_mark(peer).changeset)
-    arriving_states = {state_mark(site).changeset for site in catch_ups.all_receiving(tx)}
-    for changeset, tally in changesets.incomplete(tx).items():
-        physical, logical, author = split_clock(tally.newest)
-        hlc = Hlc(physical, logical)
-        is_newest_relayed = author != peer and hlc == event_log.newest(tx, context.sites.number(tx, author))
-        if changeset in arriving_states or hlc > until:
-            continue  # another peer's catch-up, or newer than this state
-        if changeset.startswith(early_edits.ID_PREFIX):
+    """Mark the state and the changesets up to `until` as complete. Any events that they lack are superseded.
+
+    States that arrive together end with the last, because an event that is in both counts only for one.
+    """
+    incomplete, finished = changesets.incomplete(tx), {peer: until}
+    for site, catch_up in catch_ups.all_receiving(tx).items():
+        if catch_up.phase.stage is not Stage.STATE:
+            finished[site] = catch_up.phase.until
+        elif site != peer and state_mark(site).changeset in incomplete:
+            return
+    for changeset, tally in incomplete.items():
+        if changeset.startswith(changesets.MISSING_WRITE):
             continue  # the state had no event of that row
-        if is_newest_relayed and tally.total is None:
-            continue  # the peer itself may have received only part of it
-        changesets.end(tx, changeset)
+        if is_state(changeset) or _is_covered(context, tx, tally, finished):
+            changesets.end(tx, changeset)
     # Merge now, before the history is compared with the rows.
-    context.pending.waiting_rows |= deferred_merges.release(context, tx, is_state=True)
+    context.pending.waiting_rows |= deferred_merges.release(context, tx, Stage.STATE)
+
+
+def _is_covered(context: Context, tx: Tx, tally: Tally, states: Mapping[bytes, Hlc]) -> bool:
+    """Return whether a changeset is part of these states, given by their senders and clocks."""
+    physical, logical, author = split_clock(tally.newest)
+    hlc = Hlc(physical, logical)
+    if hlc <= states.get(author, ZERO):
+        return True
+    # A relay may itself have received only part of an author's latest changeset.
+    may_be_unfinished = tally.total is None and hlc == event_log.newest(tx, context.sites.number(tx, author))
+    return hlc <= max(states.values()) and not may_be_unfinished

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 
 from meshnode.engine.core.context import Context
 from meshnode.errors import CorruptStateError, EnvelopeError
@@ -32,30 +33,40 @@ def pending_positions(context: Context, tx: Tx, after: int) -> list[int]:
 
 
 def next_run(context: Context, tx: Tx, positions: list[int], is_sent: Callable[[int, Event], bool]) -> list[int]:
-    """Return the first run of these events that overtake none that they depend on. The others stay in the backlog.
+    """Return the first run of transactions that overtake no event that they depend on. Others stay in the backlog.
 
     A frame must not span one that stays, because its ack counts for the whole range (`ack_tracking.py`).
     """
     run: list[int] = []
-    for position in positions:
-        try:
-            needed = _prerequisite(context, tx, position)
-        except EnvelopeError:  # the stream reports the damaged event when it gets there
-            break
-        if needed is None or needed[0] in run or is_sent(*needed):
-            run.append(position)
-        elif run:
-            break
+    with suppress(EnvelopeError):  # the stream reports a damaged event when it gets there
+        for transaction in _transactions(tx, positions):
+            needed = filter(None, (_prerequisite(context, tx, event) for event in transaction.values()))
+            if all(at in run or at in transaction or is_sent(at, event) for at, event in needed):
+                run += transaction
+            elif run:
+                break
+            if len(run) >= LIVE_EVENTS:
+                break
     return run
 
 
-def _prerequisite(context: Context, tx: Tx, position: int) -> tuple[int, Event] | None:
+def _transactions(tx: Tx, positions: list[int]) -> Iterator[dict[int, Event]]:
+    """Yield the events of each changeset, and each other event alone, by position."""
+    events = {}
+    for position in positions:
+        if event := event_log.read_row(tx, position):
+            events[position] = event
+            if (mark := mark_of_rank(event.rank)) is None or mark.last:
+                yield events
+                events = {}
+
+
+def _prerequisite(context: Context, tx: Tx, event: Event) -> tuple[int, Event] | None:
     """Return the previous event of an event's row, with its position, if the peer must get that first.
 
     Otherwise it would show part of a row, or the result of a transaction in only some of its rows.
     """
-    event = event_log.read_row(tx, position)
-    if event is None or (table := context.destination(tx, context.tables.entry(tx, event.schema, event.table))) is None:
+    if (table := context.destination(tx, context.tables.entry(tx, event.schema, event.table))) is None:
         return None
     history = event_log.newest_of_row(tx, table.no, event.key_bytes, up_to=event.hlc, annotations=True)
     previous = next((each for each in history if each[1].rank < event.rank), None)

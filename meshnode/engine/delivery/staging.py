@@ -194,8 +194,8 @@ class FrameStager:
             live.after = end
 
     def _is_sent(self, position: int, event: Event) -> bool:
-        """Return whether an event is staged already, or the peer gets it elsewhere."""
-        if event.site == self._stream.peer or event.site in (self._linked or ()):
+        """Return whether an event is staged already, or the peer is known to have it."""
+        if event.site == self._stream.peer or position in self._peer_cache.positions:
             return True
         if position in self._peer_cache.sent_live or self._catch_up.went_ahead(position):
             return True

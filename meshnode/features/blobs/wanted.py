@@ -122,6 +122,8 @@ def unfinished_reason(tx: Tx) -> str:
         return f"{size} of large values or attachments have not arrived{f' ({problem})' if problem else ''}"
     if not _rows_due(tx):
         return ""
+    if changesets.exist(tx, changesets.MISSING_WRITE):
+        return "some edits wait for the rows that they edit"
     if changesets.exist(tx):
         return "some rows wait for the rest of a transaction"
     return "some large values are not in their rows yet"

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from meshnode.store.sqlite.bulk import values_lists
 from meshnode.store.sqlite.database import Tx, fetch_cached
 
+MISSING_WRITE: Final = b"missing write "  # starts the ids that stand for a write which an edit waits for (§27.9)
 _ID_BYTES: Final = 32  # more than any changeset's id
 
 

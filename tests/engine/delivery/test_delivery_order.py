@@ -1,18 +1,22 @@
 """A peer gets each row's events in the order in which they were written, whoever wrote them."""
 
 import random
+from string import ascii_letters
 from unittest.mock import patch
 
 import pytest
 from support.pair import NOTES, Wire, mesh
 
-from meshnode.engine.apply import deferred_merges
+from meshnode.engine.apply import deferred_merges, parsed_events
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import write_changes
 from meshnode.engine.delivery import catch_up, live_events, offer_planner, staging
 from meshnode.engine.delivery.outbox import reopen, stream_of
+from meshnode.store.log import event_log
 from meshnode.sync.send_window import SendWindow
 from meshnode.wire.stream_state import PATH
+
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(autouse=True)
@@ -70,6 +74,12 @@ def test_a_new_row_overtakes_a_backlog_of_relayed_events(tmp_path, monkeypatch):
     assert next(shed.rows() for _ in steps(random.Random(0), Wire(lap, shed)) if shed.rows()).get("new") == "x"
 
 
+def commit(node, **titles):
+    changes = [LocalChange(*NOTES, {"id": key}, {"title": title}) for key, title in titles.items()]
+    node.context.transact(lambda tx: write_changes(node.context, tx, changes, changeset=True))
+    node.grew()
+
+
 @pytest.mark.parametrize("state_first", [False, True])
 @pytest.mark.parametrize("seed", range(3))
 def test_a_transfer_does_not_overtake_those_that_it_builds_on(tmp_path, monkeypatch, seed, state_first):
@@ -77,9 +87,7 @@ def test_a_transfer_does_not_overtake_those_that_it_builds_on(tmp_path, monkeypa
 
     def transfer(node, cents):
         balances, legs = node.rows(), zip(rng.sample("abcdefgh", 2), (cents, -cents), strict=True)
-        changes = [LocalChange(*NOTES, {"id": key}, {"title": int(balances.get(key, 0)) + leg}) for key, leg in legs]
-        node.context.transact(lambda tx: write_changes(node.context, tx, changes, changeset=True))
-        node.grew()
+        commit(node, **{key: int(balances.get(key, 0)) + leg for key, leg in legs})
 
     take_turns(rng, desk, lap, transfer, 15)
     monkeypatch.setattr(staging, "LIVE_BACKLOG", 4)
@@ -89,3 +97,38 @@ def test_a_transfer_does_not_overtake_those_that_it_builds_on(tmp_path, monkeypa
             transfer(lap, number)
         assert sum(map(int, shed.rows().values())) == 0
     assert shed.rows() == lap.rows()
+
+
+def test_a_catch_up_has_the_writes_that_replaced_part_of_a_transaction(tmp_path, monkeypatch):
+    """Shed is connected to desk too, but gets nothing from it."""
+    rng, (desk, lap, shed) = random.Random(0), mesh(tmp_path, 3)
+    Wire(desk, shed).settle()
+    take_turns(rng, desk, lap, lambda _, number: commit(lap, a=number, b=number), 6)
+    take_turns(rng, desk, lap, lambda _, number: commit(desk, a=number), 1)
+    monkeypatch.setattr(catch_up, "CATCH_UP_BACKLOG", 8)
+    monkeypatch.setattr(catch_up, "GATHER_ROWS", 1)  # shed lists its connections meanwhile
+    assert {tuple(shed.rows()) for _ in steps(rng, Wire(lap, shed))} == {(), ("a", "b")}
+
+
+@pytest.mark.parametrize(("kept_bytes", "parsed_again"), [(parsed_events.KEPT_BYTES, 0), (3000, 4), (0, 6)])
+def test_a_catch_up_parses_again_only_what_does_not_fit_in_memory(tmp_path, monkeypatch, kept_bytes, parsed_again):
+    monkeypatch.setattr(catch_up, "CATCH_UP_BACKLOG", 8)
+    monkeypatch.setattr(parsed_events, "KEPT_BYTES", kept_bytes)
+    desk, lap = mesh(tmp_path, 2)
+    for title in ("old", "new"):
+        commit(desk, **dict.fromkeys("abcdef", title))
+    with (
+        patch.object(event_log, "parse", wraps=event_log.parse) as validated,
+        patch.object(event_log, "reparse_event", wraps=event_log.reparse_event) as parsed,
+    ):
+        assert next(lap.rows() for _ in steps(random.Random(0), Wire(desk, lap)) if lap.rows()) == desk.rows()
+    assert (validated.call_count, parsed.call_count) == (0, parsed_again)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_two_catch_ups_at_once_show_their_rows_together(tmp_path, monkeypatch, seed):
+    rng, (desk, lap, shed) = random.Random(seed), mesh(tmp_path, 3)
+    take_turns(rng, desk, lap, lambda node, n: commit(node, **dict.fromkeys(rng.sample(ascii_letters, 5), n)), 16)
+    monkeypatch.setattr(catch_up, "CATCH_UP_BACKLOG", 8)
+    shown = [shed.rows() for _ in steps(rng, Wire(lap, shed), Wire(desk, shed))]
+    assert next(filter(None, shown)) == lap.rows()

@@ -1,8 +1,10 @@
 """A running node that has only part of a transaction."""
 
+import asyncio
 from dataclasses import dataclass
 
 import pytest
+from support import own_database
 from support.blobs import eventually, sql
 
 from meshnode.engine.apply import changesets
@@ -12,6 +14,7 @@ from meshnode.engine.apply.local_writes import write_changes
 from meshnode.features.blobs.wanted import unfinished_reason
 from meshnode.model.scope import Scope
 from meshnode.runtime import storage
+from meshnode.store.log import event_log
 from meshnode.testing import LocalMesh
 
 pytestmark = pytest.mark.slow
@@ -83,3 +86,62 @@ async def test_an_idle_node_stops_waiting(monkeypatch):
             return await balances(lap) == {"a": -30, "b": 0}
 
         await eventually(has_given_up)
+
+
+async def test_a_file_shows_an_edit_and_its_transaction_after_the_row(tmp_path):
+    def in_file(database, *statements):
+        return asyncio.to_thread(own_database.sql, database, *statements)
+
+    async with LocalMesh("desk", "lap", "shed") as mesh:
+        desk, lap, shed = mesh
+        files = []
+        for number, node in enumerate(mesh):
+            (tmp_path / str(number)).mkdir()
+            files.append(await node.database(tmp_path / str(number) / "tasks.db"))
+            await in_file(
+                files[-1], "CREATE TABLE IF NOT EXISTS tasks (id TEXT PRIMARY KEY, title TEXT NOT NULL, done)"
+            )
+            await mesh.wait_synced()
+        await shed.set_online(False)
+        await in_file(files[0], "INSERT INTO tasks VALUES ('a', 'beans', NULL)")
+        await desk.wait_synced("lap")
+        await lap.wait_synced("desk")
+        await in_file(files[1], "UPDATE tasks SET done = 1", "INSERT INTO tasks VALUES ('b', 'peas', NULL)")
+        await lap.wait_synced("desk")
+        edits = await lap.storage.read(lambda tx: [event_log.read_at(tx, position) for position in (2, 3)])
+        checked, peer = shed.storage.engine.verify(edits), lap.storage.engine.context.site
+        await shed.storage.transact(
+            lambda context, tx: commit_events(context, tx, checked, author_stream=True, scope=Scope(), peer=peer)
+        )
+        await files[2]._file.settle()
+        assert (await in_file(files[2], "SELECT * FROM tasks"), list(await shed.conflicts())) == ([], [])
+        await shed.set_online(True)
+        await mesh.wait_synced()
+        assert await in_file(files[2], "SELECT * FROM tasks ORDER BY id") == [("a", "beans", 1), ("b", "peas", None)]
+
+
+@pytest.mark.parametrize("route", ["connection", "bundle"])
+async def test_an_edit_stops_waiting_for_an_insert_that_was_compacted(tmp_path, route):
+    @dataclass
+    class Named(Account):
+        name: str | None = None
+
+    async with LocalMesh("desk", "lap", "shed") as mesh:
+        desk, lap, shed = mesh
+        for node in mesh:
+            await node.table("accounts", Named).create(key="id")
+        await mesh.wait_synced()
+        await shed.set_online(False)
+        await desk.put("accounts", {"id": "a"}, {"cents": 1})
+        await desk.wait_synced("lap")
+        await lap.put("accounts", {"id": "a"}, {"cents": 2})
+        await lap.wait_synced("desk")
+        await desk.set_online(False)
+        await lap.compact()
+        if route == "bundle":
+            assert [each async for each in lap.export_events(tmp_path / "bundle", peer="shed")]
+            assert [each async for each in shed.import_events(tmp_path / "bundle")]
+        else:
+            await shed.set_online(True)
+        await eventually(lambda: balances(shed))
+        assert (await balances(shed), await sql(shed, "SELECT count(*) FROM meshnode_log")) == ({"a": 2}, [(1,)])
