@@ -350,7 +350,7 @@ class FrameStager:
         """Stage the next events in log order. A batch that skips events is specific to this peer, and not cached."""
         last, end = self._in_order_to, self._context.next_position - 1
         self._stopped_at = last if max(last, self.cursor) < end else None
-        if self.cursor >= last:
+        if self.cursor == end or (self._stopped_at is not None and self.cursor >= last):
             return False
         query = self._tx, self.cursor, self._stream.no, self._allowed, end, self._batch
         if (skip := self._catch_up.skip()) is None:
