@@ -1,0 +1,44 @@
+"""Problems as values, which each interface renders in its own way.
+
+A terminal shows `str(problem)`, the dashboard shows `description` and a button, and an application shows `text`.
+"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+
+class Remedy(Struct, frozen=True):
+    """The command that ends a problem, and the words around it in a terminal."""
+
+    command: str  # without the program's name
+    before: str = "run"
+    after: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.before} `meshnode {self.command}` {self.after}".strip()
+
+
+class Problem(Struct, frozen=True):
+    """Something that keeps data from syncing, or that needs a decision. Match on `code`, since texts may change."""
+
+    code: str
+    text: str  # in English, without commands or a full stop
+    remedy: Remedy | None = None
+    data: dict[str, str | int] = {}  # what it is about, such as "database", "table", "device" or "count"
+    detail: str = ""  # the underlying error's message, which may name commands
+    is_severe: bool = False
+
+    @property
+    def description(self) -> str:
+        """The text and the detail, without the remedy."""
+        return ": ".join(filter(None, (self.text, self.detail)))
+
+    def __str__(self) -> str:
+        return f"{self.description}: {self.remedy}" if self.remedy else self.description
+
+
+def as_problem(reason: Problem | Exception | str) -> Problem:
+    """Return a problem, or the one that an error was raised with. Any other message gets the code "other"."""
+    found = reason.args[0] if isinstance(reason, Exception) and reason.args else reason
+    return found if isinstance(found, Problem) else Problem("other", "", detail=str(reason))
