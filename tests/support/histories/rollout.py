@@ -52,8 +52,13 @@ class Rollout:
         self._compare("the first edits")
 
         for release in range(1, last + 1):
-            first, second = ("desk", "laptop") if release % 2 else ("laptop", "desk")
-            self._upgrade(first, second, release)
+            if release % 2:
+                self._upgrade("desk", "laptop", release)
+            else:
+                self._mesh.partition()
+                self._upgrade("laptop", "desk", release)
+                self._mesh.heal()
+                self._sync()  # each may answer the other's migration with repairs
             self._compare(f"release {release}")
 
         tablet = self._mesh.add("tablet")
