@@ -27,7 +27,7 @@ from meshnode.features.adoption.declarations import findings
 from meshnode.features.adoption.file import app_file, id_blocks, repeated_keys, setup
 from meshnode.features.adoption.file.app_file import FileRow, Key
 from meshnode.features.adoption.file.undeclared import Suspects
-from meshnode.features.adoption.migrations import announce
+from meshnode.features.adoption.migrations import announce, early_edits
 from meshnode.features.adoption.migrations.created_tables import check_moved_ids
 from meshnode.features.adoption.migrations.migration import Migration
 from meshnode.features.adoption.root_rows import RootRows
@@ -65,6 +65,7 @@ class FileReader:
         # A released file's writes have no notes to date them.
         self._released_edits_ms = session.state.modified_ms if session.state.existing is Existing.EDITED else None
         self._suspects = Suspects(db, session.options.profile)
+        self._images = {each.no: early_edits.of_edited_rows(db, session.record, each.app) for each in session.tables}
 
     def capture(self, newest: tuple[int, float] | None) -> bool:
         """Capture the notes up to the `newest`, and run the scans. Return whether there were any.
@@ -231,13 +232,13 @@ class FileReader:
             assert not others, "only a unique value beside the key can displace a row"
 
         displaced = []
-        for page in self._pages(rows):
+        for page in self._pages(early_edits.as_inserted(rows, self._images[table.no])):
             # Without a unique index no row is displaced, so a small page can share the signing transaction.
             if not table.app.indexes and len(page) < PAGE_ROWS and sum(map(_size, page)) < POSTPONED_BYTES:
                 self._session.postponed.append(partial(read_later, page))
             else:
                 displaced += self._session.run(partial(read, rows=page))
-        if gone := [row for row in displaced if app_file.read_row(self._db, table.app, row.key) is None]:
+        if gone := [row for row in displaced if self._is_gone(table, row.key)]:
             self._session.run(partial(read, rows=gone))
 
     def _may_have_lost_rows(self, table: BoundTable, after: int, noted: set[int]) -> bool:
@@ -282,8 +283,11 @@ class FileReader:
         after = b""
         while page := self._session.run(lambda workspace: base_rows.page(workspace.tx, table.no, after, PAGE_ROWS)):  # noqa: B023
             shown = ((key, table.app.key_of(base.file_row)) for key, base in page if not base.hidden)
-            yield from (each for each in shown if app_file.read_row(self._db, table.app, each[1]) is None)
+            yield from (each for each in shown if self._is_gone(table, each[1]))
             after = page[-1][0]
+
+    def _is_gone(self, table: BoundTable, key: Key) -> bool:
+        return key not in self._images[table.no] and app_file.read_row(self._db, table.app, key) is None
 
     def _back_up(self) -> None:
         """Copy the file before the mesh's rows replace its own. It may have been written since the user chose that."""
@@ -331,7 +335,7 @@ class FileReader:
             reader.read(workspace, (path_spellings.as_in_store(workspace, table, row) for row in page))
 
         page = None
-        for page in self._pages(rows):
+        for page in self._pages(early_edits.as_inserted(rows, self._images[table.no])):
             self._session.run(partial(read, page))
         if page is None:  # an empty table raises no question, and needs no transaction of its own
             self._session.postponed.append(lambda workspace, _state: reader.finish(workspace))

@@ -205,7 +205,10 @@ class WorkingCopy:
             overflowed = any(id_blocks.has_overflowed(db, each.app, session.blocks) for each in numbered)
         is_migrated = version not in (None, session.state.version)
         if is_migrated or session.finished_migration:
+            has_hidden_edits = bool(session.record and session.record.images)
             self._sign_migration(db)
+            if has_hidden_edits:
+                return Step(more=True)
         if is_migrated and was_behind and session.record is None:
             # Rows that waited for this migration can now be written, but the migration tool may not have finished.
             # Django, for example, inserts its permissions afterwards.
@@ -352,7 +355,7 @@ class WorkingCopy:
         if record := session.finished_migration:
             session.run(lambda workspace: workspace.requeue(Queue.WAITING))  # the edits that were captured with it
             self._may_have_unsigned = True
-            session.record = blocks.mark_signed(db, record)
+            session.record = blocks.mark_signed(db, record, (table.app for table in session.tables))
 
     def _sign_all(self) -> None:
         while self._sign():

@@ -192,6 +192,26 @@ def test_half_a_migration_pauses_the_file_and_later_writes_stay_edits(mesh, desk
     assert len(desk.conflicts()) == len(lap.conflicts()) > 0
 
 
+@pytest.mark.parametrize("is_first", [True, False])
+def test_starter_rows_that_are_edited_after_a_failure_exist_once(mesh, desk, here, there, is_first):
+    seed = "INSERT INTO {} (memo) VALUES ('Rent'), ('Tax')"
+    seeding = ENTRIES.replace("entries", "kinds"), seed.format("entries"), seed.format("kinds")
+    with failing(here, 2):
+        sql(here, *seeding)
+    for table in "entries", "kinds":
+        sql(here, f"UPDATE {table} SET memo = 'Flat' WHERE memo = 'Rent'", f"DELETE FROM {table} WHERE memo = 'Tax'")
+    if not is_first:
+        migrate(there, 2, *seeding)
+        until(lambda: desk.table("entries").count() == 3)
+    migrate(here, 2)
+    if is_first:
+        migrate(there, 2, *seeding)
+    mesh.wait_synced()
+    assert memos(here) == memos(there) == ["Bus", "Flat"]
+    assert sql(here, "SELECT memo FROM kinds") == sql(there, "SELECT memo FROM kinds") == [("Flat",)]
+    assert desk.conflicts() == []
+
+
 def test_a_rebuild_that_copies_the_triggers_is_noticed(desk, here):
     triggers = sql(here, "SELECT sql FROM sqlite_master WHERE type = 'trigger' AND tbl_name = 'entries'")
     same_columns = ENTRIES.replace("entries", "copy")

@@ -253,11 +253,11 @@ def flag_notes(db: sqlite3.Connection, after: int) -> None:
     db.execute("UPDATE meshnode_notes SET kind = kind | ? WHERE seq > ?", (_IN_BLOCK, after))
 
 
-def add_note(db: sqlite3.Connection, table: AppTable, key: Sequence[Any], at_ms: int) -> None:
-    """Record a row as if the application had inserted it."""
+def add_note(db: sqlite3.Connection, table: AppTable, key: Sequence[Any], at_ms: int, kind: int = INSERTED) -> None:
+    """Record a row as if the application had written it."""
     names = "".join(f", k{at}" for at in range(len(key)))
     places = ", ?" * len(key)
-    values = (table.number, INSERTED, at_ms / _DAY_MS + _EPOCH_JULIAN_DAY, *table.key_in_file(key))
+    values = (table.number, kind, at_ms / _DAY_MS + _EPOCH_JULIAN_DAY, *table.key_in_file(key))
     db.execute(f"INSERT INTO meshnode_notes (tbl, kind, at{names}) VALUES (?, ?, ?{places})", values)  # noqa: S608
 
 

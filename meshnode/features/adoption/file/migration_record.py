@@ -53,6 +53,7 @@ class MigrationRecord(msgspec.Struct, omit_defaults=True):
     rebuilt: list[str] = []  # those that were written without triggers, so that only a scan finds the changes
     has_failed: bool = False  # some block has changed the file without completing
     failed_version: int = 0  # the highest that such a block declared
+    images: dict[str, list[bytes]] = {}  # the rows that it inserted, by table, in MessagePack
 
 
 def read(db: sqlite3.Connection) -> MigrationRecord | None:

@@ -18,12 +18,15 @@ A round that finds a block open knows that it was killed, and ends it as failed.
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
 from meshnode.features.adoption.declarations.sections import with_sections
 from meshnode.features.adoption.file import app_file, ledgers, migration_record, schema, setup
 from meshnode.features.adoption.file.migration_record import MigrationRecord, OpenBlock, Phase, Shape
+from meshnode.features.adoption.file.tables import AppTable
+from meshnode.features.adoption.migrations import early_edits
 from meshnode.features.adoption.migrations.versions import AppVersion
 from meshnode.model.formatting import pluralize
 from meshnode.store.tables.adopted_files import FileOptions
@@ -92,6 +95,7 @@ def end(
         elif has_changed:
             record.phase, record.has_failed = Phase.UNFINISHED, True
             record.failed_version = max(record.failed_version, block.version or 0)
+            _keep_images(db, options, record, block, after)
         migration_record.write(db, record)
     return dangling
 
@@ -107,10 +111,12 @@ def read_for_round(db: sqlite3.Connection, options: FileOptions) -> MigrationRec
     return record
 
 
-def mark_signed(db: sqlite3.Connection, record: MigrationRecord) -> MigrationRecord:
+def mark_signed(db: sqlite3.Connection, record: MigrationRecord, tables: Iterable[AppTable]) -> MigrationRecord:
     """Record that the node has signed the finished migration, and return the new record."""
     current = MigrationRecord(record.version, record.dangling)
     with app_file.transaction(db, write=True):
+        for table in tables:
+            early_edits.note_again(db, record, table)
         migration_record.write(db, current)
     return current
 
@@ -147,6 +153,15 @@ def _separate_later_writes(db: sqlite3.Connection, options: FileOptions, block: 
     unwatched = (name for name in sorted(setup.unwatched_tables(db)) if not options.profile.is_local(name))
     names = [name for name in unwatched if not (ledgers.is_tool_table(name, options) or ledgers.is_scratch(name))]
     setup.watch(db, schema.describe(db, names, options.profile)[0])
+
+
+def _keep_images(
+    db: sqlite3.Connection, options: FileOptions, record: MigrationRecord, block: OpenBlock, after: Shape
+) -> None:
+    watched = sorted(after.tables.keys() - setup.unwatched_tables(db))
+    created = after.tables.keys() - block.before.tables.keys()
+    for table in schema.describe(db, watched, with_sections(db, options).profile)[0] if app_file.read_stamp(db) else ():
+        early_edits.keep_images(db, record, table, created, block.last_note)
 
 
 def _declare_version(record: MigrationRecord, version: int | None, *, has_new_ledger: bool) -> None:
