@@ -18,7 +18,7 @@ from meshnode.model.formatting import pluralize
 
 KEEP_ALL: Final = "keep-all"
 LABEL: Final = "Keep what is shown for all"
-_MIGRATED: Final = "The application was upgraded while devices were apart, so a value may come from its migration."
+_MIGRATED: Final = "The application was upgraded at different times, so a value may come from its migration."
 _EQUAL_COUNTS: Final = "Each pair may be copies of one count or two separate counts, so it has not been added up."
 
 

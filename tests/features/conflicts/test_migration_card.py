@@ -64,7 +64,7 @@ async def test_the_card_says_which_device_is_not_upgraded_and_offers_no_value_th
         ids = await k.ids()
         (whole,), (one,) = await k.lap.explain_conflicts(ids), await k.lap.explain_conflicts(ids[:1])
         for card in (whole, one):
-            assert "The application was upgraded while devices were apart" in card.summary
+            assert "The application was upgraded at different times" in card.summary
             assert "This device still has price in the old format" in card.summary
         assert (whole.choices, [each.name for each in one.choices]) == ([], ["dismiss"])
         assert not any(each.shown for each in one.sides)
