@@ -22,9 +22,11 @@ from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync import base_rows
 from meshnode.features.adoption.sync.base_rows import Hidden
 from meshnode.features.adoption.sync.showing.checkout import Plan
+from meshnode.features.adoption.sync.starters import lists
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import AdoptedFile
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.queries import key_of
 
 
@@ -32,6 +34,8 @@ def check_references(session: Session, suspects: Suspects, keys: ValueSets) -> N
     """Raise QuestionError if a suspect holds one of these keys, which are given by table."""
     # A profile with merge or renumber rules for a table lists the references to it, so ask only about likely ones.
     ruled = {table.app.name for table in session.tables if table.app.rules}
+    if session.options.own and any(keys.values()):  # almost any column of numbers has a starter row's small id
+        ruled |= session.run(lambda workspace: _with_only_starter_rows(workspace, keys, session.new_tables))
     synced = {table.app.name for table in session.tables if len(table.app.key) == 1}
     affected = suspects.referring_to(keys, only_if_likely=ruled) if any(keys.values()) else []
     # A shipped profile's merges are tested with the application, and the manual says what they leave behind.
@@ -64,7 +68,7 @@ def hidden_keys(workspace: Workspace, plan: Plan) -> dict[str, set[Any]]:
         written |= {*KeyFinder(key for each in hidden.values() for key in each).inside(written)}
         rows.update(row for row, key in hidden.items() if not written.isdisjoint(key))
     keys: dict[str, set[Any]] = defaultdict(set)
-    for row in rows:
+    for row in rows - _unshown_starter_rows(workspace, rows, plan):
         table, base = workspace.tables[row[0]].app, base_rows.get(workspace.tx, row)
         # An incomplete row was deleted by an application, which has dealt with its references.
         if len(table.key) == 1 and base is not None and base.hidden not in (Hidden.NO, Hidden.INCOMPLETE):
@@ -88,6 +92,23 @@ def take_answers_of_members(workspace: Workspace, file: AdoptedFile) -> None:
     if answers:
         options = replace(file.options, flags=file.options.flags.with_references(answers))
         adopted_files.save(workspace.tx, file.path, options, file.state)
+
+
+def _with_only_starter_rows(workspace: Workspace, keys: ValueSets, new_tables: set[int]) -> set[str]:
+    """Return the tables in which all of these keys are those of starter rows."""
+    names = set()
+    for table in (each for each in workspace.tables.values() if each.app.name in keys):
+        own = lists.published(workspace, table).get(workspace.context.site, lists.StarterList())
+        listed = {key_of(each.key).get(table.key_names[0]) for each in own.originals}
+        if table.no in new_tables or listed.issuperset(keys[table.app.name]):
+            names.add(table.app.name)
+    return names
+
+
+def _unshown_starter_rows(workspace: Workspace, rows: set[RowId], plan: Plan) -> set[RowId]:
+    """Return the starter rows that were not in the file before. Their authors will fold or renumber them."""
+    listed = {(no, key) for no in {no for no, _ in rows} for key in lists.listed_keys(workspace, workspace.tables[no])}
+    return listed.difference(edit.row for edit in plan.edits)
 
 
 def _referable_key(table: AppTable, row: Values) -> tuple[Any, ...]:

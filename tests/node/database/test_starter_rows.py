@@ -272,6 +272,33 @@ def test_rows_that_no_device_lists_are_found_in_the_log(devices, monkeypatch):
     devices.meet({NAMES: ["Inbox", "Office", "Old"], NOTES: [("Hint", "Old"), ("Welcome", "Inbox")]})
 
 
+@pytest.mark.full
+def test_a_delete_arrives_after_the_rows_were_folded(mesh, desk):
+    here, there = App(desk), App(mesh.add("lap"))
+    relay = mesh.add("relay")
+    mesh.wait_synced()
+    mesh.partition(there.node)
+    here.migrate(folders())
+    mesh.wait_synced()
+    there.migrate(folders()).run(add_note("Mine", "Old"))
+    mesh.partition(there.node, relay)
+    here.run("DELETE FROM folder WHERE name IN ('Samples', 'Old')")
+    assert_synced(mesh, [there], {NAMES: ["Inbox", "Old", "Samples", "Work"]})
+    mesh.heal()
+    assert_synced(
+        mesh, [here, there], {NAMES: ["Inbox", "Old", "Work"], NOTES: [("Mine", "Old"), ("Welcome", "Inbox")]}
+    )
+
+
+@pytest.mark.full
+@only_unconnected
+def test_a_log_that_refers_to_a_starter_row_does_not_pause_the_file(devices):
+    release = f"{folders()}; CREATE TABLE log (id INTEGER PRIMARY KEY, folder_id INTEGER)"
+    devices.desk.migrate(release).run("INSERT INTO log (folder_id) VALUES (2)")
+    devices.install(release)
+    devices.meet({"SELECT name FROM log JOIN folder ON folder.id = folder_id": ["Work"]})
+
+
 def test_an_invalid_or_oversized_list_counts_as_empty():
     oversized = b"\x91\x91\x93\xc6\x01\0\0\0" + bytes(2**24) + b"\0\x80"
     for data in b"text", zlib.compress(b"\x91\x01"), zlib.compress(oversized):

@@ -45,7 +45,8 @@ def settle(
         if stored is not None and workspace.provenance(table).waiting_cells(stored.state) == []:
             contested = _ContestedRow(workspace, starters, row, stored)
             changes.update(contested.settle_delete(conflicts, restore) or contested.settle_cells(conflicts))
-    return changes
+    # The deletes wait for the next call, because a restored row may need its parent.
+    return {row: each for row, each in changes.items() if each[-1].columns is not None} or changes
 
 
 class _ContestedRow:
@@ -70,7 +71,7 @@ class _ContestedRow:
     def settle_delete(
         self, conflicts: list[Conflict], restore: Callable[[RowId], list[LocalChange]]
     ) -> dict[RowId, list[LocalChange]]:
-        """End a conflict between this device's untouched row and its twin's delete."""
+        """End a conflict between a delete and this device's insert of an untouched row, or its folding of one."""
         row, stored, site = self._row, self._stored, self._starters.site
         own = [each for each in conflicts if not each.column and any(x.is_write and x.site == site for x in each.sides)]
         heads = ((name, each) for name in self._heads.columns for each in self._heads.heads(name))

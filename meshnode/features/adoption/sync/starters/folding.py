@@ -109,11 +109,11 @@ class Folding:
         """Find and yield this device's rows that must yield to a twin, apart from those found before."""
         workspace, starters = self._workspace, self._starters
         own = starters.own_keys(table)
-        taken = [twin.row[1] for row, twin in self._twins.items() if row[0] == table.no]
+        taken = {key for row, twin in self._twins.items() for no, key in (row, twin.row) if no == table.no}
         if not (others := starters.originals[table.no].keys() - {*own, *taken}):
             return
         twins = Twins(workspace, starters, table, others)
-        loaded = store_rows.load_all(workspace.tx, table, [key for key in own if (table.no, key) not in self._twins])
+        loaded = store_rows.load_all(workspace.tx, table, [key for key in own if key not in taken])
         rows = {(table.no, key): stored for key, stored in loaded.items()}
         for row in sorted(rows, key=lambda row: (not rows[row].whole, self._age(row, rows[row]))):
             stored, twin = rows[row], twins.take(workspace, starters.of_row(row), starters.sites[row])
@@ -123,6 +123,10 @@ class Folding:
             if is_younger if stored.whole == twin.stored.whole else stored.whole:
                 self._twins[row], self._stored[row] = twin, stored
                 yield row
+            elif twin.stored.whole and not stored.whole and starters.sites[twin.row] == {NO_SITE}:
+                # Its author does not know it for a starter row, so this device makes it yield to the delete.
+                self._twins[twin.row], self._stored[twin.row] = Twin(row, stored, starters.of_row(row)), twin.stored
+                yield twin.row
 
     def _age(self, row: RowId, stored: StoreRow) -> tuple[bool, int, bytes]:
         """Return a sort key, oldest first. A row whose key includes that of a folded parent comes last."""

@@ -21,7 +21,7 @@ from meshnode.features.adoption.sync.base_rows import BaseRow, Role
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.starters.lists import StarterRows
 from meshnode.features.adoption.sync.starters.originals import Original, digest, digests_of, mesh_form, row_digest
-from meshnode.features.adoption.sync.starters.twins import Twin
+from meshnode.features.adoption.sync.starters.twins import NO_SITE, Twin
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.schema_records import MergeRule
 from meshnode.store.tables.pending_rows import RowId
@@ -77,19 +77,19 @@ class Yielding:
     def removed_with(self, row: RowId, values: Values, twins: dict[RowId, Twin]) -> list[RowId]:
         """Return a row whose twin is deleted, with the starter rows that go with it, or nothing if it must stay.
 
-        `twins` has the other rows that are yielding to theirs.
+        `twins` has the other rows that are yielding to theirs. A column that `values` lacks counts as untouched.
         """
         found, todo = {row: None}, [(row, values)]
         while todo:
             row, values = todo.pop()
             table, originals = self._workspace.tables[row[0]], self._starters.of_row(row)
-            if not originals or self.edited(table, values, originals):
+            if not originals or self.edited(table, values, originals) & values.keys():
                 return []
             for child, reference, cells in self.children(row, values):
                 if child in found or self._gets_other_parent(child, reference, cells, twins.get(child)):
                     continue
-                if child not in twins and self._has_users_parent(child, cells):
-                    return []  # a migration has made it from a user's row, which the deleting device lacked
+                if child not in twins and self._may_be_users(child, cells):
+                    return []
                 found[child] = None
                 todo.append((child, cells))
         return list(found)
@@ -125,7 +125,10 @@ class Yielding:
         unseen = [name for name in reference.columns if name in stored.values.keys() - base.values.keys()]
         return not stored.state.exists or bool(unseen or differing(stored.values, base.values, reference.columns))
 
-    def _has_users_parent(self, row: RowId, values: Values) -> bool:
+    def _may_be_users(self, row: RowId, values: Values) -> bool:
+        """Return whether no device lists a row, or a migration has made it for a user's row."""
+        if self._starters.sites[row] <= {NO_SITE}:
+            return True
         workspace, table = self._workspace, self._workspace.tables[row[0]]
         digests = self._starters.resolve(digests_of(workspace, table, values))
         for reference in (each for each in table.app.references if None not in each.parent_values(values)):
