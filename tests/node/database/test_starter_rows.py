@@ -299,6 +299,16 @@ def test_a_log_that_refers_to_a_starter_row_does_not_pause_the_file(devices):
     devices.meet({"SELECT name FROM log JOIN folder ON folder.id = folder_id": ["Work"]})
 
 
+@pytest.mark.full
+@pytest.mark.parametrize("devices", ["apart"], indirect=True)
+def test_an_edit_in_a_block_that_only_changes_rows_does_not_yield(devices):
+    devices.desk.migrate(folders())
+    lap = devices.install(folders())
+    with lap.db.migration(version=1):
+        lap.run("UPDATE folder SET name = 'Job' WHERE name = 'Work'", "INSERT INTO folder (name) VALUES ('New')")
+    devices.meet({NAMES: ["Inbox", "Job", "New", "Old", "Samples"]})
+
+
 def test_an_invalid_or_oversized_list_counts_as_empty():
     oversized = b"\x91\x91\x93\xc6\x01\0\0\0" + bytes(2**24) + b"\0\x80"
     for data in b"text", zlib.compress(b"\x91\x01"), zlib.compress(oversized):

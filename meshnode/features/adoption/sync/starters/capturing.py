@@ -88,7 +88,7 @@ class StarterCapture:
                 changed, values = base.unsigned.unproven, mesh_form(workspace, table, base.file_row)
                 digests = {name: each for name, each in digests.items() if name not in changed}
                 # So is a result that may be computed from an edit.
-                if yielding.edited(table, base.values, originals).isdisjoint(base.values):
+                if not (base.unsigned.written or yielding.edited(table, base.values, originals) & base.values.keys()):
                     digests = digests_of(workspace, table, values)
                     generated = tuple(sorted({*generated, *generated_columns(table, values, workspace.now_ms)}))
             if digests != last.digests:
