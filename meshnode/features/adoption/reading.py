@@ -254,7 +254,8 @@ class FileReader:
         # base does not record.
         if table.app.rowid and table.app.number in noted:
             return True
-        replaceable = bool(table.app.indexes) and table.app.number in noted
+        # Under NOCASE, the key 'B' replaces the row 'b', which no note names either.
+        replaceable = bool(table.app.indexes or table.app.uniques[0].collated_columns) and table.app.number in noted
         return replaceable and app_file.has_repeated_notes(self._db, table.app, after)
 
     def _capture_replaced(self, table: BoundTable) -> bool:
