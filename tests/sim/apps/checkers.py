@@ -129,7 +129,12 @@ async def conflicts_are_concurrent(state: State) -> Findings:
     """A conflict between two values of a cell has two writes behind it that did not see each other."""
     has_seen, columns = state.replaced.has_seen, state.mesh.schema.columns
     for conflict in (each for each in state.every_conflict if each.status == "open" and each.column in columns):
-        if conflict.ours.kept and conflict.theirs.kept:
+        if conflict.detail.startswith("not converted"):  # it has one write, which a migration must have missed
+            state.mesh.happened["unconverted values"] += 1
+            is_due = conflict.column == "price" and ("convert", conflict.table) in state.mesh.schema.migrations
+            if not is_due or conflict.ours.value % CONVERSION:
+                yield Finding(f"no migration has missed the value in the {describe(conflict)}")
+        elif conflict.ours.kept and conflict.theirs.kept:
             state.mesh.happened["conflicts between values"] += 1
             pairs = product(_causes(state, conflict, conflict.ours), _causes(state, conflict, conflict.theirs))
             if not all(has_seen(one, other) or has_seen(other, one) for one, other in pairs):
