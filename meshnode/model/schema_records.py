@@ -18,7 +18,7 @@ from meshnode.codec import cbor, cose
 from meshnode.codec.digest import DIGEST_BYTES, blake3_256
 from meshnode.errors import CodecError, MalformedError
 from meshnode.model.event import is_reserved
-from meshnode.model.hlc import U64_MAX, ZERO, Hlc
+from meshnode.model.hlc import U64_MAX, ZERO, Hlc, Rank
 from meshnode.model.site import SITE_BYTES, SiteKey
 
 STEP_BYTES: Final = 6
@@ -96,6 +96,19 @@ class Creation(msgspec.Struct, frozen=True, omit_defaults=True):
     objects: tuple[SchemaObject, ...] = ()  # the table comes first
 
 
+class Unconverted(msgspec.Struct, frozen=True, array_like=True):
+    """The writes to a column that the migration to `version` has missed."""
+
+    version: bytes
+    column: str
+    events: tuple[bytes, ...]
+
+    @staticmethod
+    def short_id(rank: Rank) -> bytes:
+        """Return the last 8 bytes of an event's id."""
+        return rank[-8:]
+
+
 class FileTable(msgspec.Struct, frozen=True, omit_defaults=True):
     """How an adopted file has a table."""
 
@@ -108,6 +121,7 @@ class FileTable(msgspec.Struct, frozen=True, omit_defaults=True):
     answers: tuple[tuple[str, str], ...] = ()
     marks_key_changes: bool = False  # a delete without the mark of profile §4.7 is not a key change
     choices: tuple[bytes, ...] = ()  # the UNIQUE clashes that a user has decided, oldest first
+    unconverted: tuple[Unconverted, ...] = ()
     profile: PublishedProfile | None = None  # in one of the file's tables
     creation: Creation | None = None  # if the profile's `create` covers the table
     key_collations: tuple[tuple[str, str], ...] = ()  # by column, except BINARY; a reference may use any equal text

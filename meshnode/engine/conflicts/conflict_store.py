@@ -133,6 +133,11 @@ class Conflict:
         return bool(self.active) and self.detail.kind == INCOMPLETE
 
     @property
+    def is_unconverted(self) -> bool:
+        """Whether it is about a value that a migration has missed. Both sides are then that one write."""
+        return self.kind is Kind.CELL and bool(self.detail.text) and self.ours.rank == self.theirs.rank
+
+    @property
     def is_suspected_delete(self) -> bool:
         """Whether a file merely lacked the row. `missed_deletes` stores that supposed delete first, with a text."""
         return self.kind is Kind.DELETE and not self.ours.is_write and bool(self.detail.text)

@@ -14,10 +14,13 @@ from meshnode.codec.digest import blake3_256
 from meshnode.engine.conflicts import conflict_store, repeats
 from meshnode.engine.conflicts.conflict_store import Conflict, encode_detail
 from meshnode.model.conflict import ID_BYTES, VALUE, Detail, Status, Version
+from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.pending_rows import RowId
 
 __all__ = ["VALUE", "Detail", "Version"]
+
+NOT_COPIED: Final = "hidden when a migration changed the primary key"
 
 _ACTIVE: Final = 1
 _AWAITS_REPAIR: Final = 2
@@ -48,6 +51,17 @@ def keep_deleted_row(tx: Tx, row: RowId, values: dict[str, Any]) -> None:
             )
 
 
+def keep_hidden_rows(tx: Tx, table_no: int, successor_no: int, now_ms: int) -> None:
+    """Keep a table's hidden rows listed, although a migration has not copied them to its new key.
+
+    `successor_no` is the replicated table with that key, which may be the same.
+    """
+    for each in conflict_store.select(tx, "table_no = ? AND active AND status = 'open'", table_no):
+        if each.column is None:
+            left_out = Version.local(meta.read_bytes(tx, meta.SITE), now_ms, None)
+            add(tx, (successor_no, each.key_bytes), Detail(VALUE, each.detail.first, left_out, text=NOT_COPIED), now_ms)
+
+
 def set_problem(
     tx: Tx, row: RowId, detail: Detail | None, now_ms: int, *, status: Status = Status.OPEN, awaits_repair: bool = False
 ) -> None:
@@ -68,7 +82,7 @@ def _update_problem(tx: Tx, before: Conflict | None, new: Conflict) -> None:
     """Store the conflict of a hidden row. `before` is the one that it had for the same reason."""
     was_resolved = before is not None and before.status is Status.RESOLVED
     # A row that is edited after the user's decision is asked about again.
-    if before is None or (was_resolved and encode_detail(before.ours.value) != encode_detail(new.ours.value)):
+    if before is None or (was_resolved and _subject(before) != _subject(new)):
         conflict_store.put(tx, new)
     elif new.status is Status.RESOLVED and not was_resolved:  # for example, a user has decided it on another device
         conflict_store.put(tx, replace(new, recorded_ms=before.recorded_ms))
@@ -79,6 +93,10 @@ def _update_problem(tx: Tx, before: Conflict | None, new: Conflict) -> None:
     elif (before.active, before.detail.clashing) != (new.active, new.detail.clashing):  # no news for subscribers
         sql = "UPDATE meshnode_conflicts SET active = ?, detail = ? WHERE id = ?"
         tx.execute(sql, (new.active, encode_detail(new.detail), new.id))
+
+
+def _subject(conflict: Conflict) -> bytes:
+    return encode_detail([conflict.column, conflict.ours.value])
 
 
 def reopen(tx: Tx, row: RowId) -> None:

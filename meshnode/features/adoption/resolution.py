@@ -8,13 +8,14 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from meshnode.engine.apply.local_changes import LocalChange, View
-from meshnode.engine.apply.local_writes import may_write, write_captured
+from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import MembershipError, UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Values, differing, same_value
 from meshnode.features.adoption.file_conflicts import Version
+from meshnode.features.adoption.migrations import unconverted
 from meshnode.features.adoption.sync import base_rows, limits, store_rows
 from meshnode.features.adoption.sync.authoring.signing import create_row
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden, Role
@@ -30,6 +31,7 @@ from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import pending_rows, whole_rows
 from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.queries import key_of
 
 
 def changes_for(workspace: Workspace, conflict: Conflict, *, prefer_first: bool) -> list[LocalChange]:
@@ -161,7 +163,7 @@ def sign_now(workspace: Workspace, changes: list[LocalChange]) -> Event | None:
         return None
     if not may_write(context):
         raise MembershipError("this device may not write to the mesh now")
-    write_captured(context, workspace.tx, ((workspace.now_ms, each) for each in changes))
+    unconverted.write_keeping_track(workspace, changes)
     return event_log.read_row(workspace.tx, context.next_position - 1)
 
 
@@ -175,6 +177,11 @@ def write_version(
     table = workspace.tables[row[0]]
     stored = store_rows.load(workspace.tx, table, row[1])
     base = base_rows.get(workspace.tx, row)
+    if cells is not None and key_of(row[1]).keys() != set(table.key_names):
+        raise UsageError(
+            f"a migration has changed the primary key of table {table.app.name!r}: enter these values in your "
+            "application, and dismiss the conflict"
+        )
     if stored is None:
         return []
     if cells is None:
@@ -188,7 +195,8 @@ def write_version(
             base = BaseRow(deleted_row)  # the file has not shown the row since
         return repairs.restore_row(workspace, table, row[1], base, cells)
     # The file shows an `outdated` column's value only once it is written again, even if the store has it already.
-    names = {*differing(cells, stored.values, cells), *(base.outdated if base else ())}
+    # Writing an `unconverted` one confirms it.
+    names = {*differing(cells, stored.values, cells), *(base.outdated + base.unconverted if base else ())}
     changed = {name: value for name, value in cells.items() if name in names}
     writes = [(stored.values, changed)]
     for _, duplicate in base_rows.rows_with(workspace.tx, *row, Role.DUPLICATE):  # so that they stay one row

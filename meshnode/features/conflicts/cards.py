@@ -158,6 +158,8 @@ class Card:
             subject = "belongs to a missing row"
         elif self._new_key:
             subject = "given another key on one device, changed on another"
+        elif lead.is_unconverted:
+            subject = f"{lead.column} was not converted"
         elif lead.is_suspected_delete:
             subject = "may have been deleted"
         elif lead.kind is Kind.SAME_ID:
@@ -192,6 +194,8 @@ class Card:
             return f"This device still has {lead.column} in the old format. Upgrade its application, and then decide."
         if not lead.certain:
             return "It is unknown whether the later author had seen the earlier change."
+        if lead.is_unconverted:
+            return "Its value may still be in the old format."
         if lead.kind is Kind.CELL and lead.active:  # the file does not show an older version's edit, the first side
             editor = self._causes.device(lead.sides[0])
             return f"{editor}'s edit is in the old format. Upgrade the application there to convert it and show it."

@@ -270,10 +270,14 @@ class Causes:
         """Say in one sentence what the two devices did."""
         row, noun, (first, second) = entry.row, self.noun(entry.row), map(self.device, entry.sides)
         match entry.kind:
+            case Kind.CELL if entry.is_unconverted:
+                text = f"A migration converted {entry.column} while {self.phrase(row)} was hidden or deleted"
             case Kind.CELL:
                 text = self._cell_summary(entry)
             case Kind.DELETE if entry.is_suspected_delete:
                 text = f"{first}'s file lacked {self.phrase(row)}"
+            case Kind.DELETE if entry.detail.text == file_conflicts.NOT_COPIED:
+                text = f"A migration changed the primary key while {self.phrase(row)} was hidden, and left it out"
             case Kind.DELETE:
                 # A side without an event ID is a row that a file still had, and not a write.
                 did = "edited" if any(entry.write.event_id) else "kept"

@@ -56,6 +56,8 @@ def candidates(causes: Causes, group: Group) -> list[Candidate]:
         loaded = [load_side(causes.tx, SiteNumbers(), side, entry.column) for side in entry.sides]
         shown = _shown_index(causes, entry, loaded)
         for at, side in enumerate(entry.sides):
+            if entry.is_unconverted and at == 0:
+                continue  # it has only one version
             # One write can be in several conflicts. A file's values may have no event, so ranks cannot identify them.
             identity = side.rank if entry.between_events or entry.kind is Kind.ORIGIN else id(side)
             by_identity.setdefault(identity, Candidate(entry, side, loaded[at], at == shown))

@@ -138,6 +138,7 @@ def _definition(
         # These are about rows, and not part of the schema, so carry them over.
         starters=earlier.file.starters if earlier and earlier.file else b"",
         choices=earlier.file.choices if earlier and earlier.file else (),
+        unconverted=earlier.file.unconverted if earlier and earlier.file else (),
     )
     return TableDefinition(table.schema, table.name, tuple(key), tuple(others), file)
 

@@ -49,6 +49,9 @@ def retry_waiting(workspace: Workspace, state: FileState) -> bool:
     # The store's rows that waited to be written to the file.
     for table_no in state.waiting:
         pending_rows.add_table(tx, table_no)
+    for table in workspace.tables.values():
+        if workspace.provenance(table).unconverted:  # a row that is shown may turn out to have missed a migration
+            pending_rows.add_table(tx, table.no)
     pending_rows.add(tx, file_conflicts.active_rows(tx))  # the rows that are hidden, or shown in another version
     # The file's own writes that waited to be signed.
     workspace.requeue(Queue.WAITING)

@@ -42,6 +42,7 @@ class MeshTable:
         self.rewritten_by: dict[str, set[AppVersion]] = {}  # the versions that changed each column's values
         self.answers: dict[str, str] = {}  # the table that each undeclared reference leads to, or ""
         self.choices: dict[bytes, list[Choice]] = {}  # about UNIQUE clashes, by the hash of the two rows' keys
+        self.unconverted: dict[str, dict[bytes, bytes]] = {}  # the version that missed each write, by column
         self._versions = versions
 
     def add(self, site: bytes, definition: TableDefinition) -> None:
@@ -53,6 +54,8 @@ class MeshTable:
             if len(choice) == CHOICE.size:
                 pair, number, version = CHOICE.unpack(choice)
                 self.choices.setdefault(pair, []).append(Choice(site, number, version))
+        for missed in definition.file.unconverted if definition.file else ():
+            self.unconverted.setdefault(missed.column, {}).update(dict.fromkeys(missed.events, missed.version))
         for column in definition.columns:
             if column.filler is not None:
                 self.fillers.setdefault(column.name, {})[site] = column

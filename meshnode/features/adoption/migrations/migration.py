@@ -21,13 +21,13 @@ from msgspec.structs import replace
 
 from meshnode.features.adoption.file import app_file, ledgers, schema
 from meshnode.features.adoption.file.tables import AppTable, same_value
-from meshnode.features.adoption.migrations import announce, renames
+from meshnode.features.adoption.migrations import announce, renames, unconverted
 from meshnode.features.adoption.migrations.versions import AppVersion
 from meshnode.features.adoption.profiles.selection import declare_merge_rules
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync import base_rows, bindings, limits
 from meshnode.features.adoption.sync.base_rows import Action, Unsigned
-from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.bindings import BoundTable, Scan
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import NAME_BYTES
 from meshnode.model.policy import TableClass
@@ -73,6 +73,10 @@ class Migration:
         self.converts = self.changes_version or (record is not None and record.converts)  # it may have updated rows
         self.is_watched = session.saw_migration or record is not None  # no earlier edit is mixed with its writes
         self._with_new_columns = [table for table in session.tables if session.bindings[table.no].added]
+        # A file that was restored is matched too, but has no `table_names`.
+        self._changes_key = session.state.table_names is not None and any(
+            each.former_key and each.scan is Scan.MATCH for each in session.bindings.values()
+        )
         # These names may be published, so leave out those that are too long.
         self._table_names = [name for name in schema.application_tables(db) if 0 < len(name.encode()) <= NAME_BYTES]
 
@@ -95,7 +99,7 @@ class Migration:
             session.signed.clear()
         for table in session.tables if self.converts else self._with_new_columns:
             _date_early(workspace, table, is_declared=is_declared)  # so that concurrent edits win over its values
-        migrated = is_declared or self.changes_version or bool(self._with_new_columns)
+        migrated = is_declared or self.changes_version or bool(self._with_new_columns) or self._changes_key
         created, dropped = self._changed_tables(workspace, state)
         # Members attribute this device's events between `after` and `until_ms` to the migration.
         until_ms = max(workspace.now_ms, clock.physical + 1) if migrated or created else 0
@@ -107,6 +111,9 @@ class Migration:
         announce.announce_version(workspace, replace(change, declared=is_declared))
         declare_merge_rules(workspace, session.options, state)
         announce.announce_tables(workspace, session.options, session.creations)
+        if version is not None and self.converts:
+            for table in session.tables:
+                unconverted.record_hidden(workspace, table, AppVersion.of(version))
         state.table_names = self._table_names
         state.version = version
 

@@ -14,6 +14,7 @@ from meshnode.features.adoption.migrations.versions import AppVersion, Order, Ve
 from meshnode.merge.rows import RowState
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.model.schema_records import Unconverted
 from meshnode.model.tokens import is_internal
 
 
@@ -25,6 +26,7 @@ class Provenance:
     ) -> None:
         self.filled = table.fillers.keys()  # the columns that some member's migration has filled
         self.rewritten = table.rewritten_by.keys()  # and those that one has rewritten
+        self.unconverted = table.unconverted.keys()  # and those in which one has missed a hidden row
         self._versions = versions
         self._table = table
         self._own = own
@@ -60,6 +62,17 @@ class Provenance:
                 if compare(rewrite, file_version) in (Order.OLDER, Order.SAME):
                     return True
         return False
+
+    def predates_rewrite(self, column: str, rank: Rank) -> bool:
+        """Return whether a write is older than one of this file's migrations that have rewritten the column."""
+        compare = self._versions.compare
+        had = (each for each in self._table.rewritten_by.get(column, ()) if not compare(each, self._own).is_ahead)
+        return any(compare(self._version(rank), each) is Order.OLDER for each in had)
+
+    def is_unconverted(self, column: str, rank: Rank) -> bool:
+        """Return whether a member has reported that a write missed a migration which this file has had."""
+        missed = self._table.unconverted.get(column, {}).get(Unconverted.short_id(rank), b"")
+        return self._versions.compare(self._versions.by_id.get(missed), self._own) in (Order.OLDER, Order.SAME)
 
     def came_with_migration(self, rank: Rank) -> bool:
         """Return whether an event was captured together with a migration. It may still be something a user typed."""

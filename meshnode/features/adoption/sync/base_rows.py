@@ -89,6 +89,7 @@ class BaseRow(msgspec.Struct, array_like=True, omit_defaults=True):
     local: Values = {}  # what the file had in its local columns when the row was hidden
     other_clocks: dict[str, bytes] = {}  # see `clocks`
     usual_clock: bytes = b""  # that of the other cells in `values`
+    unconverted: list[str] = []  # columns whose value a migration has missed
 
     @property
     def clocks(self) -> dict[str, bytes]:

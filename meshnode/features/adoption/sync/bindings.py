@@ -62,6 +62,14 @@ class Scan(StrEnum):
     MATCH = "match"  # there is no base: match the rows with the store's
 
 
+class FormerKey(msgspec.Struct, frozen=True):
+    """The primary key that a table had until a migration, and the replicated table that has the events under it."""
+
+    table_no: int
+    columns: list[str]
+    changed_ms: int
+
+
 class Binding(msgspec.Struct, frozen=True):
     """What the store remembers about a table of a file."""
 
@@ -86,6 +94,7 @@ class Binding(msgspec.Struct, frozen=True):
     has_new_roots: bool = False  # since the last scan
     once_renamed: dict[str, str] = {}  # as `renamed`, for the columns that have been renamed again or dropped
     unchecked_renames: dict[str, str] = {}  # traced while no base could show whether the values were converted too
+    former_key: FormerKey | None = None
 
     def has_had(self, column: str) -> bool:
         """Return whether the table has a column, or is known to have had it."""
@@ -206,8 +215,10 @@ def with_members_renames(options: FileOptions, new: Iterable[str], renamed: Mapp
     return replace(options, renamed=options.renamed | {name: renamed[name] for name in new if name in renamed})
 
 
-def choose_entry(context: Context, tx: Tx, options: FileOptions, table: AppTable) -> TableEntry:
-    """Return the replicated table for a table of the file."""
+def choose_entry(
+    context: Context, tx: Tx, options: FileOptions, table: AppTable, *, has_new_key: bool = False
+) -> TableEntry:
+    """Return the replicated table for a table of the file. It `has_new_key` if a migration has changed that."""
     schema, name = mesh_name(options, table.name)
     plain = context.tables.entry(tx, schema, name)
     keyed = context.tables.entry(tx, schema, token_name(name))
@@ -217,6 +228,8 @@ def choose_entry(context: Context, tx: Tx, options: FileOptions, table: AppTable
     if table.has_moving_key and not has_events(tx, plain.no):  # renumbering needs a token, and no row is lost by it
         return keyed
     if table.rowid and not wants_token:  # the profile states a key; the form with a token is keyed by the id instead
+        return plain
+    if has_new_key and not (wants_token or table.rowid_key):  # the form with a token has the former key
         return plain
     return other if _is_used(context, tx, other) and not _is_used(context, tx, preferred) else preferred
 
@@ -274,7 +287,9 @@ def bind(
             has_base = True
             entry = context.tables.numbered(tx, no)
         else:  # nothing depends on the replicated table, so its key form can be chosen again
-            entry = choose_entry(context, tx, file.options, table)
+            if no is not None and earlier is not None:
+                earlier = _with_former_key(context, tx, file.options, no, earlier, table)
+            entry = choose_entry(context, tx, file.options, table, has_new_key=bool(earlier and earlier.former_key))
             if no is not None and no != entry.no:
                 unbind(context, tx, no, unregister=True)
             if kept := _take_kept(context, tx, file, entry.no, table):
@@ -299,6 +314,17 @@ def bind(
         save(tx, bound.no, file.no, _with_stated(binding, stated))
     tx.adopted = context.adopted = pending_rows.adopted_tables(tx)  # refresh the cached set of bound tables
     return bound_tables
+
+
+def _with_former_key(
+    context: Context, tx: Tx, options: FileOptions, no: int, earlier: Binding, table: AppTable
+) -> Binding:
+    """Return a binding that remembers its key, if a migration has just given the table another."""
+    if earlier.scan is Scan.MATCH or earlier.key == list(table.key_names):
+        return earlier
+    successor = context.tables.number(tx, choose_entry(context, tx, options, table, has_new_key=True))
+    file_conflicts.keep_hidden_rows(tx, no, successor, context.env.wall_ms())
+    return replace(earlier, former_key=FormerKey(no, earlier.key, context.env.wall_ms()))
 
 
 def _has_valid_base(context: Context, tx: Tx, table_no: int, earlier: Binding, table: AppTable) -> bool:
@@ -395,6 +421,7 @@ def _new_binding(table: AppTable, earlier: Binding | None) -> Binding:
         binding,
         once_dropped=sorted({*earlier.once_dropped, *(name for name in earlier.columns if name not in present)}),
         once_renamed={new: old for new, old in (earlier.once_renamed | earlier.renamed).items() if new not in present},
+        former_key=earlier.former_key,
         **of_remaining_columns,
     )
 

@@ -26,7 +26,7 @@ def is_undisturbed(base: BaseRow, parents: Mapping[Reference, BaseRow | None]) -
     # In order: file-only values, redirected keys, an unsigned change, and an invalid or unmigrated stored version.
     differs_from_store = base.kept or base.mapped or base.unsigned or base.problem or base.outdated
     was_in_clash = base.aliases or base.disturbed
-    if differs_from_store or was_in_clash:
+    if differs_from_store or was_in_clash or base.unconverted:
         return False
     for reference, parent in parents.items():
         if parent is None and None not in reference.parent_values(base.values):

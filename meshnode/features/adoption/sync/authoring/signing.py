@@ -400,7 +400,7 @@ class _RowSigner:
         has_rules = table.app.undeclared or table.profile.together
         # A plain insert's base has only the key in `values`, and only the cells to sign in `kept`.
         has_other_cells = len(base.values) > len(table.key_names) or not base.kept.keys() <= cells.keys()
-        if is_mapped or has_rules or has_other_cells or outcome.lacks_content:
+        if is_mapped or has_rules or has_other_cells or unsigned.cleared or outcome.lacks_content:
             return False
         for reference, parent in parents.items():
             cells.update(self._parent_cells(reference, parent, {**own, **cells}, known=None))
@@ -424,7 +424,7 @@ class _RowSigner:
         self._outcome.uncertain += self._inserted_sums(unsigned)
         # A null that is left out could show as the default, or as part of another device's version of its group.
         groups = (each for each in self._table.profile.together if each and not is_initial(self._table, own, each[0]))
-        explicit = set(self._table.checks.defaults).union(*groups)
+        explicit = set(self._table.checks.defaults).union(unsigned.cleared, *groups)
         return {name: own.get(name) for name in syncable if own.get(name) is not None or name in explicit}
 
     def _changed_cells(

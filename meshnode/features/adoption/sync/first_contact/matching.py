@@ -34,6 +34,7 @@ from meshnode.features.adoption.file.app_file import FileRow, Key, Note
 from meshnode.features.adoption.file.id_blocks import LAST_ID
 from meshnode.features.adoption.file.tables import Rule, Unique, Values, differing, same_value
 from meshnode.features.adoption.file_conflicts import Version
+from meshnode.features.adoption.migrations import former_keys
 from meshnode.features.adoption.sync import base_rows, key_changes, limits, references, store_rows
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Hidden, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
@@ -178,7 +179,9 @@ class Matcher:
             row, stored = (table.no, table.encode_key(key)), renumbered
         if self.starters:
             self.starters.add(workspace, values, row)
-        base = new_base(workspace, table, key, values, Unsigned(Action.FOUND, unproven=list(table.app.columns)))
+        cleared = former_keys.cleared_columns(workspace, table, own)
+        found = Unsigned(Action.FOUND, unproven=list(table.app.columns), cleared=cleared)
+        base = new_base(workspace, table, key, values, found)
         if base.mapped and len(table.app.key) == 1:  # the row's key in the mesh is not its key in the file
             self.moved.update(table.app.key_of(values))
         if stored is not None:

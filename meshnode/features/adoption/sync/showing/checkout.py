@@ -13,12 +13,12 @@ from typing import Final
 
 import msgspec
 
-from meshnode.engine.apply.local_writes import write_captured
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference
 from meshnode.features.adoption.file.writer import Edit
 from meshnode.features.adoption.file_conflicts import Detail, Version
+from meshnode.features.adoption.migrations import former_keys, unconverted
 from meshnode.features.adoption.migrations.created_tables import TableWaits
 from meshnode.features.adoption.sync import base_rows, store_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
@@ -47,6 +47,7 @@ from meshnode.store.tables.pending_rows import OF_FILE, RowId
 
 _UNDONE: Final = b"undone"  # the changeset that keeps the rows of an undone checkout together
 _OUTDATED: Final = "not shown: the edit is from an older version, and appears once its device has been upgraded"
+_UNCONVERTED: Final = "not converted: the row was hidden or deleted during a migration, so check this value"
 _MERGED: Final = "merged with another row, which gets its values once their authors have synced"
 _TEXTS: Final = {
     Hidden.INCOMPLETE: "hidden: the row was edited on one device and deleted on another",
@@ -80,6 +81,7 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits
         pending_rows.add(tx, file_conflicts.active_rows(tx))
         meta.write(tx, meta.VISIBILITY_RULES, visibility.RULES)
     batch = next_batch(workspace, tables)
+    former_keys.correct_copies(workspace, batch.rows)
     incoming = Incoming(workspace, rejected)
     affected = AffectedRows(workspace)
     repairs = Repairs(workspace, affected.before, affected.verdicts)
@@ -88,7 +90,7 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits
     rows = list(dict.fromkeys([*batch.rows, *postponed, *id_clashes.hidden_neighbors(workspace, batch.rows)]))
     # A repair writes events, so its rows are decided again until no repair is left.
     while changes := repairs.find(affected.update(incoming.take(rows))):
-        write_captured(workspace.context, tx, ((workspace.now_ms, each) for row in changes for each in changes[row]))
+        unconverted.write_keeping_track(workspace, [each for row in changes for each in changes[row]])
         rows = list(changes)
     edits = FileEdits(workspace, affected.before, affected.after)
     result = Plan(
@@ -122,7 +124,7 @@ def _record_hidden(workspace: Workspace, affected: AffectedRows, postponed: Coll
     for row, base in affected.after.items():
         before, detail = affected.before[row], None
         # A shown row has a conflict too if the store's version is invalid, or has values from before a migration.
-        if base is not None and (base.hidden or base.problem or base.outdated):
+        if base is not None and (base.hidden or base.problem or base.outdated or base.unconverted):
             detail = describe(workspace, row, base, affected.verdicts[row].missing)
             # An orphan that was never shown may get its parent in a later batch.
             if base.hidden is Hidden.ORPHAN and (before is None or before.hidden) and result.more:
@@ -180,6 +182,10 @@ def describe(workspace: Workspace, row: RowId, base: BaseRow, missing: list[Refe
     stored = store_rows.load(workspace.tx, table, row[1])
     if stored is None or base.hidden is Hidden.DELETED:
         return None
+    if not (base.hidden or base.problem or base.outdated):
+        name = base.unconverted[0]
+        missed = Version(stored.newest([name]), base.mesh_row.get(name))
+        return Detail(file_conflicts.VALUE, missed, missed, name, _UNCONVERTED)
     if not (base.hidden or base.problem):  # shown, but without an edit by an older version of the application
         name = base.outdated[0]
         theirs = Version(stored.newest([name]), stored.values.get(name))

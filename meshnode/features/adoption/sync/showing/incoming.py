@@ -102,7 +102,10 @@ class Incoming:
         values = stored.values
         if outdated or renamed:
             values = {**values, **renamed, **{name: old.values[name] for name in outdated}}
-        file_only = _still_kept(old, values)
+        file_only, unconverted = _still_kept(old, values), self._unconverted(table, stored)
+        for name in unconverted:  # a reader may have converted it, but no writer's result will follow
+            if name in file_only and not limits.value_problem(file_only[name]):
+                del file_only[name]
         for name, default in workspace.implied_defaults(table).items():
             # A cell without an event gets its default, unless the file already shows it as null in a table without a
             # key token. Releases that predate tokens left nulls out of their events, so that null may be real.
@@ -110,9 +113,8 @@ class Incoming:
                 file_only.setdefault(name, default)
         file_only.update(self._fillers(table, {**values, **file_only}))
         order = store_rows.claim_order(table, stored)  # decides which of two rivals is shown
-        return BaseRow(
-            values, order=order, kept=file_only, revived=stored.state.tombstone is not None, outdated=outdated
-        )
+        revived = stored.state.tombstone is not None
+        return BaseRow(values, order=order, kept=file_only, revived=revived, outdated=outdated, unconverted=unconverted)
 
     def _is_valid(self, row: RowId, base: BaseRow) -> bool:
         """Return whether a hidden row is valid by itself, regardless of its rivals and parents."""
@@ -128,6 +130,11 @@ class Incoming:
         names = (name for name in provenance.rewritten if name in base.values and name in stored.values)
         changed = differing(base.values, stored.values, list(names))
         return [name for name in changed if name in ranks and provenance.is_outdated(name, ranks[name])]
+
+    def _unconverted(self, table: BoundTable, stored: StoreRow) -> list[str]:
+        provenance = self._workspace.provenance(table)
+        names = (name for name in provenance.unconverted if name in table.app.columns)
+        return sorted(name for name in names if provenance.is_unconverted(name, stored.newest([name])))
 
     def _fillers(self, table: BoundTable, row: Values) -> Values:
         """Return values for the required columns that a row lacks because it was written before they were added.
