@@ -11,7 +11,7 @@ from sim.apps.schema import Schema
 
 class PlainFile:
     def __init__(self, schema: Schema, *, foreign_keys: bool) -> None:
-        self.db = sqlite3.connect(":memory:", isolation_level=None)
+        self.db = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
         self.db.executescript(schema.sql)
         self._schema, self._foreign_keys = schema, foreign_keys
 
