@@ -320,3 +320,18 @@ def test_a_long_list_is_cut_to_fit_in_a_record():
     kept = lists.unpack(lists.pack(lists.StarterList(originals))).originals
     assert lists.LISTED_CELLS // 2 < len(kept) < len(originals)
     assert kept == originals[: len(kept)]
+
+
+@pytest.mark.parametrize("devices", ["apart"], indirect=True)
+def test_a_users_value_that_a_migration_moves_does_not_count_as_generated(devices):
+    first = "CREATE TABLE account (id INTEGER PRIMARY KEY, secret TEXT)"
+    second = """
+    CREATE TABLE vault (id INTEGER PRIMARY KEY, secret TEXT);
+    INSERT INTO vault (secret) SELECT secret FROM account; ALTER TABLE account DROP COLUMN secret
+    """
+    secrets = ["a1" * 16, "b2" * 16]
+    apps = devices.desk.migrate(first), devices.install(first)
+    for app, secret in zip(apps, secrets, strict=True):
+        app.run(f"INSERT INTO account (secret) VALUES ('{secret}')")
+        app.migrate(second)
+    devices.meet({"SELECT secret FROM vault": secrets})

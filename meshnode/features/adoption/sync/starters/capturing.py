@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from enum import Enum, auto
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -15,13 +16,22 @@ from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable, Scan
 from meshnode.features.adoption.sync.capturing.new_rows import content_token, keys_without_base, new_base
 from meshnode.features.adoption.sync.starters.lists import LISTED_CELLS, StarterRows
-from meshnode.features.adoption.sync.starters.originals import Original, digests_of, generated_columns, mesh_form
+from meshnode.features.adoption.sync.starters.originals import (
+    Original,
+    digest,
+    digests_of,
+    generated_columns,
+    looks_generated,
+    mesh_form,
+)
 from meshnode.features.adoption.sync.starters.twins import NO_SITE, Twin, Twins, unlisted
 from meshnode.features.adoption.sync.starters.yielding import Yielding
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.store.tables.adopted_files import Existing, FileState
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.queries import key_of
+
+_PAGE_ROWS: Final = 256
 
 
 class Origin(Enum):
@@ -52,6 +62,9 @@ class StarterCapture:
                 self.tables[no] = NewRows(workspace, starters, table, Origin.FORMER_MESH, is_new=False)
             if declares and starters.own[no].declared_ms is None:
                 starters.own[no] = replace(starters.own[no], declared_ms=0 if is_new else workspace.now_ms)
+        moved = frozenset(_dropped_values(workspace, starters) if self.tables else ())
+        for rows in self.tables.values():
+            rows.moved = moved
 
     def finish(self, workspace: Workspace) -> None:
         """Decide the rows whose twins are deleted, now that their children are known, and publish the lists."""
@@ -95,6 +108,20 @@ class StarterCapture:
                 starters.add(row, Original(key, starters.born_ms(row), digests, generated), starters.site)
 
 
+def _dropped_values(workspace: Workspace, starters: StarterRows) -> Iterator[object]:
+    """Yield the users' ids and times in dropped columns and tables. A starter row may now have their only copy."""
+    for no, binding in workspace.bindings.items():
+        names = binding.dropped if no in workspace.tables else [*binding.key, *binding.columns]
+        for page in base_rows.pages(workspace.tx, no, _PAGE_ROWS) if names else ():
+            for key, base in page:
+                originals = starters.of_row((no, key)) if no in workspace.tables else []
+                for name in names:
+                    value = base.file_row.get(name)
+                    is_original = any(each.digests.get(name) == digest(value) for each in originals)
+                    if not is_original and looks_generated(value, workspace.now_ms):
+                        yield value
+
+
 class NewRows:
     """The rows of one table that get a base. Call `survey` for each page, and `take_twin` or else `add` for a row."""
 
@@ -104,6 +131,7 @@ class NewRows:
         self.table, self.origin = table, origin
         self.is_new = is_new  # the file did not have the table before
         self.taken: list[Twin] = []
+        self.moved: Collection[object] = ()  # users' values that only look generated
         self._starters = starters
         self._now_ms = workspace.now_ms
         own = starters.own_keys(table)
@@ -122,7 +150,8 @@ class NewRows:
             if values is None or (note and note.is_edit) or len(self._generated) >= self._room:
                 continue
             if base_rows.holder(workspace.tx, table.no, table.app.uniques[0].claim(key)) is None:
-                generated = self._generated[key] = generated_columns(table, values, self._now_ms)
+                seeming = generated_columns(table, values, self._now_ms)
+                generated = self._generated[key] = tuple(name for name in seeming if values[name] not in self.moved)
                 others = [values[name] for name in names if name not in generated]
                 alike[repr(others)][key] = repr([values[name] for name in generated])
         for group in alike.values():

@@ -90,7 +90,11 @@ def generated_columns(table: BoundTable, row: Values, now_ms: int | None) -> tup
     """
     foreign_keys = {name for each in table.app.references for name in each.columns}
     names = (name for name in table.app.names if name not in foreign_keys)
-    return tuple(name for name in names if _is_random(row.get(name)) or _is_time(row.get(name), now_ms))
+    return tuple(name for name in names if looks_generated(row.get(name), now_ms))
+
+
+def looks_generated(value: Any, now_ms: int | None) -> bool:
+    return _is_random(value) or _is_time(value, now_ms)
 
 
 def _is_random(value: Any) -> bool:
