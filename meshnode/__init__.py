@@ -160,6 +160,8 @@ if TYPE_CHECKING:  # `as` tells type checkers that a name is exported
     from meshnode.home.directory import Home as Home
     from meshnode.model.blobs import Attachment as Attachment
     from meshnode.model.policy import TableClass as TableClass
+    from meshnode.model.problems import Problem as Problem
+    from meshnode.model.problems import Remedy as Remedy
     from meshnode.node.blocking import BlockingNode as BlockingNode
     from meshnode.node.blocking_attached import BlockingAttached as BlockingAttached
     from meshnode.node.blocking_table import BlockingTable as BlockingTable
@@ -227,6 +229,7 @@ _MODULES = {
     "home.directory": "Home",
     "model.blobs": "Attachment",
     "model.policy": "TableClass",
+    "model.problems": "Problem Remedy",
     "node.blocking": "BlockingNode",
     "node.blocking_attached": "BlockingAttached",
     "node.blocking_table": "BlockingTable",

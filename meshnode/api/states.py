@@ -10,6 +10,7 @@ from typing import Final
 
 from meshnode.api.views.common import AdoptedFileView, LaggingView, PeerView, WaitResult
 from meshnode.model.formatting import pluralize
+from meshnode.model.problems import LACKS_ROWS
 
 UP_TO_DATE: Final = "up to date"
 SYNCING: Final = "syncing"
@@ -26,7 +27,6 @@ IN_USE: Final = "in use"
 VERSIONS_DIFFER: Final = "versions differ"
 PAUSED: Final = "paused"
 INCOMPLETE: Final = "incomplete"
-LACKS_ROWS: Final = "it lacks the synced rows"  # begins the problem of an `INCOMPLETE` file, whose other tables sync
 CONFLICT: Final = "conflict"  # only of a whole file
 
 # Of the node
@@ -102,7 +102,7 @@ def file_state(file: AdoptedFileView) -> str:
     """Return an adopted file's state. Only `PAUSED`, `INCOMPLETE` and `VERSIONS_DIFFER` can need the user."""
     if file.problem and file.waits_for in ("close", "lock"):  # the application has the file open or locked
         return IN_USE
-    if file.problem.startswith(LACKS_ROWS):
+    if file.cause and file.cause.code == LACKS_ROWS:
         return INCOMPLETE
     if file.problem:  # a wait for data from other devices ends by itself
         return SYNCING if file.waits_for in ("peer", "changeset", "content") else PAUSED

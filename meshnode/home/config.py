@@ -14,6 +14,7 @@ import msgspec
 from meshnode.errors import ConfigError, MeshError, ProtocolError, UsageError
 from meshnode.limits import BOOTSTRAP_NODES, IROH_RELAYS, LABEL_BYTES, LIVE_CONNECTIONS, SSID_BYTES, TRUSTED_SSIDS
 from meshnode.model.policy import Policy
+from meshnode.model.problems import Remedy
 from meshnode.model.scope import Scope
 from meshnode.model.transports import BINDING_TRANSPORTS, PUBLIC_RELAYS, TRANSPORT_QUIC, TRANSPORTS, is_relay_url
 from meshnode.net.host.wifi_policy import WifiPolicy
@@ -23,7 +24,7 @@ QUOTA_MIB_MAX = 2**30
 REPLAY_BUDGET_DAYS = 90  # maximum (NEOTH)
 HISTORY_DAYS = 36_500  # maximum
 DISABLED = "the mesh is disabled on this device"
-ENABLE_HINT = "run `meshnode config set enabled true` and restart the node"
+ENABLE_HINT = Remedy("config set enabled true", after="and restart the node")
 SHOWN_CHARACTERS = 60  # of a value quoted in an error
 # The settings of the `policy` command: what replicates, and on which networks the node announces itself.
 WIFI_POLICY = (

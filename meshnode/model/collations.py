@@ -7,7 +7,7 @@ from enum import StrEnum
 from typing import Any, Final
 
 BUILT_IN: Final = ("BINARY", "NOCASE", "RTRIM")
-WRONG_ORDER: Final = "is not in the order of the profile's stand-in"  # in the problem of a paused file
+
 
 _ASCII_LOWER: Final = {code: code + 32 for code in range(ord("A"), ord("Z") + 1)}
 

@@ -5,7 +5,13 @@ A terminal shows `str(problem)`, the dashboard shows `description` and a button,
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec import Struct
+
+# The codes of an adopted file's problems on which the node itself acts
+LACKS_ROWS: Final = "lacks-rows"  # it has lost a table, and its other tables still sync
+WRONG_ORDER: Final = "wrong-order"  # a profile's stand-in for a collation does not fit an index
 
 
 class Remedy(Struct, frozen=True):
@@ -42,3 +48,10 @@ def as_problem(reason: Problem | Exception | str) -> Problem:
     """Return a problem, or the one that an error was raised with. Any other message gets the code "other"."""
     found = reason.args[0] if isinstance(reason, Exception) and reason.args else reason
     return found if isinstance(found, Problem) else Problem("other", "", detail=str(reason))
+
+
+def addressed(code: str, option: str) -> str:
+    """Add the option that selects a node, such as `--app diary`, if `code` is a command that uses one."""
+    program, _, command = code.partition(" ")
+    uses_node = program == "meshnode" and command[:1].islower() and not command.startswith(("demo", "help"))
+    return f"meshnode {option} {command}" if option and uses_node else code

@@ -17,6 +17,7 @@ from meshnode.errors import UsageError
 from meshnode.limits import NAME_BYTES
 from meshnode.model.formatting import first_names, quoted
 from meshnode.model.policy import TableClass
+from meshnode.model.problems import Problem
 from meshnode.model.tokens import plain_name
 
 Value: TypeAlias = Annotated[Any, msgspec.Meta(extra_json_schema={"$ref": "#/components/schemas/Value"})]
@@ -84,6 +85,18 @@ class ConflictCounts(View, frozen=True, kw_only=True):
 
     certain: int = 0
     possible: int = 0  # acknowledgements do not show whether the writes were concurrent
+    cards: int = 0  # those that share a card count as one, among the latest 1,000
+
+    @property
+    def to_decide(self) -> int:
+        """The number to show to a person: `cards`, or the total if a node of an earlier release reports none."""
+        return self.cards or self.certain + self.possible
+
+    @property
+    def caveat(self) -> str:
+        """A suffix for that number if some conflicts are only possible. They are counted only if none share a card."""
+        count = self.possible if self.to_decide == self.certain + self.possible else "some"
+        return f" ({count} possible)" if self.possible else ""
 
 
 class LaggingView(View, frozen=True, kw_only=True):
@@ -154,6 +167,7 @@ class AdoptedFileView(View, frozen=True, kw_only=True):
     unsigned: int = 0  # captured rows that are not events yet
     pending: int = 0  # changed rows that are not in the file yet
     problem: str = ""  # why the file is not current
+    cause: Problem | None = None  # the same as a value
     phase: str = ""  # during adoption: "copying", "storing" or "writing" (bytes), "reading" or "signing" (rows)
     done: int = 0
     total: int = 0

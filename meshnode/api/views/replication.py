@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from meshnode.api.views.table_warnings import TableWarning
+from meshnode.model.problems import Problem
 
 
 class StagedView(Struct, frozen=True, kw_only=True):
@@ -87,5 +88,6 @@ class SyncStatus(Struct, frozen=True, kw_only=True):
     text: str  # a short line in English, which names no command
     connected: list[str] = []  # the names of the other devices that are connected
     offline: list[str] = []  # and of those that are not
-    conflicts: int = 0  # unresolved; up to 100, those that share a card count as one
+    conflicts: int = 0  # unresolved; those that share a card count as one
     warnings: list[TableWarning] = []  # about the tables of the files from `node.database`
+    problems: list[Problem] = []  # what needs attention, most urgent first

@@ -194,10 +194,8 @@ def _print(status: Status) -> None:
     for file in status.files:
         _print_file(file, is_running=status.running)
     _print_blobs(status.blobs)
-    conflicts = status.conflicts.certain + status.conflicts.possible
-    if conflicts:
-        possible = f" ({status.conflicts.possible} possible)" if status.conflicts.possible else ""
-        print(f"{pluralize(conflicts, 'unresolved conflict')}{possible}: see `meshnode conflicts`")
+    if conflicts := status.conflicts.to_decide:
+        print(f"{pluralize(conflicts, 'unresolved conflict')}{status.conflicts.caveat}: see `meshnode conflicts`")
     if not status.reachable:  # an application runs the node without a control socket
         print(connect.UNREACHABLE_NOTE)
     elif not status.enabled:

@@ -13,7 +13,7 @@ from starlette.responses import PlainTextResponse, Response
 
 from meshnode.codec.digest import blake3_256
 from meshnode.control.web.display import texts
-from meshnode.control.web.display.messages import format_message
+from meshnode.control.web.display.messages import format_message, format_remedy
 from meshnode.model.formatting import pluralize, size_text, transport_text
 
 _TYPES: Final = {
@@ -41,6 +41,7 @@ class Renderer:
             self._templates.filters[name] = getattr(texts, name)
         self._templates.filters.update(size=size_text, counted=pluralize, transport_text=transport_text)
         self._templates.filters["message"] = partial(format_message, home=home)
+        self._templates.filters["remedy"] = partial(format_remedy, home=home)
         self._templates.globals["static"] = assets.url
 
     def __call__(self, template: str, context: Mapping[str, Any]) -> str:

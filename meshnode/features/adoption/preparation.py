@@ -19,7 +19,6 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from meshnode.api.states import LACKS_ROWS
 from meshnode.codec import cbor
 from meshnode.engine.core.missed_events import RESUMED
 from meshnode.engine.schema import schema_changes
@@ -41,6 +40,7 @@ from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.features.adoption.unknown_rows import UnknownRows
 from meshnode.model.blobs import LargeValue
 from meshnode.model.collations import fold_case
+from meshnode.model.problems import LACKS_ROWS, Problem, Remedy
 from meshnode.model.profiles import Access
 from meshnode.model.tokens import is_internal, plain_name, token_name
 from meshnode.store.blobs import content, large_values, waiting_rows
@@ -59,7 +59,8 @@ class Preparation:
     def __init__(self, session: Session) -> None:
         self.warnings: list[str] = []
         self._needs_application = False  # the file is empty, and only the application can create its tables
-        self._own_numbers_problem = self._token_problem = self._lost_problem = ""
+        self._own_numbers_problem = self._token_problem = ""
+        self._lost_problem: Problem | str = ""
         self._session = session
         self._prepared: tuple[Catalog, FileOptions] | None = None  # the schema and options that need no more work
         self._just_raised_sequences = False  # even if the application has since chosen other ids
@@ -68,7 +69,7 @@ class Preparation:
         self._in_file: set[RowId] = set()  # waiting rows that the file has too
 
     @property
-    def problem(self) -> str:
+    def problem(self) -> Problem | str:
         """Why a table cannot sync, or an empty string: the application has yet to create it, or its key differs."""
         if self._needs_application:
             return table_set.RUN_APPLICATION
@@ -123,7 +124,7 @@ class Preparation:
         with app_file.transaction(db, write=True):
             pass  # one of its transactions may still be open
         # Neither a missing table nor a wait for a changeset holds up capture.
-        was_capturing = session.state.problem in ("", self._lost_problem) or session.state.wait is Wait.CHANGESET
+        was_capturing = session.state.problem in ("", str(self._lost_problem)) or session.state.wait is Wait.CHANGESET
         # A file that is opened only while the application is closed is never watched.
         session.saw_migration = was_capturing and not session.access.is_alone
 
@@ -496,7 +497,7 @@ class Preparation:
         ]
 
 
-def _lost_problem(catalog: Catalog, workspace: Workspace, state: FileState) -> str:
+def _lost_problem(catalog: Catalog, workspace: Workspace, state: FileState) -> Problem | str:
     """Return which synced rows the file cannot show, because it was replaced by one without their tables."""
     present = {fold_case(name) for kind, name in catalog if kind == "table" and isinstance(name, str)}
     bound = bindings.read_bindings(workspace.tx, workspace.file_no)
@@ -504,10 +505,11 @@ def _lost_problem(catalog: Catalog, workspace: Workspace, state: FileState) -> s
     state.lost_tables = [name for name in state.lost_tables if name in absent.values()]
     lost = {no: name for no, name in absent.items() if name in state.lost_tables}
     if names := sorted(name for no, name in lost.items() if row_states.count_live(workspace.tx, no)):
-        return (
-            f"{LACKS_ROWS} of {', '.join(map(repr, names))}, because it has no such table: run the "
-            "application so that it creates its tables, put the right file back, or run `meshnode release`"
+        text = (
+            f"it lacks the synced rows of {', '.join(map(repr, names))}, because it has no such table: run the "
+            "application so that it creates its tables, put the right file back, or release this one"
         )
+        return Problem(LACKS_ROWS, text, Remedy("release", before=""))
     return ""
 
 

@@ -7,16 +7,23 @@ from collections.abc import Iterable, Sequence
 
 from meshnode.errors import UsageError
 from meshnode.features.adoption.file.undeclared import Suspect
+from meshnode.model.problems import Problem, Remedy
 from meshnode.store.tables.adopted_files import Existing, Question
 
 
 class QuestionError(UsageError):
     """The file cannot sync until the user has decided something."""
 
-    def __init__(self, text: str, question: Question, suspects: Sequence[Suspect] = ()) -> None:
-        super().__init__(text)
+    def __init__(self, problem: Problem | str, question: Question, suspects: Sequence[Suspect] = ()) -> None:
+        super().__init__(problem)
         self.question = question
         self.suspects = suspects
+
+
+def _ask(question: Question, text: str, answers: str, suspects: Sequence[Suspect] = ()) -> QuestionError:
+    """Ask a question that the dashboard has a form for. `answers` are for a terminal."""
+    remedy = Remedy("adopt", after=f"again {answers}")
+    return QuestionError(Problem(f"question-{question}", text, remedy), question, suspects)
 
 
 def about_existing_rows(evidence: str, existing: Existing) -> QuestionError:
@@ -29,8 +36,7 @@ def about_existing_rows(evidence: str, existing: Existing) -> QuestionError:
     if existing is Existing.UNIDENTIFIED:  # the path has synced before, but this file is not recognized
         evidence = f"this may not be the file that synced before, and {evidence}"
         answers.insert(0, "`--existing edited` if it is that file with later changes")
-    text = f"{evidence}: run `meshnode adopt` again with {', '.join(answers[:-1])}, or {answers[-1]}"
-    return QuestionError(text, Question.EXISTING)
+    return _ask(Question.EXISTING, evidence, f"with {', '.join(answers[:-1])}, or {answers[-1]}")
 
 
 def about_table_clash(tables: Sequence[str]) -> QuestionError:
@@ -63,11 +69,14 @@ def about_renewed_table(table: str) -> QuestionError:
 def about_second_root(table: str) -> QuestionError:
     text = (
         f"the file and the mesh each have one root row in table {table!r}, and merging would give every device both, "
-        "which the application may not be able to open: run `meshnode adopt` again with `--existing replace` to take "
-        f"the mesh's rows and keep this file's only as a backup, or with {flags('--local', [table])} if each device "
-        "can have its own. If the table may have several such rows, add or change one and run `meshnode adopt` again"
+        "which the application may not be able to open"
     )
-    return QuestionError(text, Question.ROOT)
+    answers = (
+        "with `--existing replace` to take the mesh's rows and keep this file's only as a backup, or with "
+        f"{flags('--local', [table])} if each device can have its own. If the table may have several such rows, add or "
+        "change one and run `meshnode adopt` again"
+    )
+    return _ask(Question.ROOT, text, answers)
 
 
 def about_references(table: str, suspects: Sequence[Suspect]) -> QuestionError:
@@ -76,18 +85,15 @@ def about_references(table: str, suspects: Sequence[Suspect]) -> QuestionError:
     evidence = "; ".join(f"{each.name}: {each.evidence}" for each in suspects)
     text = (
         f"a row of table {table!r} must be hidden, merged or renumbered, and columns without a foreign key may refer "
-        "to it: run `meshnode adopt` again and name the table that each refers to, or nothing if it is no reference. "
-        f"The likely answer is {likely}. The evidence is {evidence}"
+        "to it"
     )
-    return QuestionError(text, Question.REFERENCES, suspects)
+    answers = f"and name the table that each refers to, or nothing if it is no reference. The likely answer is {likely}"
+    return _ask(Question.REFERENCES, text, f"{answers}. The evidence is {evidence}", suspects)
 
 
 def about_missing_rows(table: str, missing: int, total: int) -> QuestionError:
-    text = (
-        f"table {table!r} was rebuilt without {missing} of its {total} rows: run `meshnode adopt` again with "
-        "`--missing delete` to delete them on every device, or with `--missing restore` to put them back"
-    )
-    return QuestionError(text, Question.MISSING)
+    answers = "with `--missing delete` to delete them on every device, or with `--missing restore` to put them back"
+    return _ask(Question.MISSING, f"table {table!r} was rebuilt without {missing} of its {total} rows", answers)
 
 
 def flags(flag: str, values: Iterable[str]) -> str:

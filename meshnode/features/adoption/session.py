@@ -28,6 +28,7 @@ from meshnode.features.adoption.sync.bindings import Binding, BoundTable, Scan, 
 from meshnode.features.adoption.sync.showing import checkout
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.hlc import Hlc
+from meshnode.model.problems import Problem
 from meshnode.model.schema_records import Creation, FileVersion
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
@@ -187,14 +188,15 @@ class Session:
                 return file
         raise NotFoundError(f"{self.path} is no longer adopted")
 
-    def record_problem(self, problem: str, wait: Wait, asked: QuestionError | None) -> None:
+    def record_problem(self, cause: Problem | None, wait: Wait, asked: QuestionError | None) -> None:
         """Store why the file is not current, for `status` and `wait`."""
 
         def job(_workspace: Workspace, state: FileState) -> None:
-            state.problem, state.wait, state.question = problem, wait, asked.question if asked else Question.NONE
+            state.problem, state.cause = str(cause or ""), cause
+            state.wait, state.question = wait, asked.question if asked else Question.NONE
             state.suspects = [(each.name, each.likely, each.evidence) for each in (asked.suspects if asked else ())]
 
-        if problem != self.state.problem:
+        if cause != self.state.cause:
             self.update(job)
 
     def wait_until_quiet(self, db: sqlite3.Connection, quiet_s: float = app_file.QUIET_S) -> None:

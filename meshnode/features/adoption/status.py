@@ -194,6 +194,7 @@ def _view(tx: Tx, home: Path, file: AdoptedFile) -> AdoptedFileView:
         unsigned=count(f"SELECT 1 FROM meshnode_unsigned WHERE file_no = ? AND queue <> {Queue.WAITING}"),  # noqa: S608
         pending=count(f"SELECT DISTINCT table_no, key FROM meshnode_pending WHERE {OF_FILE}"),  # noqa: S608
         problem=file.state.problem,
+        cause=file.state.cause,
         versions=list(versions),
         versions_elsewhere=[line for line, order in versions.items() if order is Order.OLDER],
         question=file.state.question.value,

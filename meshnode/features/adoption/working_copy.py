@@ -65,6 +65,7 @@ from meshnode.features.retention import erasure
 from meshnode.limits import QUIET_WATERMARKS_MS
 from meshnode.model.collations import define_collations
 from meshnode.model.hlc import Rank
+from meshnode.model.problems import Problem, Remedy, as_problem
 from meshnode.store.tables import pending_rows
 from meshnode.store.tables.adopted_files import Existing, FileState, Queue, Wait
 from meshnode.store.tables.pending_rows import RowId
@@ -74,15 +75,13 @@ UNLINKED: Final = "unlinked"
 
 WAIT_TEXTS: Final = {
     Wait.PEER: "its rows are not signed until this device has caught up with another device",
-    Wait.MEMBERS: (
-        "it has synced rows that no connected device has, and signing them again could duplicate them: connect the "
-        "other devices, or run `meshnode adopt` with `--existing copy` if they lack those rows too"
-    ),
+    Wait.MEMBERS: "it has synced rows that no connected device has, and signing them again could duplicate them",
     Wait.CLOSE: IN_USE,
     Wait.CHANGESET: "some rows wait for the rest of a transaction",
     Wait.CONTENT: "its rows are not signed until the large values of the mesh's matching rows have arrived",
     Wait.MIGRATION: "the application is migrating it",
 }
+_CONNECT: Final = Remedy("adopt", "connect the other devices, or run", "with `--existing copy` if they lack those rows")
 UNFINISHED: Final = "a migration did not finish, so it does not sync until the application completes one"
 
 NOTES_KEPT: Final = 100_000  # more notes are cleared without a checkout, once the application is quiet
@@ -95,7 +94,7 @@ class Step(NamedTuple):
     """The result of one round."""
 
     more: bool = False  # another round has work to do at once
-    problem: str = ""  # why the file is not current
+    cause: Problem | None = None  # why the file is not current
     retry: bool = False  # time alone may change that, or allow a repair or signature
     is_error: bool = False  # the file or the store could not be used
     wait: Wait = Wait.NONE  # the problem as a code, if it ends without the user
@@ -104,8 +103,13 @@ class Step(NamedTuple):
     @classmethod
     def waiting(cls, reason: Wait | str, *, more: bool = False) -> Step:
         if isinstance(reason, Wait):
-            return cls(more, WAIT_TEXTS[reason], retry=True, wait=reason)
-        return cls(more, reason, retry=True)
+            cause = Problem(f"awaits-{reason}", WAIT_TEXTS[reason], _CONNECT if reason is Wait.MEMBERS else None)
+            return cls(more, cause, retry=True, wait=reason)
+        return cls(more, as_problem(reason), retry=True)
+
+    @property
+    def problem(self) -> str:
+        return str(self.cause or "")
 
     @property
     def is_routine(self) -> bool:
@@ -167,18 +171,18 @@ class WorkingCopy:
         except FileChangedError:
             return Step(more=True)
         except blocks.UnfinishedMigrationError:
-            step = Step(problem=UNFINISHED, wait=Wait.MIGRATION)
+            step = Step(cause=Problem("unfinished-migration", UNFINISHED), wait=Wait.MIGRATION)
         except InUseError:
             step = Step.waiting(Wait.CLOSE)
         except QuestionError as question:
-            step, asked = Step(problem=str(question)), question
+            step, asked = Step(cause=as_problem(question)), question
         except MeshError as error:
             is_locked = isinstance(error, BusyError) and isinstance(error.__cause__, sqlite3.Error)
-            step = Step(problem=str(error), retry=True, is_error=True, wait=Wait.LOCK if is_locked else Wait.NONE)
+            step = Step(cause=as_problem(error), retry=True, is_error=True, wait=Wait.LOCK if is_locked else Wait.NONE)
         finally:
             self.session.postponed.clear()  # after a failure; the notes are still there for the next round
         with suppress(MeshError):  # the store may be what failed
-            self.session.record_problem(step.problem, step.wait, asked)
+            self.session.record_problem(step.cause, step.wait, asked)
         return step
 
     def _step(self, db: sqlite3.Connection, *, store_unchanged: bool) -> Step:
@@ -249,9 +253,10 @@ class WorkingCopy:
             or bool(session.state.recount)  # tables to check for rows that REPLACE removed without a note
         )
         problem = waiting_text(plan.awaited) if plan.awaited else self._preparation.problem
+        problem = runtime_tables.problem or problem or self._roots.problem
         return Step(
             more=plan.more,
-            problem=runtime_tables.problem or problem or self._roots.problem,
+            cause=as_problem(problem) if problem else None,
             retry=retry,
             expects_watermark=self._expects_watermark(plan),
         )

@@ -114,12 +114,10 @@ async def check_withheld(context: DiagnosticContext) -> list[FindingView]:
 async def check_conflicts(context: DiagnosticContext) -> list[FindingView]:
     """Report unresolved conflicts (profile §5.9). One is only `possible` if its writes may not have been concurrent."""
     counts = (await context.status()).conflicts
-    open_ones = counts.certain + counts.possible
-    if not open_ones:
+    if not counts.to_decide:
         return passed("conflicts", "no unresolved conflicts")
-    possible = f" ({counts.possible} possible)" if counts.possible else ""
-    found = f"{pluralize(open_ones, 'unresolved conflict')}{possible}"
-    return [warned("conflicts", found, "list them with `meshnode conflicts`, and see the choices with `show ID`")]
+    found = f"{pluralize(counts.to_decide, 'unresolved conflict')}{counts.caveat}"
+    return [warned("conflicts", found, "see `meshnode conflicts`")]
 
 
 async def check_streams(context: DiagnosticContext) -> list[FindingView]:
@@ -154,7 +152,7 @@ async def check_notices(context: DiagnosticContext) -> list[FindingView]:
     if not kinds:
         return passed("notices", "none")
     found = first_names([f"{kind} ×{count}" for kind, count in kinds.most_common()])
-    return [warned("notices", found, "run `meshnode status` for details")]
+    return [warned("notices", found, "see `meshnode notices`")]
 
 
 def check_adopted(context: DiagnosticContext) -> list[FindingView]:

@@ -155,10 +155,10 @@ def _file_fault(tx: Tx, home: Path, file: WholeFile) -> str:
     with scratch_folder(home) as folder, suppress(BusyError):
         reading = snapshots.take(path, folder / "copy", lambda _done, _total: None)
         if isinstance(reading, Defect):
-            return "" if known.base is None else whole_status.defect_text(reading)
+            return "" if known.base is None else str(whole_status.defect_problem(reading))
         is_unwritten = snapshots.stamp_of(path) == known.stamp
         if is_unwritten and not isinstance(known.reading, Defect) and reading.digest != known.reading.digest:
-            return whole_status.defect_text(Defect.DAMAGED)
+            return str(whole_status.defect_problem(Defect.DAMAGED))
     return ""
 
 

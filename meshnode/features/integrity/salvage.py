@@ -425,7 +425,7 @@ def _reset_state(row: dict[str, Any]) -> bytes | None:
         state = msgspec.msgpack.decode(row["state"], type=FileState)
         state.position = Position()
         state.planned = state.note = state.note_before_match = None
-        state.problem = ""
+        state.problem, state.cause = "", None
         state.modified_ms = 0
         state.wait = Wait.NONE
         state.awaits_peer = True

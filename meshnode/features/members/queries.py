@@ -88,7 +88,7 @@ def membership_warnings(home: Home, membership: Membership, own: bytes) -> list[
         )
     elif [each.site for each in active] == [own]:
         warnings.append(
-            f"{site_label(membership, active[0].site)} is the only device that can add or retire devices: run "
+            f"{site_label(membership, active[0].site)} is the only device that can add or retire devices: use "
             "`meshnode role DEVICE authority` to appoint another"
         )
     return warnings

@@ -6,14 +6,18 @@ import asyncio
 import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from meshnode.api.interface import CONFLICTS_PER_PAGE
 from meshnode.api.views.common import PeerView, Status
 from meshnode.api.views.discovery import DiscoverView
 from meshnode.api.views.metrics import MetricView
 from meshnode.api.views.replication import SyncStatus
+from meshnode.engine.conflicts import conflict_store
+from meshnode.errors import CorruptStateError
 from meshnode.features.conflicts import grouping
 from meshnode.features.conflicts.causes import Causes
 from meshnode.features.conflicts.conflict_queries import stored_conflicts
@@ -32,7 +36,6 @@ if TYPE_CHECKING:
 _REST_S: Final = 0.1  # the shortest pause between two readings for a subscriber
 _REST_FACTOR: Final = 20  # a longer one keeps a subscriber to a twentieth of the reader's time
 _LONGEST_REST_S: Final = 2.0
-_CONFLICTS_GROUPED: Final = 100
 _IDLE_S: Final = 30.0  # time alone can change the status, as when a join request expires
 
 
@@ -41,9 +44,10 @@ class StatusService:
         self._runtime = runtime
         self._mesh = mesh
         self._config = config
+        self._sharing = (-1, 0)  # the last change to any conflict, and how many then shared the card of another
 
     async def status(self) -> Status:
-        return with_states(await self._read_status())
+        return with_states(await self._counting_cards(await self._read_status()))
 
     async def peers(self) -> list[PeerView]:
         return await self._mesh.read(read_peers)
@@ -52,7 +56,7 @@ class StatusService:
         runtime, last = self._runtime, None
         while not runtime.closed:
             changed, began = runtime.storage.changed.listen(), time.monotonic()
-            current = in_brief(await self._counting_cards(await self.status()))
+            current = in_brief(await self.status())
             rest_s = max(_REST_S, _REST_FACTOR * (time.monotonic() - began))
             if current != last:
                 yield (last := current)
@@ -60,17 +64,20 @@ class StatusService:
             await runtime.storage.changed.wait(changed, runtime.poll_s or _IDLE_S)
 
     async def _counting_cards(self, status: Status) -> Status:
-        """Count the conflicts that share a card as one, unless there are too many to group at every reading."""
-        total = status.conflicts.certain + status.conflicts.possible
-        if not 1 < total <= _CONFLICTS_GROUPED:
-            return status
+        """Count the conflicts that share a card as one. Grouping is slow, so it is repeated only after a change."""
+        total = status.conflicts.certain + status.conflicts.possible  # it also has kinds that share no card
 
         def count(tx: Tx) -> int:
-            found = stored_conflicts(tx, None, None, everything=False, limit=_CONFLICTS_GROUPED)
-            ids = grouping.card_ids(Causes(tx, self._runtime.membership(tx)), found)
-            return max(1, total - len(ids) + len(set(ids)))  # the total also has kinds that share no card
+            if (change := conflict_store.last_change(tx)) != self._sharing[0]:
+                found = stored_conflicts(tx, None, None, everything=False, limit=CONFLICTS_PER_PAGE)
+                ids = grouping.card_ids(Causes(tx, self._runtime.membership(tx)), found)
+                self._sharing = (change, len(ids) - len(set(ids)))
+            return max(1, total - self._sharing[1])
 
-        counts = msgspec.structs.replace(status.conflicts, certain=await self._runtime.storage.read(count), possible=0)
+        cards = total
+        with suppress(CorruptStateError):  # a damaged conflict must not hide the status
+            cards = await self._runtime.storage.read(count) if total > 1 else total
+        counts = msgspec.structs.replace(status.conflicts, cards=cards)
         return msgspec.structs.replace(status, conflicts=counts)
 
     async def _read_status(self) -> Status:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import PurePath
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -14,12 +14,13 @@ from meshnode.api.views.replication import SyncStatus
 from meshnode.api.views.schema import MismatchView
 from meshnode.home.config import DISABLED, ENABLE_HINT
 from meshnode.model.formatting import pluralize, span
+from meshnode.model.problems import Problem, Remedy, as_problem
 
-
-class Problem(NamedTuple):
-    label: str  # a few words, for a badge
-    text: str
-    is_severe: bool = False
+_LABELS: Final = {
+    "retired": "this device is retired",
+    "not-a-member": "this device is not a member",
+    "unsynced-data": "some data does not sync",
+}
 
 
 class _Work(NamedTuple):
@@ -32,7 +33,7 @@ def with_states(status: Status) -> Status:
     status = replace(status, peers=peers, available=[] if status.retired else status.available)
     status = replace(status, files=[_with_advice(file, status) if file.whole else file for file in status.files])
     if problem := next(problems(status), None):
-        return replace(status, state=states.NEEDS_ATTENTION, summary=problem.text)
+        return replace(status, state=states.NEEDS_ATTENTION, summary=f"{problem}.")
     if work := next(_unfinished_work(status), None):
         reason = f" ({work.reason})" if work.reason else ""
         return replace(status, state=states.SYNCING, summary=f"Syncing: {work.text}{reason}.")
@@ -46,7 +47,7 @@ def in_brief(status: Status) -> SyncStatus:
     """Reduce the result of `with_states` to what an application's window shows."""
     peers = [peer for peer in status.peers if not peer.retired]
     if problem := next(problems(status), None):
-        label = "update this application" if problem.label == states.VERSIONS_DIFFER else problem.label
+        label = "update this application" if problem.code == "versions-differ" else label_of(problem)
         text = label[0].upper() + label[1:]
     elif work := next(_unfinished_work(status), None):
         text = f"Syncing: {work.text}"
@@ -57,8 +58,9 @@ def in_brief(status: Status) -> SyncStatus:
         text=text,
         connected=sorted(peer.name or peer.short for peer in peers if peer.linked),
         offline=sorted(peer.name or peer.short for peer in peers if not peer.linked),
-        conflicts=status.conflicts.certain + status.conflicts.possible,
+        conflicts=status.conflicts.to_decide,
         warnings=[each for file in status.files for each in file.warnings],
+        problems=list(problems(status)),
     )
 
 
@@ -90,21 +92,41 @@ def problems(status: Status) -> Iterator[Problem]:
     yield from _node_problems(status)
     for peer in status.peers:
         if peer.state == states.STALLED:
-            yield Problem("stalled", f"Sync with {_names([peer])} is stalled: {peer.detail}", is_severe=True)
-    for who in status.asking:
-        yield Problem("join request", f"{who.name or who.short} is asking to join.")
+            name = _names([peer])
+            text = f"Sync with {name} is stalled"
+            yield Problem("stalled", text, data={"device": name}, detail=peer.detail, is_severe=True)
+    for name in (who.name or who.short for who in status.asking):
+        yield Problem("join-request", f"{name} is asking to join", data={"device": name})
     if status.clock_warning:
-        yield Problem("clock problem", f"Check the clock: {status.clock_warning}.")
+        yield Problem("clock-problem", "Check the clock", detail=status.clock_warning)
     if status.folder_problem:
-        yield Problem("folder problem", f"Cannot use the sync folder {status.folder_problem}.")
+        yield Problem("folder-problem", f"Cannot use the sync folder {status.folder_problem}")
     yield from _data_problems(status)
-    if conflicts := status.conflicts.certain + status.conflicts.possible:
-        label = pluralize(conflicts, "conflict")
-        yield Problem(label, f"{label} to decide: see `meshnode conflicts`.")
+    if count := status.conflicts.to_decide:
+        text = f"{pluralize(count, 'conflict')} to decide"
+        yield Problem("conflict", text, Remedy("conflicts", "see"), {"count": count})
     for file in status.files:
-        yield from (Problem("some data does not sync", f"{each.text}.") for each in file.warnings if each.is_unsynced)
+        for each in file.warnings:
+            if each.is_unsynced:
+                data: dict[str, str | int] = {"database": each.database, "table": each.table, "cause": each.code}
+                yield Problem("unsynced-data", each.text, data=data)
     if status.restart_required:
-        yield Problem("restart needed", f"Restart to apply: {', '.join(status.restart_required)}.")
+        yield Problem("restart-needed", f"Restart to apply: {', '.join(status.restart_required)}")
+
+
+def label_of(problem: Problem) -> str:
+    """Name one of `problems` in a few words, for a badge."""
+    if problem.code == "conflict":
+        return pluralize(int(problem.data["count"]), "conflict")
+    return _LABELS.get(problem.code, problem.code.replace("-", " "))
+
+
+def file_problem(file: AdoptedFileView) -> Problem:
+    """Return why a file is not current, as a problem of the node."""
+    cause = file.cause or as_problem(file.problem)  # a node of an earlier release reports only the sentence
+    text = f"{PurePath(file.database).name} is {file.state}" + (f": {cause.text}" if cause.text else "")
+    data = cause.data | {"database": file.database, "cause": cause.code}
+    return replace(cause, code=f"database-{file.state}", text=text, data=data)
 
 
 def _with_advice(file: AdoptedFileView, status: Status) -> AdoptedFileView:
@@ -130,19 +152,19 @@ def _node_problems(status: Status) -> Iterator[Problem]:
     """Yield the reasons why the whole node does not sync. `moved` is set after its identity has been exported."""
     if status.retired or status.role == "none":
         what = "retired" if status.retired else "not a member"
-        text = f"This device is {what} and no longer syncs. Its rows are kept."
-        yield Problem(f"this device is {what}", text, is_severe=True)
+        text = f"This device is {what} and no longer syncs. Its rows are kept"
+        yield Problem("retired" if status.retired else "not-a-member", text, is_severe=True)
     if status.moved:
-        yield Problem("sending paused", f"Writing and sending are disabled: {status.moved}.", is_severe=True)
+        yield Problem("sending-paused", "Writing and sending are disabled", detail=status.moved, is_severe=True)
     elif not status.publishing:
-        text = "Sending is paused because this device may be a copy. See `meshnode identity --help`."
-        yield Problem("sending paused", text, is_severe=True)
+        text = "Sending is paused because this device may be a copy"
+        yield Problem("sending-paused", text, Remedy("identity --help", "see"), is_severe=True)
     if not status.enabled:
-        yield Problem("disabled", f"Not syncing, because {DISABLED}: {ENABLE_HINT}.")
+        yield Problem("disabled", f"Not syncing, because {DISABLED}", ENABLE_HINT)
     elif not status.running:
-        yield Problem("not running", "The node is not running: start it with `meshnode up`.")
+        yield Problem("not-running", "The node is not running", Remedy("up", "start it with"))
     elif not status.online:
-        yield Problem("offline", "This device was set offline.")
+        yield Problem("offline", "This device was set offline")
 
 
 def _data_problems(status: Status) -> Iterator[Problem]:
@@ -150,23 +172,27 @@ def _data_problems(status: Status) -> Iterator[Problem]:
     for file in status.files:
         name = PurePath(file.database).name
         if file.state in (states.PAUSED, states.INCOMPLETE):
-            yield Problem(f"database {file.state}", f"{name} is {file.state}: {file.problem}")
+            yield file_problem(file)
         for line in file.versions_here:  # differences in application versions that this device can fix
-            yield Problem(states.VERSIONS_DIFFER, f"{name}: {line}.")
+            yield Problem(
+                "versions-differ", f"Versions of {name} differ", data={"database": file.database}, detail=line
+            )
     for table, why in status.unusable.items():
-        yield Problem("table cannot sync", f"Table {table} cannot sync: {why}")
+        yield Problem("table-cannot-sync", f"Table {table} cannot sync", data={"table": table}, detail=why)
     # `available` lists other members' databases that the user has not adopted here, so their tables are no problem.
     not_adopted = {table for database in status.available for table in database.tables}
     for table, held in status.waiting.items():
         if table not in status.unusable and table not in not_adopted:
-            yield Problem("table missing", f"{pluralize(held, 'change')} waiting for missing table {table}.")
+            text = f"{pluralize(held, 'change')} waiting for missing table {table}"
+            yield Problem("table-missing", text, data={"table": table, "count": held})
     for mismatch in status.mismatches:
         if not mismatch.fix_elsewhere and mismatch.table not in not_adopted:
-            yield Problem(states.TABLES_DIFFER, f"Mismatch in {mismatch.message}.")
+            yield Problem("tables-differ", f"Mismatch in {mismatch.message}", data={"table": mismatch.table})
     for name in sorted({group.name or group.site[:8] for group in status.lagging if group.reason == "rejected"}):
-        yield Problem("changes rejected", f"Changes from {name} were rejected: see `meshnode doctor`.")
+        text = f"Changes from {name} were rejected"
+        yield Problem("changes-rejected", text, Remedy("doctor", "see"), {"device": name})
     if status.blobs.missing and status.blobs.problem:
-        yield Problem("download stalled", f"{download_text(status)}: {status.blobs.problem}.")
+        yield Problem("download-stalled", download_text(status), detail=status.blobs.problem)
 
 
 def download_text(status: Status) -> str:

@@ -78,7 +78,7 @@ class WholeFileService:
         if reading is Defect.DAMAGED and existing not in _GIVING_WAY:
             raise StoreError(f"{path} cannot be adopted: it is damaged (see `PRAGMA integrity_check`)")
         if known and existing == "edited" and isinstance(reading, Defect):
-            raise StoreError(f"{path} cannot be sent, because {status.defect_text(reading)}")
+            raise StoreError(f"{path} cannot be sent, because {status.defect_problem(reading)}")
         graph = (await runtime.storage.read(partial(version_table.read, schema=spec.schema))).graph
         view = await asyncio.to_thread(_preview, path, reading, graph)
         if dry_run:

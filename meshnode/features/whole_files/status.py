@@ -6,6 +6,8 @@ import shlex
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from meshnode.api import states
 from meshnode.api.views.common import AdoptedFileView, AvailableDatabaseView
 from meshnode.features.whole_files import state, version_table
@@ -15,6 +17,7 @@ from meshnode.features.whole_files.version_table import VersionTable, device_nam
 from meshnode.features.whole_files.versions import Content, Version
 from meshnode.model.formatting import quoted
 from meshnode.model.membership import Membership
+from meshnode.model.problems import Problem, Remedy, as_problem
 from meshnode.model.record import READER
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite import meta
@@ -28,16 +31,18 @@ _DEFECTS: Final = {
     Defect.EMPTY: "it has been emptied",
     Defect.DAMAGED: "it is damaged, or is not a database",
 }
-_TAKE_MESH: Final = "adopt it again with `--existing replace` to get the mesh's version"
-_TAKE_EITHER: Final = f"{_TAKE_MESH}, or with `--existing edited` to send it to the other devices"
-_NOT_SENT: Final = "it has changes that are not in a version yet"
-_NOT_CHECKED: Final = "it has yet to be checked"
-_CONFLICT: Final = "it was changed on several devices: choose a side with `meshnode conflicts`"
+_TAKE_MESH: Final = Remedy("adopt", after="again with `--existing replace` to get the mesh's version")
+_TAKE_EITHER: Final = Remedy("adopt", after=f"{_TAKE_MESH.after}, or with `--existing edited` to send this one")
+_NOT_SENT: Final = Problem("unsent", "it has changes that are not in a version yet")
+_NOT_CHECKED: Final = Problem("unchecked", "it has yet to be checked")
+_NO_VERSION: Final = Problem("awaits-peer", "no version has arrived from another device yet")
+_CONFLICT: Final = Problem("conflict", "it was changed on several devices", Remedy("conflicts", "choose a side with"))
+NEWER_VERSION: Final = "newer-version"
 
 
 class _Assessment(NamedTuple):
     state: str
-    problem: str = ""
+    problem: Problem | None = None
     wait: Wait = Wait.NONE
     may_open: bool = False
     question: Question = Question.NONE
@@ -53,9 +58,9 @@ def _file_view(tx: Tx, home: Path, membership: Membership, file: WholeFile) -> A
     known = state.recognized(state.load(tx, file), table.graph)
     found = _assess(tx, membership, path, known, table)
     if blocked := mixed_modes(tx, membership, file.schema) or table.problem:
-        found = _Assessment(states.PAUSED, blocked)
-    elif known.error and found.state == states.SYNCING:
-        problem = f"{found.problem}: {'a program has it open' if known.wait is Wait.CLOSE else known.error}"
+        found = _Assessment(states.PAUSED, as_problem(blocked))
+    elif known.error and found.problem and found.state == states.SYNCING:
+        problem = replace(found.problem, detail="a program has it open" if known.wait is Wait.CLOSE else known.error)
         found = found._replace(state=states.IN_USE if known.wait else states.PAUSED, problem=problem, wait=known.wait)
     return AdoptedFileView(
         database=str(path),
@@ -63,7 +68,8 @@ def _file_view(tx: Tx, home: Path, membership: Membership, file: WholeFile) -> A
         whole=True,
         version=known.base.id if known.base else "",
         state=found.state,
-        problem=found.problem,
+        problem=str(found.problem or ""),
+        cause=found.problem,
         waits_for=found.wait.value,
         question=found.question.value,
         may_open=found.may_open,
@@ -138,8 +144,8 @@ def warnings(tx: Tx) -> list[str]:
     return [each.warning for each in known if each.warning and Path(each.copy).exists()]
 
 
-def defect_text(defect: Defect) -> str:
-    return f"{_DEFECTS[defect]}: put it back, or {_TAKE_MESH}"
+def defect_problem(defect: Defect) -> Problem:
+    return Problem(f"file-{defect.name.lower()}", _DEFECTS[defect], replace(_TAKE_MESH, before="put it back, or run"))
 
 
 def _assess(tx: Tx, membership: Membership, path: Path, known: FileState, table: VersionTable) -> _Assessment:
@@ -157,25 +163,27 @@ def _assess(tx: Tx, membership: Membership, path: Path, known: FileState, table:
         return _Assessment(states.SYNCING, _NOT_SENT, may_open=is_newest and known.base is not None)
     own = membership.by_site.get(meta.read_bytes(tx, meta.SITE))
     if step is Step.PUBLISH and own is not None and own.role == READER:
-        problem = f"it was changed here, and a reader cannot send changes: {_TAKE_MESH}"
+        problem = Problem("reader-edits", "it was changed here, and a reader cannot send changes", _TAKE_MESH)
         return _Assessment(states.PAUSED, problem, question=Question.EXISTING)
     if step in (Step.PUBLISH, Step.STORE_AGAIN):
         return _Assessment(states.SYNCING, _NOT_SENT, may_open=is_newest)
     if graph.current is None:
-        return _Assessment(states.SYNCING, "no version has arrived from another device yet", Wait.PEER)
+        return _Assessment(states.SYNCING, _NO_VERSION, Wait.PEER)
     if step is Step.NOTHING:
         return _Assessment(states.UP_TO_DATE, may_open=True)
     newer = f"a newer version from {device_names(tx, membership).get(graph.current.site, 'another device')}"
     if step is Step.AWAIT_CONTENT:
-        return _Assessment(states.SYNCING, f"{newer} has not arrived completely", Wait.CONTENT)
-    return _Assessment(states.SYNCING, f"{newer} is not in the file yet")
+        problem = Problem("awaits-content", f"{newer} has not arrived completely")
+        return _Assessment(states.SYNCING, problem, Wait.CONTENT)
+    return _Assessment(states.SYNCING, Problem(NEWER_VERSION, f"{newer} is not in the file yet"))
 
 
 def _paused(reading: Reading) -> _Assessment:
     if isinstance(reading, Defect):
-        problem = defect_text(reading)
+        problem = defect_problem(reading)
     elif reading.has_rows:
-        problem = f"it may be another database now, since it was lost, damaged or replaced: {_TAKE_EITHER}"
+        text = "it may be another database now, since it was lost, damaged or replaced"
+        problem = Problem("file-replaced", text, _TAKE_EITHER)
     else:
-        problem = f"it has no rows any more: {_TAKE_EITHER}"
+        problem = Problem("no-rows", "it has no rows any more", _TAKE_EITHER)
     return _Assessment(states.PAUSED, problem, question=Question.EXISTING)

@@ -12,9 +12,10 @@ import msgspec
 
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.limits import ID_BLOCK
-from meshnode.model.collations import WRONG_ORDER, Collation
+from meshnode.model.collations import Collation
 from meshnode.model.declarations import Declarations
 from meshnode.model.policy import TableClass
+from meshnode.model.problems import LACKS_ROWS, WRONG_ORDER, Problem
 from meshnode.model.profiles import ANY, ChosenProfile, Ids, Profile, TableProfile, overlay
 from meshnode.model.schema_records import FileVersion
 from meshnode.store.sqlite.database import Queryable, Tx
@@ -63,13 +64,14 @@ class Wait(StrEnum):
     MIGRATION = "migration"  # the application must complete its migration
 
 
-# Earlier releases stored only a sentence. These are its endings, so they must never change.
+# Earlier releases stored only a sentence. These are parts of it, so they must never change.
 _RELEASED_WAITS: Final = {
     "its rows are not signed until this device has caught up with another member": Wait.PEER,
     "some rows wait for the rest of a transaction": Wait.CHANGESET,
     "its rows are not signed until the large values of the mesh's matching rows have arrived": Wait.CONTENT,
     " is locked by another program": Wait.LOCK,
 }
+_RELEASED_CODES: Final = {"it lacks the synced rows": LACKS_ROWS, "in the order of the profile's stand-in": WRONG_ORDER}
 
 
 class Queue(IntEnum):
@@ -222,7 +224,8 @@ class FileState(msgspec.Struct, kw_only=True):
     released_mark: int = 0  # the schema cookie that `release` gave the file, by which it is recognized
     released_schema: int = 0  # a checksum of its schema at that time
     problem: str = ""  # why the file is paused, for the user
-    wait: Wait | None = None  # the same as a code; None only as an earlier release stored it
+    cause: Problem | None = None  # the same as a value
+    wait: Wait | None = None  # what ends it; None only as an earlier release stored it
     question: Question = Question.NONE
     suspects: list[tuple[str, str, str]] = []  # for that question: `table.column`, its likely parent, and the evidence
     table_names: list[str] | None = None  # all the file's tables, as of the last capture
@@ -233,8 +236,11 @@ class FileState(msgspec.Struct, kw_only=True):
     same_tables: list[str] = []  # the user's answer to `Question.TABLE`
 
     def __post_init__(self) -> None:
-        """Fill in `wait`, the reason why the file is waiting, from the message in `problem` if it is missing."""
-        if self.wait is None:  # stored by an earlier release, which had only the message
+        """Convert a problem that an earlier release stored only as a sentence."""
+        if self.problem and self.cause is None:
+            code = next((code for text, code in _RELEASED_CODES.items() if text in self.problem), "other")
+            self.cause = Problem(code, "", detail=self.problem)
+        if self.wait is None:
             self.wait = next((wait for text, wait in _RELEASED_WAITS.items() if self.problem.endswith(text)), Wait.NONE)
 
     @property
@@ -258,7 +264,7 @@ class AdoptedFile(NamedTuple):
     @property
     def stand_ins(self) -> dict[str, Collation]:
         """The profile's substitutes for the application's own collations, or none if one sorts the file wrongly."""
-        return {} if WRONG_ORDER in self.state.problem else self.options.profile.collations
+        return {} if self.state.cause and self.state.cause.code == WRONG_ORDER else self.options.profile.collations
 
 
 def read_all(tx: Queryable, *, released: bool = False) -> list[AdoptedFile]:

@@ -6,7 +6,7 @@ from support.cases import LAP, notice
 from support.memory_node import SITE
 
 from meshnode.api.views.common import Status
-from meshnode.control.web.display.messages import format_message
+from meshnode.control.web.display.messages import format_remedy
 from meshnode.control.web.display.notice_help import KINDS, help_for_notice
 from meshnode.control.web.display.pagination import paginate
 from meshnode.control.web.pages.notices import line_of
@@ -32,10 +32,8 @@ def test_notice_links_to_its_device_and_table() -> None:
     assert (line.member, line.rows) == (f"/members?device={LAP.site}", "/tables/rows?table=notes+%26+more")
     line = line_of(notice(1, "joined", site="ef" * 16, table="gone"), status)
     assert (line.name, line.member, line.rows) == ("efefefef", "", "")
-    assert (
-        format_message(line.kind.todo)
-        == 'If you do not know it, retire it: see the <a href="/members">Devices</a> page.'
-    )
+    assert line.kind.todo == "If you do not know it, retire it."
+    assert 'href="/members">Open Devices<' in format_remedy(line.kind.remedy)
 
 
 def test_every_notice_kind_has_help() -> None:

@@ -118,7 +118,7 @@ def test_first_screen_shows_the_state_of_each_device(browser: Browser) -> None:
 def test_a_long_list_of_problems_says_how_many_more_there_are(browser: Browser) -> None:
     node = MeshInMemory([peer(0)], waiting={f"table{number}": 1 for number in range(15)})
     with Served(node) as served, visiting(browser, served) as (page, _):
-        expect(page.locator(".attention li").last).to_contain_text("And 3 more: see the Doctor page.")
+        expect(page.locator(".attention li").last).to_contain_text("And 3 more. Open Doctor")
 
 
 def test_sync_is_requested_by_keyboard(browser: Browser) -> None:

@@ -2,9 +2,10 @@
 
 import pytest
 
-from meshnode.control.web.display.messages import format_message, without_answers
+from meshnode.control.web.display.messages import format_message, format_remedy
 from meshnode.control.web.rendering import named_home
 from meshnode.features.adoption import questions
+from meshnode.model.problems import Remedy, as_problem
 
 
 def test_backquotes_make_code_and_never_markup():
@@ -13,7 +14,7 @@ def test_backquotes_make_code_and_never_markup():
     )
     assert format_message("one ` <b>") == "one ` &lt;b&gt;"
     assert (
-        format_message("<i> `meshnode doctor <b>` <u>") == '&lt;i&gt; the <a href="/doctor">Doctor</a> page &lt;u&gt;'
+        format_message("<i> `meshnode doctor <b>` <u>") == "&lt;i&gt; <code>meshnode doctor &lt;b&gt;</code> &lt;u&gt;"
     )
 
 
@@ -27,26 +28,18 @@ def test_commands_include_a_non_default_home():
     assert (named_home("/x", "/x"), named_home("/x", "/y")) == ("", "/x")
 
 
-@pytest.mark.parametrize(
-    ("text", "html"),
-    [
-        ("see `meshnode conflicts`.", 'see the <a href="/conflicts">Conflicts</a> page.'),
-        ("add one with `meshnode invite`", 'add one on the <a href="/members">Devices</a> page'),
-        ("Run `meshnode role DEVICE authority`", 'Use the <a href="/members">Devices</a> page'),
-        ("run `meshnode doctor` on lap", "use the Doctor page on lap"),
-        (
-            "run `meshnode config set enabled true`",
-            'set <code>enabled</code> to <code>true</code> on the <a href="/settings/all">All settings</a> page',
-        ),
-        (
-            "run `meshnode adopt` again with `--local log`",
-            'add it on the <a href="/databases">Databases</a> page, and under Options keep local <code>log</code>',
-        ),
-        ("no connected member has table members", "no connected device has table members"),
-    ],
-)
-def test_a_page_replaces_a_command(text, html):
-    assert format_message(text, 400) == html
+def test_a_remedy_is_a_button_or_else_a_command():
+    assert format_remedy(Remedy("conflicts", "see")) == ' <a class="button remedy" href="/conflicts">Open Conflicts</a>'
+    assert (
+        format_remedy(Remedy("up", "start it with"), home="/x") == " Start it with <code>meshnode --home /x up</code>."
+    )
+    assert format_remedy(None) == ""
+
+
+def test_a_command_links_to_its_page_and_the_words_stay():
+    assert format_message("table 'other members': see `meshnode doctor`") == (
+        'table &#39;other members&#39;: see the <a href="/doctor">Doctor</a> page'
+    )
 
 
 @pytest.mark.parametrize(
@@ -57,6 +50,7 @@ def test_a_command_stays_if_no_page_can_replace_it(text):
 
 
 def test_a_question_leads_to_its_form():
-    problem = str(questions.about_missing_rows("a: b", 2, 3))
-    assert without_answers(problem) == "table 'a: b' was rebuilt without 2 of its 3 rows"
-    assert format_message(problem, 400).endswith('3 rows: answer on the <a href="/databases">Databases</a> page')
+    problem = as_problem(questions.about_missing_rows("a: b", 2, 3))
+    assert (problem.code, problem.text) == ("question-missing", "table 'a: b' was rebuilt without 2 of its 3 rows")
+    assert 'href="/databases"' in format_remedy(problem.remedy)
+    assert "3 rows: run `meshnode adopt` again with `--missing delete`" in str(problem)

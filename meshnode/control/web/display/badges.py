@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from meshnode.api import states
+from meshnode.model.problems import Remedy
 
 _KINDS: Final = {
     states.UP_TO_DATE: "good",
@@ -23,6 +24,7 @@ _KINDS: Final = {
 class State:
     kind: str  # good, busy, info, warn, bad, idle
     text: str
+    remedy: Remedy | None = None
 
 
 def badge_of(state: str) -> State:

@@ -1,10 +1,12 @@
-"""A title and advice for each kind of notice (profile §6). `messages.py` turns a command into a link to its page."""
+"""A title and advice for each kind of notice (profile §6)."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
+
+from meshnode.model.problems import Remedy
 
 
 @dataclass(frozen=True, slots=True)
@@ -13,6 +15,7 @@ class NoticeHelp:
 
     title: str
     todo: str = ""
+    remedy: Remedy | None = None
 
 
 _UPDATE: Final = "If this continues, install the same meshnode version on both devices."
@@ -30,7 +33,7 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     "clock-recovered": NoticeHelp("Future-dated changes were reissued", _NO_ACTION),
     "voided": NoticeHelp("A change that its author has since reissued was ignored", _NO_ACTION),
     "quota": NoticeHelp(
-        "A device sent too many changes for missing tables", "Add the missing tables: see `meshnode table list`."
+        "A device sent too many changes for missing tables", "Add the missing tables.", Remedy("table list")
     ),
     "hlc-reuse": NoticeHelp(
         "A device wrote two changes with the same timestamp",
@@ -39,34 +42,30 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     ),
     "malformed": NoticeHelp("A malformed change was received", _UPDATE),
     "unknown-signer": NoticeHelp(
-        "Changes from an unknown device", "If it should be in the mesh, invite it: see `meshnode members`."
+        "Changes from an unknown device", "If it should be in the mesh, invite it.", Remedy("members")
     ),
     "bad-signature": NoticeHelp(
         "Changes with an invalid signature", "Check that device: the changes differ from what was signed."
     ),
-    "retired-signer": NoticeHelp(
-        "A retired device kept writing", "Its new writes were rejected. See `meshnode members`."
-    ),
+    "retired-signer": NoticeHelp("A retired device kept writing", "Its new writes were rejected.", Remedy("members")),
     "late-below-cutoff": NoticeHelp("Changes arrived from before a device's retirement", _NO_ACTION),
     "retired-claim": NoticeHelp(
-        "A device claims to be retired", "If that is correct, retire it here too: see `meshnode members`."
+        "A device claims to be retired", "If that is correct, retire it here too.", Remedy("members")
     ),
     "own-retirement": NoticeHelp("This device is retired", "Its rows are kept. To sync again, join as a new device."),
-    "role": NoticeHelp(
-        "A read-only device wrote data", "To allow writes, give it the member role: see `meshnode members`."
-    ),
-    "scope": NoticeHelp("Rows excluded by this device's policy", "Review `scope` with `meshnode config show`."),
+    "role": NoticeHelp("A read-only device wrote data", "To allow writes, give it the member role.", Remedy("members")),
+    "scope": NoticeHelp("Rows excluded by this device's policy", "Review `scope`.", Remedy("config show")),
     "reserved-name": NoticeHelp("A table has a reserved name", "Rename it on the device that writes to it."),
     "empty-key": NoticeHelp("A row without a key", "Write it with a key."),
     "wrong-origin": NoticeHelp(
         "A device wrote a row of another origin", "The write was dropped. If you do not trust the device, retire it."
     ),
     "unresolved-key": NoticeHelp(
-        "A row has an incompatible key", "Compare the table's primary key on both devices: see `meshnode table list`."
+        "A row has an incompatible key", "Compare the table's primary key on both devices.", Remedy("table list")
     ),
     "forgotten": NoticeHelp("Writes to a forgotten row", _NO_ACTION),
     "schema-drift": NoticeHelp(
-        "Other devices write columns that are missing here", "Add the columns here: see `meshnode table list`."
+        "Other devices write columns that are missing here", "Add the columns here.", Remedy("table list")
     ),
     "schema-limit": NoticeHelp("A table definition exceeds a limit", "Add the table on each device that needs it."),
     "renumbered": NoticeHelp(
@@ -85,7 +84,7 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
         "In the application, give them the new key or delete them.",
     ),
     "table-unusable": NoticeHelp(
-        "A table cannot sync", "See `meshnode table list` for the reason, then alter the table in SQLite."
+        "A table cannot sync", "Look up the reason, then alter the table in SQLite.", Remedy("table list")
     ),
     "withheld": NoticeHelp(
         "Rows violate a table's constraints", "Relax the CHECK, NOT NULL or trigger that rejects them."
@@ -110,16 +109,16 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     ),
     "evicted-unconfirmed": NoticeHelp("A device may lack evicted changes"),
     "resurrected": NoticeHelp("A deleted row exists again", "Delete it again if you do not want it."),
-    "joined": NoticeHelp("A device joined", "If you do not know it, retire it: see `meshnode members`."),
+    "joined": NoticeHelp("A device joined", "If you do not know it, retire it.", Remedy("members")),
     "pairing-refused": NoticeHelp("A join attempt was refused", "If it was you, create a new invite."),
     "twin": NoticeHelp("Another device is using this device's key", "Stop one of them and rejoin it as a new device."),
     "incarnation": NoticeHelp("This home was copied or restored", "See `meshnode identity --help` to resume syncing."),
     "rolled-back": NoticeHelp("A database was rolled back", "No action is needed: the missing data was requested."),
     "port-taken": NoticeHelp(
-        "The UDP port is taken", "Stop the program using it, or set `port` with `meshnode config show`."
+        "The UDP port is taken", "Stop the program using it, or change `port`.", Remedy("config show")
     ),
     "config-refused": NoticeHelp("The configuration is invalid", "Run `meshnode config check` to find the line."),
-    "discovery": NoticeHelp("Discovery is degraded", "See the mdns check with `meshnode doctor`."),
+    "discovery": NoticeHelp("Discovery is degraded", "See the mdns check.", Remedy("doctor")),
     "announcement-ignored": NoticeHelp("An announcement was ignored", _UPDATE),
     "unreadable-state": NoticeHelp("Stored state cannot be read", "Run `meshnode check --repair`."),
     "request-limit": NoticeHelp("A device sent too many requests", _UPDATE),
@@ -129,10 +128,10 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
         "slot. To add more devices, create a new mesh.",
     ),
     "conflicts-dropped": NoticeHelp(
-        "Too many conflicts; some were dropped", "Resolve the open ones: see `meshnode conflicts`."
+        "Too many conflicts; some were dropped", "Resolve the open ones.", Remedy("conflicts")
     ),
     "unsigned": NoticeHelp(
-        "Local changes are not syncing yet", "They sync once this device may write: see `meshnode members`."
+        "Local changes are not syncing yet", "They sync once this device may write.", Remedy("members")
     ),
     "unsyncable": NoticeHelp("Some rows cannot sync", "Fix the reported problem in the application's database."),
     "dangling-references": NoticeHelp("A migration left rows without their parent", "Tell the application's maker."),
@@ -142,21 +141,18 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     "too-many-peers": NoticeHelp(
         "The connection limit was reached", "Raise `max_links` if this device has enough memory."
     ),
-    "handshakes": NoticeHelp(
-        "Many handshakes failed", "To find the device, see the links check with `meshnode doctor`."
-    ),
-    "handshake-failed": NoticeHelp("A handshake failed", "See the links check with `meshnode doctor`."),
+    "handshakes": NoticeHelp("Many handshakes failed", "To find the device, see the links check.", Remedy("doctor")),
+    "handshake-failed": NoticeHelp("A handshake failed", "See the links check.", Remedy("doctor")),
     "taking-back": NoticeHelp("Revoked writes are being reverted", "Rows may show revoked values until this finishes."),
     "revoked-edit-merged": NoticeHelp(
         "A merged value may still hold a revoked edit", "Check the named rows, and correct them by hand."
     ),
     "taken-back": NoticeHelp("Revoked writes were reverted", _NO_ACTION),
     "retired": NoticeHelp(
-        "A retired device was refused",
-        "Retirement is permanent. It can rejoin as a new device: see `meshnode members`.",
+        "A retired device was refused", "Retirement is permanent. It can rejoin as a new device.", Remedy("members")
     ),
     "not-a-member": NoticeHelp(
-        "An unknown device was refused", "If it should be in the mesh, invite it: see `meshnode members`."
+        "An unknown device was refused", "If it should be in the mesh, invite it.", Remedy("members")
     ),
     "not-authenticated": NoticeHelp("A device failed to authenticate", _UPDATE),
     "protocol-error": NoticeHelp("A device violated the protocol", _UPDATE),

@@ -118,7 +118,7 @@ PAGE: Final = Page(
     "c",
     fragments=(Fragment("conflicts", frozenset({RefreshTrigger.CONFLICTS, RefreshTrigger.COARSE}), _cards),),
     actions={"resolve": _resolve, "leave": _dismiss},
-    count=lambda status: status.conflicts.certain + status.conflicts.possible,
+    count=lambda status: status.conflicts.to_decide,
     urgent=True,
     tab="Conflicts",
 )

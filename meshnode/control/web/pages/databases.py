@@ -15,7 +15,6 @@ from meshnode.api import states
 from meshnode.api.views.adoption import AdoptedView
 from meshnode.api.views.common import AdoptedFileView, AvailableDatabaseView, TableView, table_text
 from meshnode.control.web.display.badges import State, badge_of
-from meshnode.control.web.display.messages import without_answers
 from meshnode.control.web.display.texts import shown, typed_path
 from meshnode.control.web.display.values import address, element_id
 from meshnode.control.web.live import RefreshTrigger
@@ -34,7 +33,7 @@ class DisplayedFile:
     name: str
     mark: str
     badge: State
-    reason: str  # its problem, without the command-line flags that the page's form replaces
+    reason: str  # its problem, without the remedy, which the page's form replaces
     advice: str
     question_mark: str  # changes with the question, so that updates replace the form only then
     tables: list[tuple[str, TableView | None, str]]  # each with its name in the file and the URL of its rows
@@ -60,7 +59,7 @@ def _displayed(file: AdoptedFileView, tables: dict[str, TableView], advice: str)
         name=PurePath(file.database).name,
         mark=element_id(file.database),
         badge=State("idle", file.state) if only_others_must_upgrade else badge_of(file.state),
-        reason=without_answers(file.problem),
+        reason=file.cause.description if file.cause else file.problem,
         advice=advice,
         question_mark=element_id(repr(question)),  # live updates replace the form only if this HTML id changes
         tables=[(name, tables.get(table), address("/tables/rows", table=table)) for name, table in names.items()],

@@ -17,6 +17,7 @@ from meshnode.control.web.page_context import OVERVIEW, Context, Form, Fragment,
 from meshnode.control.web.pages.databases import databases
 from meshnode.features.status.summary import download_text, problems, progress_lines
 from meshnode.model.formatting import pluralize
+from meshnode.model.problems import Remedy
 
 LINES: Final = 12  # most warnings, and most tables, that are shown
 
@@ -25,7 +26,7 @@ async def _overview(web: Web, query: Query) -> Context:
     status = await web.reads.status()
     attention = list(attention_of(status))
     if len(attention) > LINES:
-        attention[LINES:] = [State("warn", f"And {len(attention) - LINES} more: see `meshnode doctor`.")]
+        attention[LINES:] = [State("warn", f"And {len(attention) - LINES} more.", Remedy("doctor"))]
     adopted = {table_text(file.schema, name) for file in status.files for name in file.tables}
     everything = await web.reads.tables()
     tables = [each for each in everything if each.table not in adopted]
@@ -63,7 +64,7 @@ def table_state(table: TableView, status: Status) -> State:
 def attention_of(status: Status) -> Iterator[State]:
     """Yield the node's problems, worst first, and then advice and progress."""
     for problem in problems(status):
-        yield State("bad" if problem.is_severe else "warn", problem.text)
+        yield State("bad" if problem.is_severe else "warn", f"{problem.description}.", problem.remedy)
     if status.discovery not in ("on", "off"):  # any other value says why it is degraded
         yield State("warn", f"Discovery: {status.discovery}")
     for warning in status.warnings:

@@ -12,7 +12,8 @@ from typing import Final
 
 from meshnode.errors import StoreError
 from meshnode.features.adoption.file.app_file import needs_application_code
-from meshnode.model.collations import WRONG_ORDER, Collation, define_collations
+from meshnode.model.collations import Collation, define_collations
+from meshnode.model.problems import WRONG_ORDER, Problem
 from meshnode.store.tables.definition import quote
 
 _TABLE_LINES: Final = 100  # the check of one table stops after this many
@@ -36,11 +37,12 @@ def check(db: sqlite3.Connection, stand_ins: Mapping[str, Collation], skip: Coll
     define_collations(db, stand_ins)
     for table, name in tables_using(db, stand_ins).items():
         if table not in skip and (fault := _fault(db, table)):
-            raise StoreError(
-                f"an index of table {table!r} {WRONG_ORDER} {stand_ins[name].value!r} for the collation {name!r} "
-                f"({fault}): run the application's own database check, change the text that it sorts differently, or "
-                "correct `collations` in the profile"
+            text = (
+                f"an index of table {table!r} is not in the order of the profile's stand-in {stand_ins[name].value!r} "
+                f"for the collation {name!r} ({fault}): run the application's own database check, change the text "
+                "that it sorts differently, or correct `collations` in the profile"
             )
+            raise StoreError(Problem(WRONG_ORDER, text, data={"table": table}))
 
 
 def _fault(db: sqlite3.Connection, table: str) -> str:
