@@ -36,6 +36,9 @@ load_network()
 # The tests start Python hundreds of times, and without cached bytecode each start compiles the package again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
+# Desktop notifications go to this bus on every platform, so no test shows one to the developer.
+os.environ["DBUS_SESSION_BUS_ADDRESS"] = "disabled:"
+
 # A shell starts background jobs with SIGINT ignored, and every process below would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)

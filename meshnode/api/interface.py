@@ -540,8 +540,8 @@ class Operations:
         """Yield conflicts that are recorded or updated after the change `since`, or from now on.
 
         Updates in quick succession are reported once, with the latest state. A conflict between origins is reported
-        only once it is resolved. Conflicts of whole files are not reported: `conflicts` lists them. Ends when the node
-        closes.
+        only once it is resolved. That of a whole file is reported when it begins and ends, and with `since` also if it
+        is open. Ends when the node closes.
         """
 
     @operation("conflicts", raises=(NotFoundError, RegistrationError, MembershipError, IdentityError))

@@ -133,6 +133,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     sync_folder: Annotated[
         str, _reloadable("shared folder for encrypted sync files, absolute or relative to the home; empty uses none")
     ] = ""
+    desktop_notifications: Annotated[bool, _at_start("notify the desktop of conflicts and waiting databases")] = True
 
 
 class Setting(msgspec.Struct, frozen=True):

@@ -70,4 +70,8 @@ _LINKS: Final = {
 _BLOBS: Final = {"blob-damaged", "blob-invalid", "blob-lost", "blob-no-room", "blob-unsupported"}
 _NODE: Final = {"config-refused", "incarnation", "joined", "pairing-refused"}
 
-NOTICE_KINDS: Final = frozenset(_EVENTS | _ROWS | _LINKS | _BLOBS | _NODE)
+CONFLICT, PAUSED, NEWER_VERSION = "conflict", "paused", "newer-version"
+ALERTS: Final = frozenset({CONFLICT, PAUSED, NEWER_VERSION})
+"""The kinds that repeat what the status shows, for a person who is not looking. Each ends with its cause."""
+
+NOTICE_KINDS: Final = frozenset(_EVENTS | _ROWS | _LINKS | _BLOBS | _NODE | ALERTS)

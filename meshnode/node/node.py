@@ -374,6 +374,7 @@ class Node(LocalNode):
             "meshnode-whole-files": self._services.follow_whole_files(),
             "meshnode-definitions": self._services.definitions.follow(),
             "meshnode-merges": self._services.write_backs.follow(),
+            "meshnode-alerts": self._services.follow_alerts(),
             "meshnode-settings": self.watch_settings(),
         }
         self._tasks = [asyncio.create_task(each, name=name) for name, each in work.items()]

@@ -49,6 +49,7 @@ class Settings(TypedDict, total=False):
     history_days: int
     fetch_history: bool
     sync_folder: str
+    desktop_notifications: bool
 
 
 class OpenOptions(msgspec.Struct, frozen=True):

@@ -130,6 +130,13 @@ class Services:
             await self.load("adoption")
             await self.adoption.start()
 
+    async def follow_alerts(self) -> None:
+        await self.network_ready.wait()
+        await self.load("status")
+        from meshnode.features.status import alerts
+
+        await alerts.follow(self._runtime)
+
     async def follow_files(self) -> None:
         """Keep adopted files current until cancelled. There are none until the adoption service is built."""
         await self._adoption_built.wait()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable
 
+from meshnode.model.notice_kinds import ALERTS
 from meshnode.model.site import short_text
 from meshnode.store.log.notices import StoredNotice
 from meshnode.util.log_events import LogEvent, log_event
@@ -32,7 +33,7 @@ class NoticeLog:
             now = self._now()
             logged_at, unlogged = self._logged.get(subject, (-EVERY_S, 0))
             unlogged += notice.count
-            if now - logged_at < EVERY_S:
+            if now - logged_at < EVERY_S and notice.kind not in ALERTS:  # those are paced where they are recorded
                 self._logged[subject] = (logged_at, unlogged)
                 continue
             self._logged[subject] = (now, 0)

@@ -16,6 +16,7 @@ from meshnode.api.views.table_warnings import TableWarning
 from meshnode.errors import UsageError
 from meshnode.limits import NAME_BYTES
 from meshnode.model.formatting import first_names, quoted
+from meshnode.model.notice_kinds import ALERTS
 from meshnode.model.policy import TableClass
 from meshnode.model.problems import Problem
 from meshnode.model.tokens import plain_name
@@ -59,6 +60,11 @@ class NoticeView(View, frozen=True, kw_only=True):
         """Whether it only records the effect of a user's command: `invite`, `adopt`, `retire`, `forget` or `revert`."""
         # A row that comes back by accident is listed as a conflict.
         return self.kind in ("joined", "replaced", "retired", "forgotten", "resurrected")
+
+    @property
+    def adds_to_status(self) -> bool:
+        """Whether it is unexpected, and says something that the rest of the status does not."""
+        return not self.is_expected and self.kind not in ALERTS
 
 
 class AcknowledgedView(View, frozen=True, kw_only=True):

@@ -26,7 +26,7 @@ from meshnode.home.config import Config, with_overrides
 from meshnode.home.directory import Home
 from meshnode.home.lock import acquire_lock, acquire_lock_or, busy_text
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.tasks import racing
+from meshnode.util.tasks import cancel_and_wait, racing
 
 if TYPE_CHECKING:
     from meshnode.node.node import Node
@@ -105,6 +105,7 @@ async def _up(options: argparse.Namespace) -> None:
             print_note(_created_text(created))
     home = home.reloaded()
 
+    from meshnode.cli.desktop import show_alerts
     from meshnode.control.server import serve_node
     from meshnode.model.authorization import RETIRED_HERE
     from meshnode.node.node import Node
@@ -115,8 +116,10 @@ async def _up(options: argparse.Namespace) -> None:
     config = _config(home.config, options)
     async with Node(home, config=config, lock=lock_or_client) as node, serve_node(node, home, config, stop):
         tune_gc()  # after startup, so that collections skip the objects loaded so far
-        reloading = asyncio.create_task(_reload_on_hangup(node, hangup))
+        tasks = [asyncio.create_task(_reload_on_hangup(node, hangup))]
         status = await node.status()
+        if config.desktop_notifications:
+            tasks.append(asyncio.create_task(show_alerts(node, status.started_ms or 0)))
         log_event(LOG, logging.INFO, LogEvent.NODE_UP, site=status.site, port=status.port)
         if options.log_format == "text":
             where = f"on UDP port {status.port}" if status.enabled else "without a network, because `enabled` is false"
@@ -126,7 +129,7 @@ async def _up(options: argparse.Namespace) -> None:
             log_event(LOG, logging.WARNING, LogEvent.RETIRED, reason=RETIRED_HERE)
         async with racing(stop.wait(), node.wait_closed()) as (_, closed):
             notify("STOPPING=1", os.environ)
-            reloading.cancel()
+            await cancel_and_wait(*tasks)
             if closed.done():
                 closed.result()  # re-raises the error that stopped the node
 

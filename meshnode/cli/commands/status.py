@@ -170,7 +170,7 @@ def mismatch_lines(mismatches: Iterable[MismatchView], omitted: int = 0) -> Iter
 
 def _print_notices(status: Status) -> None:
     """Print the notices, except those that only record the effect of a user's command, such as a retirement."""
-    notices = [notice for notice in status.notices if not notice.is_expected]
+    notices = [notice for notice in status.notices if notice.adds_to_status]
     for notice in notices:
         label = " ".join(("notice", notice.kind, *filter(None, (notice.site[:8], notice.table))))
         times = f" ×{notice.count}" if notice.count > 1 else ""

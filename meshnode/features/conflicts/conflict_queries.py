@@ -117,6 +117,7 @@ class ConflictQueries:
         newest = await self._runtime.storage.read(conflict_store.last_change)
         # A position beyond the newest is from before a restore, so that subscriber starts over.
         after = newest if since is None else since if since <= newest else 0
+        of_files = await self._runtime.storage.read(self._of_whole_files) if since is None else {}
         while not self._runtime.closed:
             changed = self._runtime.storage.changed.listen()
 
@@ -130,8 +131,15 @@ class ConflictQueries:
             for each in _complete_prefix(page):
                 after = each.change
                 yield each
+            # Conflicts of whole files are not stored, so they have no sequence number of their own.
+            before, of_files = of_files, await self._runtime.storage.read(self._of_whole_files)
+            for key in sorted(before.keys() ^ of_files.keys()):
+                yield replace(of_files.get(key) or replace(before[key], status=Status.RESOLVED.value), change=after)
             if not page:
                 await self._runtime.storage.changed.wait(changed, self._runtime.poll_s)
+
+    def _of_whole_files(self, tx: Tx) -> dict[str, ConflictView]:
+        return {each.id: each.view() for each in whole_conflicts.open_conflicts(tx, self._runtime.membership(tx))}
 
 
 def count_open(tx: Tx) -> tuple[int, int]:

@@ -152,14 +152,14 @@ def _authorities(members: Sequence[MemberView]) -> Iterator[FindingView]:
         yield warned("membership", "no device can add or retire devices", todo)
     only = only_authority(members)
     if only is not None and only.own:
-        todo = "run `meshnode role DEVICE authority` to appoint a second authority in case this device is lost"
+        todo = "use `meshnode role DEVICE authority` to appoint a second authority in case this device is lost"
         yield warned("membership", f"{only.name} is the only device that can add or retire devices", todo)
 
 
 def _invites(status: Status) -> Iterator[FindingView]:
     if status.expired_invites:
         found = f"{pluralize(status.expired_invites, 'invite')} expired unused"
-        yield warned("membership", found, "run `meshnode invite` to create a new one and remove the expired ones")
+        yield warned("membership", found, "use `meshnode invite` to create a new one and remove the expired ones")
     if asking := [each.short for each in status.asking]:
         todo = f"run `meshnode invite approve {asking[0]}`, or refuse with `deny`"
         yield warned("membership", f"waiting for approval to join: {first_names(asking)}", todo)

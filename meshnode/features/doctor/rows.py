@@ -147,7 +147,7 @@ def _stream_problems(state: SyncStateView) -> Iterator[FindingView]:
 async def check_notices(context: DiagnosticContext) -> list[FindingView]:
     kinds: Counter[str] = Counter()
     for notice in (await context.status()).notices:
-        if not notice.is_expected:
+        if notice.adds_to_status:
             kinds[notice.kind] += notice.count
     if not kinds:
         return passed("notices", "none")

@@ -17,6 +17,7 @@ from meshnode.features.whole_files.version_table import VersionTable, device_nam
 from meshnode.features.whole_files.versions import Content, Version
 from meshnode.model.formatting import quoted
 from meshnode.model.membership import Membership
+from meshnode.model.notice_kinds import NEWER_VERSION
 from meshnode.model.problems import Problem, Remedy, as_problem
 from meshnode.model.record import READER
 from meshnode.store.log import schema_records
@@ -37,7 +38,6 @@ _NOT_SENT: Final = Problem("unsent", "it has changes that are not in a version y
 _NOT_CHECKED: Final = Problem("unchecked", "it has yet to be checked")
 _NO_VERSION: Final = Problem("awaits-peer", "no version has arrived from another device yet")
 _CONFLICT: Final = Problem("conflict", "it was changed on several devices", Remedy("conflicts", "choose a side with"))
-NEWER_VERSION: Final = "newer-version"
 
 
 class _Assessment(NamedTuple):

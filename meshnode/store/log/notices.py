@@ -92,6 +92,11 @@ def end(tx: Tx, kind: str, site: bytes = b"", table: str = "") -> None:
     tx.execute("DELETE FROM meshnode_notices WHERE kind = ? AND site = ? AND table_name = ?", (kind, site, table))
 
 
+def reword(tx: Tx, kind: str, sample: str) -> None:
+    """Change the text of a notice, without counting an occurrence."""
+    tx.execute("UPDATE meshnode_notices SET sample = ? WHERE kind = ?", (sample[:OWN_SAMPLE_CHARACTERS], kind))
+
+
 def latest(tx: Tx, limit: int, *, kind: str | None = None, everything: bool = False) -> list[StoredNotice]:
     """Return notices, newest first. `everything` includes acknowledged ones."""
     found = tx.execute(

@@ -37,8 +37,8 @@ def test_a_remedy_is_a_button_or_else_a_command():
 
 
 def test_a_command_links_to_its_page_and_the_words_stay():
-    assert format_message("table 'other members': see `meshnode doctor`") == (
-        'table &#39;other members&#39;: see the <a href="/doctor">Doctor</a> page'
+    assert format_message("table 'other members': see `meshnode notices`") == (
+        'table &#39;other members&#39;: see the <a href="/notices">Notices</a> page'
     )
 
 

@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 from support.cookbook import column, execute, kitchen
+from support.whole_files import eventually
 
 from meshnode.features.adoption import resolution
 from meshnode.features.adoption.migrations.migration import RECENT_MS
@@ -36,6 +37,11 @@ async def test_one_choice_keeps_what_is_shown_in_all_tables(tmp_path):
         conflicts, before = await k.desk.conflicts(), column(k.paths[0], PRICES)
         prices = ids_of(conflicts, "price")
         assert (len(prices), len({each.group for each in conflicts})) == (4, 2)
+        status = await k.desk.status()
+        assert (status.conflicts.certain, status.conflicts.cards) == (len(conflicts), 2)
+        assert status.summary.startswith("2 conflicts to decide")
+        assert (await k.desk.doctor(checks=["conflicts"])).findings[0].found == "2 unresolved conflicts"
+        await eventually(lambda: k.desk.notices(kind="conflict"))
         card, other = await k.desk.explain_conflicts([*prices[:2], *ids_of(conflicts, "name")])
         assert card.title == "The application's migration to version 2: 4 conflicts"
         assert (sorted(card.conflicts), [each.name for each in card.choices]) == (sorted(prices), ["keep-all"])

@@ -1,6 +1,7 @@
 """`db.migration`: what the application sees inside the block, and what the other devices get."""
 
 import asyncio
+import queue
 import sqlite3
 from contextlib import closing, contextmanager
 
@@ -180,6 +181,10 @@ def test_half_a_migration_pauses_the_file_and_later_writes_stay_edits(mesh, desk
     sql(here, "UPDATE entries SET memo = 'Typed'", insert("Tea"))
     migrate(here, 1)  # an older release cannot finish it
     assert state(desk) == "paused"
+    told = queue.Queue()
+    desk.on_notices(told.put)
+    notice = next(each for each in iter(lambda: told.get(timeout=20), None) if each.kind == "paused")
+    assert "is paused: a migration did not finish" in notice.sample
     assert memos(there) == ["Earlier"]
     with pytest.raises(BusyError, match="did not finish"):
         here.undo()

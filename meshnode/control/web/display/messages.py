@@ -15,12 +15,13 @@ _PAGES: Final = {  # the title and URL of the page that replaces each command
     "history": ("Activity", "/activity"),
     **dict.fromkeys(("members", "invite", "role DEVICE authority"), ("Devices", "/members")),
     "table list": ("Tables", "/tables"),
-    "doctor": ("Doctor", "/doctor"),
     "notices": ("Notices", "/notices"),
     "config show": ("All settings", "/settings/all"),
 }
-# In a mere sentence these stay commands, since it may go on to name flags that the page does not offer.
-_BUTTONS: Final = _PAGES | dict.fromkeys(("adopt", "release"), ("Databases", "/databases"))
+# In a mere sentence these stay commands, since it may go on to name more flags, or another device.
+_BUTTONS: Final = (
+    _PAGES | dict.fromkeys(("adopt", "release"), ("Databases", "/databases")) | {"doctor": ("Doctor", "/doctor")}
+)
 
 
 def format_remedy(remedy: Remedy | None, *, home: str = "") -> Markup:

@@ -22,6 +22,9 @@ _UPDATE: Final = "If this continues, install the same meshnode version on both d
 _NO_ACTION: Final = "No action is needed."
 
 KINDS: Final[Mapping[str, NoticeHelp]] = {
+    "conflict": NoticeHelp("Changes conflict", "Choose what to keep.", Remedy("conflicts")),
+    "paused": NoticeHelp("A database has stopped syncing", "Look up what it needs.", Remedy("adopt")),
+    "newer-version": NoticeHelp("A newer version waits for an application to close"),
     "skew": NoticeHelp(
         "A clock is far ahead", "Correct that device's clock. Its writes are accepted once their dates are reached."
     ),

@@ -112,6 +112,6 @@ PAGE: Final = Page(
     "n",
     fragments=(Fragment("notices", frozenset({RefreshTrigger.NOTICES, RefreshTrigger.COARSE}), _lines),),
     actions={"acknowledge": _acknowledge, "acknowledge-all": _acknowledge_all},
-    count=lambda status: sum(not notice.is_expected for notice in status.notices),
+    count=lambda status: sum(notice.adds_to_status for notice in status.notices),
     under=ADVANCED,
 )
