@@ -165,7 +165,7 @@ class TransportError(MeshError):
 
     def __init__(
         self,
-        message: str,
+        message: object,
         code: CloseCode | None = None,
         site: bytes | None = None,
         *,

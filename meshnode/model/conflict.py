@@ -121,6 +121,11 @@ class Detail(msgspec.Struct, frozen=True):
     undo: list[dict[str, Any]] = []  # in a cycle, the cells that undo each side's move, or none if they are unknown
     deleted_row: dict[str, Any] | None = None  # as the file last had it, if it was deleted while the conflict was open
     clashing: tuple[str, ...] = ()  # the unique columns in which the rival has the same values
+    refusal: str = ""  # why the database refuses an invalid row
+
+    def __post_init__(self) -> None:
+        if self.kind == Kind.INVALID and not self.refusal:  # earlier releases stored only "hidden: REFUSAL"
+            msgspec.structs.force_setattr(self, "refusal", self.text.partition(": ")[2])
 
 
 def conflict_id(schema: str, table: str, key_bytes: bytes, column: str | None, one: Rank, other: Rank) -> bytes:

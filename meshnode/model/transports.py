@@ -6,6 +6,7 @@ import re
 from typing import Final
 
 from meshnode.limits import RELAY_URL_CHARS
+from meshnode.model.problems import Problem
 
 TRANSPORT_QUIC: Final = "quic"
 TRANSPORT_IROH: Final = "iroh"
@@ -24,3 +25,7 @@ def is_relay_url(text: str) -> bool:
     """Return whether the text is an HTTP or HTTPS URL without credentials or a query."""
     found = _RELAY.fullmatch(text) if len(text) <= RELAY_URL_CHARS else None
     return found is not None and (found[1] is None or 0 < int(found[1]) < 2**16)  # group 1 is the port
+
+
+_CHECK_UDP = "check that outgoing UDP is allowed, and the setting `hyperswarm_bootstrap`"
+HYPERSWARM_NO_DHT = Problem("no-dht", "the DHT does not answer", detail=_CHECK_UDP)

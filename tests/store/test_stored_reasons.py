@@ -5,6 +5,8 @@ import sqlite3
 import msgspec
 import pytest
 
+from meshnode.features.adoption.sync.base_rows import Hidden
+from meshnode.model.conflict import Detail, Version
 from meshnode.store.blobs.content import Problem
 from meshnode.store.tables import row_states, withholding
 from meshnode.store.tables.adopted_files import FileState, Wait
@@ -62,3 +64,22 @@ def test_a_released_blob_problem_is_read_as_its_code(problem, sentence):
 )
 def test_a_released_file_problem_is_read_as_its_code(stored, wait):
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(stored), type=FileState).wait is wait
+
+
+@pytest.mark.parametrize(
+    ("sentence", "code"),
+    [
+        ("it lacks the synced rows of 't', because it has no such table: run `meshnode release`", "lacks-rows"),
+        ("an index of table 't' is not in the order of the profile's stand-in 'nocase'", "wrong-order"),
+        ("there is no database /a.db", "other"),
+    ],
+)
+def test_a_released_file_problem_becomes_a_value(sentence, code):
+    cause = msgspec.convert({"problem": sentence}, FileState).cause
+    assert (cause.code, str(cause)) == (code, sentence)
+
+
+def test_a_released_invalid_row_keeps_its_reason():
+    side = Version.local(bytes(16), 0, None)
+    stored = {"kind": Hidden.INVALID, "first": side, "second": side, "text": "hidden: CHECK constraint failed: a"}
+    assert msgspec.msgpack.decode(msgspec.msgpack.encode(stored), type=Detail).refusal == "CHECK constraint failed: a"

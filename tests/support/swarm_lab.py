@@ -40,7 +40,7 @@ class SwarmLab:
 
 @contextmanager
 def swarm_lab(home_kind="port-preserving", away_kind="port-preserving"):
-    if missing := missing_software():
+    if missing := str(missing_software() or ""):
         pytest.skip(missing)
     with routed_lab(home_kind, away_kind) as nat:
         lab = SwarmLab(nat)

@@ -70,7 +70,9 @@ def test_the_package_is_found_on_node_path_and_then_in_the_data_folder(programs,
     programs.add("node")
     package_in(tmp_path / "newer", "40.0.0")
     monkeypatch.setenv("NODE_PATH", os.pathsep.join(["", str(tmp_path / "newer"), str(tmp_path / "right")]))
-    assert installation.missing_software().endswith(f'run `npm install --prefix "{tmp_path / "data"}" hyperswarm@4`')
+    assert str(installation.missing_software()).endswith(
+        f'run `npm install --prefix "{tmp_path / "data"}" hyperswarm@4`'
+    )
     installed = package_in(tmp_path / "data" / "node_modules", "4.1.0")
     assert installation.locate()[1] == installed
     named = package_in(tmp_path / "right", "4.17.2")

@@ -301,8 +301,7 @@ class Causes:
             case Kind.DUPLICATE:
                 text = f"{second} and {first} each added {self.phrase(row)}, and the two were merged"
             case Kind.INVALID:
-                # The text is "hidden: PROBLEM" or "not shown: PROBLEM".
-                problem = entry.detail.text.partition(": ")[2]
+                problem = entry.detail.refusal
                 text = f"{first} wrote a version of {self.phrase(row)} that the database refuses ({problem})"
             case Kind.CYCLE:
                 one, other = (self.destination(entry, side) for side in entry.sides)

@@ -93,7 +93,7 @@ def clashing_columns(entry: Conflict) -> list[str]:
     if entry.kind is not Kind.INVALID:
         return list(entry.detail.clashing)
     # SQLite names them in its message, as in "CHECK constraint failed: low < high".
-    named = set(re.findall(r"\w+", entry.detail.text.partition("failed: ")[2]))
+    named = set(re.findall(r"\w+", entry.detail.refusal.partition("failed: ")[2]))
     return [name for name in entry.detail.first.value if name in named]
 
 

@@ -19,26 +19,19 @@ from meshnode.limits import DATAGRAM_BYTES
 from meshnode.model.formatting import first_names
 from meshnode.model.transports import (
     HYPERSWARM_CONNECTING,
+    HYPERSWARM_NO_DHT,
     HYPERSWARM_ON,
     PUBLIC_RELAYS,
     TRANSPORT_HYPERSWARM,
     TRANSPORT_IROH,
 )
 from meshnode.net.host.adapters import mtu_of
-from meshnode.net.host.interfaces import ALLOW, DENY, Selection
+from meshnode.net.host.interfaces import Selection
 from meshnode.net.hyperswarm.installation import missing_software
 from meshnode.net.mdns.multicast import multicast_paths, multicast_problems
 
 IPV6_MTU = 1280  # the minimum for IPv6, in bytes (RFC 8200 §5)
-# What brings an interface into use, by the setting that its reason names. Real networks come before virtual ones.
 MAX_LISTED = 5  # unused interfaces that get a finding of their own
-_ADVICE = {
-    "trusted_ssids": "if you trust this network, add its name to `trusted_ssids`",
-    "announce_on_unknown_networks": "if you trust this network, set `announce_on_unknown_networks` to true",
-    "announce_on_wired_networks": "if you trust this network, set `announce_on_wired_networks` to true",
-    DENY: f"remove {{}} from `{DENY}`, which overrides `{ALLOW}`, or join another network",
-    ALLOW: f"join a network, or add one of the unused interfaces to `{ALLOW}`",
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,8 +90,11 @@ def evaluate_interfaces(every: Sequence[InterfaceFacts], *, is_private: bool = F
     has_network = any(not each.loopback for each in used)
     if has_network or is_private:  # a node that listens only on loopback needs none
         return findings
-    advice = [todo for setting, todo in _ADVICE.items() if any(setting in each.reason for each in skipped)]
-    todo = (advice or [_ADVICE[ALLOW]])[0].format(first_names([each.name for each in skipped if DENY in each.reason]))
+    # Each reason names the setting that would bring its interface into use.
+    reasons = "; ".join(f"{each.name} ({each.reason})" for each in skipped[:MAX_LISTED])
+    todo = "join a network" + (
+        f", or change the setting that excludes one that you trust: {reasons}" if reasons else ""
+    )
     return [*findings, warned("interfaces", "no network interface is available for discovering other devices", todo)]
 
 
@@ -150,13 +146,12 @@ async def check_hyperswarm(context: DiagnosticContext) -> list[FindingView]:
         if context.running and "transports" in (await context.status()).restart_required:
             return [warned("hyperswarm", "off, but `transports` has changed", "restart the node to apply it")]
         return passed("hyperswarm", "off")
-    state = missing_software() or ((await context.status()).hyperswarm if context.running else "")
+    state = (await context.status()).hyperswarm if context.running else ""
+    if problem := HYPERSWARM_NO_DHT if state == str(HYPERSWARM_NO_DHT) else missing_software():
+        return [warned("hyperswarm", problem.text, problem.detail)]
     if not state or state.startswith((HYPERSWARM_ON, HYPERSWARM_CONNECTING)):
         return passed("hyperswarm", state or "enabled but not running")
-    found, _, advice = state.partition(": ")
-    if not advice.startswith(("run", "install", "check")):
-        found, advice = state, "if this recurs, update Node.js and install the package again"
-    return [warned("hyperswarm", found, advice)]
+    return [warned("hyperswarm", state, "if this recurs, update Node.js and install the package again")]
 
 
 async def check_iroh(context: DiagnosticContext) -> list[FindingView]:

@@ -91,7 +91,7 @@ class StatusService:
             if TRANSPORT_HYPERSWARM in self._mesh.config.transports:
                 from meshnode.net.hyperswarm.installation import missing_software  # off by default
 
-                stored = msgspec.structs.replace(stored, hyperswarm=missing_software())
+                stored = msgspec.structs.replace(stored, hyperswarm=str(missing_software() or ""))
             # An application may be running the node without a control socket.
             holder = unreachable_node(runtime.home.lock_path)
             if holder is None:

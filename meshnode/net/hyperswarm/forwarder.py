@@ -22,7 +22,7 @@ import msgspec
 
 from meshnode.errors import TransportError
 from meshnode.limits import PROBATION_S, PROBATION_TUNNELS, TUNNEL_DATAGRAM_BYTES
-from meshnode.model.transports import HYPERSWARM_CONNECTING, HYPERSWARM_ON
+from meshnode.model.transports import HYPERSWARM_CONNECTING, HYPERSWARM_NO_DHT, HYPERSWARM_ON
 from meshnode.net.hyperswarm.installation import locate
 from meshnode.net.transport.interface import Tunnel
 from meshnode.net.udp.datagram_socket import Datagram
@@ -36,7 +36,6 @@ _READ_BYTES = 1 << 16
 _SILENCE_S = 30.0  # the forwarder reports its state every 5 s, so it is stuck
 _STOP_S = 1.5  # it takes at most a second to leave the DHT
 _FIRST_RESTART_S, _LAST_RESTART_S = 1.0, 30.0
-_NO_DHT = "the DHT does not answer: check that outgoing UDP is allowed, and the setting `hyperswarm_bootstrap`"
 _ENVIRONMENT = ("PATH", "NODE_PATH", "HOME", "LD_LIBRARY_PATH", "DYLD_LIBRARY_PATH", "SYSTEMROOT")
 
 logger = logging.getLogger("meshnode.net")
@@ -178,9 +177,9 @@ class Forwarder:
         if state.online:
             self.state = f"{HYPERSWARM_ON}, behind a NAT that randomizes ports" if state.randomized else HYPERSWARM_ON
         elif state.online is False:
-            self.state = _NO_DHT
+            self.state = str(HYPERSWARM_NO_DHT)
             if not self.tunnels:  # by itself, it would take minutes to try its bootstrap nodes again
-                raise TransportError(_NO_DHT)
+                raise TransportError(str(HYPERSWARM_NO_DHT))
 
     def _handle_control(self, kind: int, number: int, payload: bytes) -> None:
         if kind == _Kind.STATE:

@@ -11,6 +11,7 @@ from pathlib import Path
 import platformdirs
 
 from meshnode.errors import TransportError
+from meshnode.model.problems import Problem, as_problem
 
 MAJOR_VERSION = 4
 
@@ -35,19 +36,21 @@ def locate() -> tuple[str, Path]:
     if node is None:
         commands = (f"run `{command}`" for manager, command in _INSTALL_NODE.items() if shutil.which(manager))
         then = "" if package else f", then run {install_package}"
-        raise TransportError(f"Node.js is not on PATH: {next(commands, 'install it from nodejs.org')}{then}")
+        advice = next(commands, "install it from nodejs.org") + then
+        raise TransportError(Problem("no-node-js", "Node.js is not on PATH", detail=advice))
     if package is None:
-        raise TransportError(f"the npm package hyperswarm {MAJOR_VERSION} is not installed: run {install_package}")
+        text = f"the npm package hyperswarm {MAJOR_VERSION} is not installed"
+        raise TransportError(Problem("no-hyperswarm", text, detail=f"run {install_package}"))
     return node, package
 
 
-def missing_software() -> str:
-    """Return what must be installed and how, or an empty string."""
+def missing_software() -> Problem | None:
+    """Return what must be installed and how, or None."""
     try:
         locate()
     except TransportError as error:
-        return str(error)
-    return ""
+        return as_problem(error)
+    return None
 
 
 def _is_supported(package: Path) -> bool:

@@ -313,7 +313,7 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # facts, verdict and expected t
         network.evaluate_interfaces,
         ((LOOPBACK, replace(ETH, reason="deny_interfaces names it"))),
         "warn",
-        "remove eth0 from `deny_interfaces`",
+        "excludes one that you trust: eth0 (deny_interfaces names it)",
     ),
     "a clock off": (run(mesh.check_clock), replace(CLOCK, peers=(off(CLOCK_OFFSET_NOTICE_MS),)), "warn", "+60 s"),
     "a clock far ahead": (
@@ -491,4 +491,4 @@ def test_each_interface_is_described() -> None:
 def test_an_untrusted_network_is_answered_with_the_setting_that_allows_it(network, setting) -> None:
     reasons = blocked_reasons({"net0": network}, WifiPolicy(False, False, False))
     skipped = (InterfaceFacts("docker0", "add it to allow_interfaces"), InterfaceFacts("net0", reasons["net0"]))
-    assert f"`{setting}" in str(evaluate_interfaces(skipped)[-1])
+    assert setting in evaluate_interfaces(skipped)[-1].todo

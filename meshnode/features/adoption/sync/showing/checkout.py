@@ -194,7 +194,7 @@ def describe(workspace: Workspace, row: RowId, base: BaseRow, missing: list[Refe
         invalid = Version(stored.latest, without_internal(stored.values))
         shown = Version.local(site, 0, None if base.hidden else without_internal(base.file_row))
         text = f"{'hidden' if base.hidden else 'not shown'}: {base.problem}"
-        return Detail(Hidden.INVALID, invalid, shown, text=text)
+        return Detail(Hidden.INVALID, invalid, shown, text=text, refusal=base.problem)
     return Detail(
         base.hidden,
         _hidden_side(workspace, row, base, stored),
