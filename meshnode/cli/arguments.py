@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import ContextVar
 from math import inf
 from typing import Any, Final, TypeAlias, TypeVar
 
@@ -13,6 +14,9 @@ from meshnode.errors import UsageError
 Run: TypeAlias = Callable[[argparse.Namespace], Any]
 """A command: a function or coroutine function that may return an exit code. Its docstring is its help."""
 R = TypeVar("R", bound=Run)
+
+NODE_OPTION = ContextVar("NODE_OPTION", default="")
+"""The option, such as `--app diary`, that a suggested command needs to reach the same node as this one."""
 
 
 class Arguments:

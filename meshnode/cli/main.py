@@ -17,8 +17,7 @@ from types import CoroutineType
 from typing import NoReturn
 
 from meshnode import __version__
-from meshnode.cli.app_hints import suggest_app, with_app
-from meshnode.cli.arguments import Run, add_global_options, configure
+from meshnode.cli.arguments import NODE_OPTION, Run, add_global_options, configure
 from meshnode.cli.registry import COMMANDS
 from meshnode.errors import MembershipError, MeshError, UsageError, reason_of
 
@@ -57,25 +56,23 @@ def main(arguments: Sequence[str] | None = None) -> int:
         gc.set_threshold(20_000)  # Python's default of 700 would collect after every few rows
         atexit.register(gc.freeze)  # collecting the loaded modules at exit would take a fifth of a short command's time
     words = list(sys.argv[1:] if arguments is None else arguments)
-    app = None
+    NODE_OPTION.set("")
     try:
         run, options = parsed(words)
-        app = _checked_app(options)
-        # The commands that the output suggests must select the same home, so they get `--app` too.
-        with suggest_app(app, _split(words)[1] or "", options.output):
-            code = run(options)
-            if isinstance(code, CoroutineType):
-                from meshnode.cli import connect
+        _select_app(options)
+        code = run(options)
+        if isinstance(code, CoroutineType):
+            from meshnode.cli import connect
 
-                code = connect.run(code)
+            code = connect.run(code)
         sys.stdout.flush()
         return int(code or 0)
     except MembershipError as error:
-        return _report_error(error, FAILED, app)  # a permission failure, not a bad command line
+        return _report_error(error, FAILED)  # a permission failure, not a bad command line
     except UsageError as error:
-        return _report_error(error, MISUSED, app)
+        return _report_error(error, MISUSED)
     except MeshError as error:
-        return _report_error(error, FAILED, app)
+        return _report_error(error, FAILED)
     except KeyboardInterrupt:
         return INTERRUPTED
     except BrokenPipeError:
@@ -89,16 +86,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return _report_error(MeshError(f"{_one_line(error)} (set {DEBUG_VARIABLE}=1 for a traceback)"), FAILED)
 
 
-def _checked_app(options: argparse.Namespace) -> str | None:
-    """Return the value of `--app`. Raises UsageError if it is invalid or combined with `--home`."""
+def _select_app(options: argparse.Namespace) -> None:
+    """Have suggested commands repeat `--app`. Raises UsageError if it is invalid or combined with `--home`."""
     if options.app is None:
-        return None
+        return
     if options.home is not None:
         raise UsageError("--app and --home both select the node's folder: use only one")
     from meshnode.home.app_home import app_home
 
     app_home(options.app)  # raises for an invalid name
-    return str(options.app)
+    NODE_OPTION.set(f"--app {options.app}")
 
 
 def parsed(arguments: list[str]) -> tuple[Run, argparse.Namespace]:
@@ -158,12 +155,12 @@ def main_parser() -> Parser:
     return parser
 
 
-def _report_error(error: MeshError, code: int, app: str | None = None) -> int:
-    """Print an error without invite secrets, adding `--app` to the commands that it suggests. Return `code`."""
-    from meshnode.cli.output import printable
+def _report_error(error: MeshError, code: int) -> int:
+    """Print an error without invite secrets. Return `code`."""
+    from meshnode.cli.output import print_note, printable
     from meshnode.util.log_events import redact_invites
 
-    print(f"meshnode: {with_app(redact_invites(printable(str(error))), app)}", file=sys.stderr)
+    print_note(f"meshnode: {redact_invites(printable(str(error)))}")
     return code
 
 

@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from meshnode.api.json_values import to_json, to_json_builtins
+from meshnode.cli.arguments import NODE_OPTION
+from meshnode.model.problems import addressed
 
 if TYPE_CHECKING:
     from meshnode.cli.terminal_table import TerminalTable
@@ -17,6 +19,16 @@ _UNSAFE = re.compile(f"[\x00-\x1f{_CONTROLS}]")
 _JSON_UNSAFE = re.compile(f"[{_CONTROLS}]")  # json.dumps escapes C0 itself
 Row = Mapping[str, Any]
 T = TypeVar("T")
+
+
+def message(text: str) -> str:
+    """Render a message, in which backquotes mark commands. Stored values must not pass through this."""
+    first, *rest = text.split("`")
+    return "`".join([first, *(addressed(part, NODE_OPTION.get()) for part in rest)])
+
+
+def print_message(text: str) -> None:
+    print(message(printable(text)))
 
 
 def printable(text: str) -> str:
@@ -42,7 +54,7 @@ def print_one(value: Any, output: str | None) -> None:
 
 
 def print_result(value: Any, output: str | None, text: str) -> None:
-    print(json_line(value) if output in ("json", "jsonl") else text)
+    print(json_line(value) if output in ("json", "jsonl") else message(text))
 
 
 def print_with(print_text: Callable[[T], None], value: T, output: str | None) -> None:
@@ -55,13 +67,13 @@ def print_with(print_text: Callable[[T], None], value: T, output: str | None) ->
 
 def print_note(text: str) -> None:
     """Print a line on standard error at once."""
-    print(text, file=sys.stderr, flush=True)
+    print(message(text), file=sys.stderr, flush=True)
 
 
 def print_confirmation(text: str) -> None:
     """Tell a person at a terminal that a command has worked. Scripts get no output."""
     if sys.stdout.isatty():
-        print(printable(text))
+        print_message(text)
 
 
 def print_progress(text: str) -> None:
@@ -71,7 +83,7 @@ def print_progress(text: str) -> None:
 
 def print_warnings(warnings: Sequence[str]) -> None:
     for warning in warnings:
-        print(f"Warning: {printable(warning)}.", file=sys.stderr)
+        print_note(f"Warning: {printable(warning)}.")
 
 
 def print_many(values: Sequence[Any], output: str | None, columns: Sequence[str] = ()) -> None:
@@ -106,7 +118,7 @@ def print_table(rows: Sequence[Row], columns: Sequence[str] = ()) -> None:
 
 def print_labelled(label: str, text: str) -> None:
     """Print text beside a label. On a terminal, it wraps at spaces and stays in its column."""
-    lines = [printable(text)]
+    lines = [message(printable(text))]
     if sys.stdout.isatty():
         import shutil
         import textwrap

@@ -61,6 +61,7 @@ def test_suggested_commands_name_the_app_and_values_stay_unchanged(capsys: pytes
 
     assert "`meshnode --app diary init`" in run("status", code=1)
     assert "`meshnode --app diary up`" in run("init")
+    assert "start it with `meshnode --app diary up`" in run("status")
     with BlockingNode.open(app="diary", **LOCAL) as node:
         node.add_table("notes", {"id": "TEXT"}, {"text": "TEXT"})
         written = node.put("notes", {"id": "n1"}, {"text": "run `meshnode up`"})

@@ -17,7 +17,7 @@ from meshnode.api.views.adoption import AdoptedView
 from meshnode.api.views.common import SuspectView
 from meshnode.cli import connect
 from meshnode.cli.arguments import argument, class_name, flag, one_of, repeatable, table_name
-from meshnode.cli.output import cell, print_one, print_warnings, print_with, printable
+from meshnode.cli.output import cell, print_message, print_note, print_one, print_warnings, print_with, printable
 from meshnode.cli.progress import progress
 from meshnode.cli.prompts import ask, choose, read_answer
 from meshnode.errors import RegistrationError, UsageError
@@ -151,7 +151,7 @@ def run_adopt(options: argparse.Namespace) -> None:
         warnings.append(_NO_PROFILE)
     print_warnings([*view.warnings, *warnings])
     if view.waiting:
-        print(f"meshnode: the file does not sync yet: {printable(view.waiting)}", file=sys.stderr)
+        print_note(f"meshnode: the file does not sync yet: {printable(view.waiting)}")
 
 
 def _parse_reference(text: str) -> tuple[str, str]:
@@ -183,7 +183,7 @@ def _preview_asking(options: argparse.Namespace, references: dict[str, str]) -> 
         print("This file has no profile. If you sync its rows:", file=sys.stderr)
         local = (f"table {quoted(name)} stays on this device: {why}" for name, why in preview.local.items())
         for each in (*local, *preview.warnings, "rules that exist only in the application's code are not kept"):
-            print(f"- {printable(each)}", file=sys.stderr)
+            print_note(f"- {printable(each)}")
         options.whole = choose("How should it sync? If another device syncs it, choose the same.", _MODES) == "whole"
     return _preview_asking(options, references) if options.whole else preview
 
@@ -291,7 +291,7 @@ def _print_whole(view: AdoptedView) -> None:
     print(f"{verb} {printable(view.database)} as a whole file. Nothing is added to it.")
     if view.mesh_file_name:
         print(f"It syncs with the mesh's file {printable(quoted(view.mesh_file_name))}.")
-    print("Use it on one device at a time: `meshnode status` says when you may open it here.")
+    print_message("Use it on one device at a time: `meshnode status` says when you may open it here.")
     if view.dry_run and view.question:
         print("The mesh has a version already. Without `--existing replace`, a file that differs is a conflict.")
     if view.backup:
@@ -306,7 +306,7 @@ def _print(view: AdoptedView) -> None:
     names = names or "it gets those that the application or other devices create"
     print(f"{verb} {pluralize(len(view.tables), 'table')} of {printable(view.database)}: {names}")
     for table, reason in view.local.items():
-        print(f"Table {cell(table)} stays local: {printable(reason)}.")
+        print_message(f"Table {cell(table)} stays local: {reason}.")
     if view.changes:
         print("Adoption would change the file:" if view.dry_run else "Changes to the file:")
     for change in view.changes:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 
@@ -69,7 +68,7 @@ def adopted_lines(paths: Sequence[str]) -> str:
 def warn_left_out(reasons: Mapping[str, str]) -> None:
     """Name the adopted files that a backup or export lacks."""
     for path, reason in reasons.items():
-        print(printable(f"warning: the adopted file {path} is not included: {reason}"), file=sys.stderr)
+        print_note(printable(f"warning: the adopted file {path} is not included: {reason}"))
 
 
 def _backup_passphrase(options: argparse.Namespace) -> str | None:

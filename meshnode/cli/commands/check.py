@@ -51,7 +51,7 @@ def _print(report: CheckReport, *, repaired: bool) -> None:
     for item in report.mendings:
         line = f"{' '.join(filter(None, (item.table, item.where)))}: {item.what}"
         # Data that could not be salvaged is listed among the repairs, but is a loss.
-        print(printable(line if item.where == NOT_SALVAGED else f"repaired: {line}"), file=sys.stderr)
+        print_note(printable(line if item.where == NOT_SALVAGED else f"repaired: {line}"))
     if report.mended > len(report.mendings):
         print_note(f"and {report.mended - len(report.mendings)} more")
     if report.differences:

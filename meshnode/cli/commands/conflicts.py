@@ -20,9 +20,8 @@ from meshnode.api.views.conflicts import (
     SettleReceipt,
 )
 from meshnode.cli import connect
-from meshnode.cli.app_hints import with_app
 from meshnode.cli.arguments import argument, flag, has_subcommands, number, one_of, subcommand
-from meshnode.cli.output import print_many, print_result, printable
+from meshnode.cli.output import message, print_many, print_note, print_result, print_with, printable
 from meshnode.cli.progress import progress
 from meshnode.errors import UsageError
 from meshnode.model.formatting import key_text, pluralize, time_text
@@ -74,7 +73,7 @@ async def run_conflicts(options: argparse.Namespace) -> None:
             subject = f"{each.id[:_SHORT]} {each.row_name}: " if len(cells) > 1 else ""
             print(printable(f"  {subject}{each.summary or each.detail or each.column or each.kind}{_state(each)}"))
     if conflicts:
-        print(with_app("\nTo compare the versions and see the choices: `meshnode conflicts show ID`", options.app))
+        print(message("\nTo compare the versions and see the choices: `meshnode conflicts show ID`"))
     elif options.limit:  # with --limit 0, an empty list proves nothing
         print("No conflicts." if options.all else "No open conflicts.")
 
@@ -85,7 +84,7 @@ def _show(options: argparse.Namespace) -> None:
     """Compare a conflict's versions, and list the choices."""
     # The choices depend on the engine, so this opens the node for writing.
     (card,) = connect.write(options, "conflicts show", lambda node: node.explain_conflicts([options.id]))
-    print_result(card, options.output, "\n".join(map(printable, _card_lines(card, options.app))))
+    print_with(lambda _: print("\n".join(map(printable, _card_lines(card)))), card, options.output)
 
 
 @subcommand(run_conflicts, "resolve")
@@ -133,7 +132,7 @@ async def _prefer(operations: Operations, options: argparse.Namespace) -> Confli
     card = {each.id for group in _by_cause(before) if receipt.id in (one.id for one in group) for each in group}
     if len(card) > 1 and (rest := [each.id[:_SHORT] for each in await operations.conflicts() if each.id in card]):
         text = f"Its card still has {pluralize(len(rest), 'open conflict')}: see `meshnode conflicts show {rest[0]}`."
-        print(with_app(text, options.app), file=sys.stderr)
+        print_note(text)
     return receipt
 
 
@@ -192,8 +191,8 @@ def _print_settled(receipts: Sequence[SettleReceipt], output: str | None) -> int
     return 0 if all(each.settled for each in receipts) else 1
 
 
-def _card_lines(card: ConflictCard, app: str | None) -> Iterator[str]:
-    """Yield the output of `conflicts show`: each side, then each choice. Suggested commands get `--app` if set."""
+def _card_lines(card: ConflictCard) -> Iterator[str]:
+    """Yield the output of `conflicts show`: each side, then each choice."""
     yield f"{card.title} (table {card.table}, {card.status})"
     yield card.summary
     for side in card.sides:
@@ -206,9 +205,9 @@ def _card_lines(card: ConflictCard, app: str | None) -> Iterator[str]:
     for choice in card.choices:
         yield from ("", choice.label)
         if choice.unavailable:
-            yield f"  Not possible now: {with_app(choice.unavailable, app)}."
+            yield f"  Not possible now: {message(choice.unavailable)}."
         else:
-            yield from (f"  {choice.effect}", f"  {with_app(_command(card, choice), app)}")
+            yield from (f"  {choice.effect}", f"  {message(_command(card, choice))}")
 
 
 def _field_lines(field: CardField) -> Iterator[str]:

@@ -10,7 +10,7 @@ from meshnode.api.json_values import to_json_builtins
 from meshnode.api.views.discovery import AnnouncementView, DiscoverView
 from meshnode.cli import connect
 from meshnode.cli.arguments import number
-from meshnode.cli.output import json_line, print_one, print_table, printable
+from meshnode.cli.output import json_line, print_message, print_one, print_table, printable
 
 
 @number("--seconds", float, 0, 60, default=3.0, metavar="N", help="seconds to search, 0 to 60 (default: 3)")
@@ -62,7 +62,7 @@ def _print(found: DiscoverView, unreachable: str) -> None:
     off = f" ({printable(found.deaf)})" if found.discovery == "off" and found.deaf else ""
     print(f"discovery: {printable(found.discovery)}{off}")
     if not found.running:
-        print(unreachable or "No node is running, so this device is not announcing or dialing.")
+        print_message(unreachable or "No node is running, so this device is not announcing or dialing.")
     _section(
         "Interfaces",
         [
@@ -71,7 +71,7 @@ def _print(found: DiscoverView, unreachable: str) -> None:
         ],
     )
     for note in found.notes:
-        print(f"Note: {printable(note)}.")
+        print_message(f"Note: {note}.")
     _section(
         "Devices in the mesh",
         [

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import sys
 from collections.abc import Iterator
 from typing import Any
 
@@ -11,10 +12,19 @@ from meshnode.api.json_values import to_json_builtins
 from meshnode.api.times import TIME_FORMS, parse_time
 from meshnode.api.views.history import HistoryEntry, RevertedRow, RevertReport, TransactionView
 from meshnode.cli import connect
-from meshnode.cli.app_hints import without_app_hints
 from meshnode.cli.arguments import YES, argument, flag, number
 from meshnode.cli.columns import find_key, find_optional_table, find_table
-from meshnode.cli.output import Row, cell, print_many, print_note, print_result, print_table, print_warnings, printable
+from meshnode.cli.output import (
+    Row,
+    cell,
+    print_many,
+    print_note,
+    print_result,
+    print_table,
+    print_warnings,
+    print_with,
+    printable,
+)
 from meshnode.cli.progress import status_line
 from meshnode.cli.prompts import require_yes
 from meshnode.errors import UsageError
@@ -145,15 +155,13 @@ def run_revert(options: argparse.Namespace) -> int:
         show("Reading the history…")
         scope, preview = connect.run(_preview(options, scope))
     text = _preview_text(preview, scope)
-    # Commands in the output normally get `--app NAME` added, which must not alter the stored values in a preview.
+    # A preview has stored values, so it is not printed as a message.
     if options.dry_run or not preview.changed:
-        with without_app_hints():
-            print_result(preview, options.output, text)
+        print_with(lambda _: print(text), preview, options.output)
         print_warnings(preview.warnings)
         return 1 if preview.skipped else 0
     if not (options.yes and options.as_json):
-        with without_app_hints():
-            print_note(text)
+        print(text, file=sys.stderr)
     print_warnings(preview.warnings)
     require_yes(options, f"Change {preview.changed_text} on every device?")
     with status_line() as show:

@@ -10,7 +10,7 @@ from meshnode.api.interface import Operations
 from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, NearbyView, OpenInviteView
 from meshnode.cli import connect
 from meshnode.cli.arguments import Arguments, argument, flag, number
-from meshnode.cli.output import json_line, print_many, print_note, print_result, print_table, printable
+from meshnode.cli.output import json_line, print_many, print_message, print_note, print_result, print_table, printable
 from meshnode.cli.prompts import ask_async
 from meshnode.errors import PairingError, UsageError
 from meshnode.limits import INVITE_TTL_MS, NEARBY_LONGEST_MS, NEARBY_TTL_MS
@@ -205,7 +205,9 @@ async def _list_devices(options: argparse.Namespace) -> None:
         print_many(devices, options.output, ("name", "short", "mesh_tag", "addresses"))
     else:
         why = f" ({printable(problem)})" if problem else ""
-        print(f"No device on this network is open to pairing{why}. Run `meshnode nearby --open` on one in the mesh.")
+        print_message(
+            f"No device on this network is open to pairing{why}. Run `meshnode nearby --open` on one in the mesh."
+        )
 
 
 async def _open(options: argparse.Namespace, ttl_ms: int) -> None:

@@ -9,7 +9,15 @@ from meshnode.api.times import TIME_FORMS, parse_time
 from meshnode.api.views.members import MemberView, RecordView, is_only_authority, only_authority
 from meshnode.cli import connect
 from meshnode.cli.arguments import YES, argument, flag
-from meshnode.cli.output import print_many, print_one, print_result, print_table, print_warnings, printable
+from meshnode.cli.output import (
+    print_many,
+    print_message,
+    print_one,
+    print_result,
+    print_table,
+    print_warnings,
+    printable,
+)
 from meshnode.cli.passphrase import RECOVERY, recovery_from_options
 from meshnode.cli.prompts import LAST_AUTHORITY_WARNING, require_yes
 from meshnode.errors import MeshError
@@ -40,7 +48,7 @@ def print_acknowledgements(view: MemberView | RecordView) -> None:
     if view.acknowledged:
         print(f"{subject} acknowledged by: {printable(', '.join(view.acknowledged))}.")
     if view.unacknowledged:
-        print(
+        print_message(
             f"{subject} not yet acknowledged by: {printable(', '.join(view.unacknowledged))}. "
             "They may still sync with the retired device."
         )
@@ -149,7 +157,7 @@ def run_retire(options: argparse.Namespace) -> None:
     print_acknowledgements(view)
     print_warnings([each for each in view.warnings if each not in warnings])
     if view.lost:
-        print(
+        print_message(
             "No longer in the mesh, because only the retired device had admitted them: "
             f"{printable(', '.join(view.lost))}. Run `meshnode vouch DEVICE` to readmit one."
         )
@@ -181,4 +189,4 @@ def run_leave(options: argparse.Namespace) -> None:
         advice = "Keep `meshnode up` running until one of them connects, or reads the sync folder if you use one."
         if view.told:
             advice = f"They will be notified through {printable(', '.join(view.told))}."
-        print(f"Not yet notified: {printable(', '.join(view.untold))}. {advice}")
+        print_message(f"Not yet notified: {printable(', '.join(view.untold))}. {advice}")

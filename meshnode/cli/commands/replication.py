@@ -19,6 +19,7 @@ from meshnode.cli.output import (
     cell,
     print_confirmation,
     print_many,
+    print_message,
     print_note,
     print_one,
     print_table,
@@ -111,7 +112,7 @@ def run_sync_state(options: argparse.Namespace) -> None:
     print_table([_state_row(state) for state in states])
     for state in states:
         for line in _state_details(state):
-            print(f"{state.short} {line}")
+            print_message(f"{state.short} {line}")
 
 
 def _state_row(state: SyncStateView) -> dict[str, object]:

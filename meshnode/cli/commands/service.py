@@ -11,7 +11,7 @@ from pathlib import Path
 from meshnode.cli import connect
 from meshnode.cli.arguments import argument, flag, has_subcommands, subcommand
 from meshnode.cli.logs import LEVELS
-from meshnode.cli.output import print_one, print_result, printable
+from meshnode.cli.output import print_note, print_one, print_result, printable
 from meshnode.cli.service.installer import Done, ServiceStatus, inspect, install, remove
 from meshnode.cli.service.manager import Manager, Service, inherited_environment, program_command, run_tool
 from meshnode.errors import BusyError, MeshError, NotFoundError, UsageError
@@ -165,7 +165,7 @@ def _note(service: Service, manager: Manager) -> None:
     except MeshError as error:
         warning = f"This service would not start on this machine, so `install` would refuse it: {error}"
     if warning:
-        print(f"Note: {printable(warning)}", file=sys.stderr)
+        print_note(f"Note: {printable(warning)}")
 
 
 def _print_done(done: Done, output: str | None) -> None:

@@ -17,6 +17,7 @@ from meshnode.cli import connect
 from meshnode.cli.arguments import argument, has_subcommands, subcommand
 from meshnode.cli.output import (
     cell,
+    print_message,
     print_one,
     print_progress,
     print_result,
@@ -125,7 +126,7 @@ async def _change(
         print_one(receipt, options.output)
     else:
         for line in receipt_lines(receipt, lambda value: cell(_shown(value))):
-            print(line)
+            print_message(line)
     if warning := path_warning(receipt, connect.home_path(options)):
         print_progress(f"meshnode: {warning}")
 

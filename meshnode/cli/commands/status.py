@@ -21,7 +21,7 @@ from meshnode.api.views.common import (
 )
 from meshnode.api.views.schema import MismatchView
 from meshnode.cli import connect
-from meshnode.cli.output import cell, print_one, print_table, printable
+from meshnode.cli.output import cell, print_message, print_one, print_table, printable
 from meshnode.features.status.summary import progress_lines, with_states
 from meshnode.home.config import DISABLED, ENABLE_HINT
 from meshnode.model.formatting import pluralize, span, transport_text
@@ -56,13 +56,13 @@ def _discovery(status: Status) -> str:
 def _print_table_problems(status: Status) -> None:
     """Print the tables that cannot sync, those with held events (`waiting`), and those that differ on peers."""
     for table, why in status.unusable.items():
-        print(f"table {cell(table)} cannot sync: {cell(why)}")
+        print_message(f"table {cell(table)} cannot sync: {cell(why)}")
     for table, held_count in status.waiting.items():
         added = f"is added with `meshnode table add {cell(table)} …` or `meshnode adopt FILE`"
         until = "is fixed" if table in status.unusable else added
-        print(f"changes waiting until table {cell(table)} {until}: {held_count}")
+        print_message(f"changes waiting until table {cell(table)} {until}: {held_count}")
     for line in mismatch_lines(status.mismatches, status.mismatches_more):
-        print(line)
+        print_message(line)
 
 
 def _print_file(file: AdoptedFileView, *, is_running: bool) -> None:
@@ -73,11 +73,11 @@ def _print_file(file: AdoptedFileView, *, is_running: bool) -> None:
     facts = [what, file.profile and f"profile {file.profile}", state, *counts]
     print(printable(f"adopted {file.database}: {', '.join(filter(None, facts))}"))
     for table, why in file.local.items():
-        print(f"  table {cell(table)} stays local: {printable(why)}")
+        print_message(f"  table {cell(table)} stays local: {why}")
     for line in file.versions:
-        print(f"  {printable(line)}")
+        print_message(f"  {line}")
     if file.problem:
-        print(f"  not current: {printable(file.problem)}")
+        print_message(f"  not current: {file.problem}")
     if file.advice:
         print(f"  {printable(file.advice)}")
     if file.backup and os.path.exists(file.backup):
@@ -89,9 +89,9 @@ def _print_available(database: AvailableDatabaseView) -> None:
     schema = "" if database.schema == "main" else f" --schema {shlex.quote(database.schema)}"
     print(printable(f"{database.description}."))
     if database.whole:
-        print(printable(f"  To sync it here, run `meshnode adopt FILE{schema} --whole --existing replace`."))
+        print_message(f"  To sync it here, run `meshnode adopt FILE{schema} --whole --existing replace`.")
         return
-    print(printable(f"  To sync it here, let its application create the file, and run `meshnode adopt FILE{schema}`."))
+    print_message(f"  To sync it here, let its application create the file, and run `meshnode adopt FILE{schema}`.")
 
 
 def _print_blobs(blobs: BlobsView) -> None:
@@ -101,7 +101,7 @@ def _print_blobs(blobs: BlobsView) -> None:
     if blobs.missing:
         rows = f", for which {pluralize(blobs.waiting_rows, 'row')} must wait" if blobs.waiting_rows else ""
         problem = f": {printable(blobs.problem)}" if blobs.problem else ""
-        print(f"  {pluralize(blobs.missing_bytes, 'byte')} to download{rows}{problem}")
+        print_message(f"  {pluralize(blobs.missing_bytes, 'byte')} to download{rows}{problem}")
     if blobs.on_demand:
         print(f"  {pluralize(blobs.on_demand, 'attachment')} on demand: not downloaded, so not relayed to others")
 
@@ -174,13 +174,13 @@ def _print_notices(status: Status) -> None:
     for notice in notices:
         label = " ".join(("notice", notice.kind, *filter(None, (notice.site[:8], notice.table))))
         times = f" ×{notice.count}" if notice.count > 1 else ""
-        print(f"{cell(label)}{times}, {_ago(notice.last_ms)}: {cell(notice.sample)}")
+        print_message(f"{cell(label)}{times}, {_ago(notice.last_ms)}: {cell(notice.sample)}")
     if notices:
-        print("`meshnode notices acknowledge --all` hides them until they recur.")
+        print_message("`meshnode notices acknowledge --all` hides them until they recur.")
 
 
 def _print(status: Status) -> None:
-    print(printable(status.summary))
+    print_message(status.summary)
     for database in status.available:
         _print_available(database)
     print()
@@ -195,29 +195,31 @@ def _print(status: Status) -> None:
         _print_file(file, is_running=status.running)
     _print_blobs(status.blobs)
     if conflicts := status.conflicts.to_decide:
-        print(f"{pluralize(conflicts, 'unresolved conflict')}{status.conflicts.caveat}: see `meshnode conflicts`")
+        print_message(
+            f"{pluralize(conflicts, 'unresolved conflict')}{status.conflicts.caveat}: see `meshnode conflicts`"
+        )
     if not status.reachable:  # an application runs the node without a control socket
-        print(connect.UNREACHABLE_NOTE)
+        print_message(connect.UNREACHABLE_NOTE)
     elif not status.enabled:
-        print(f"{DISABLED}: to sync, {ENABLE_HINT}")
+        print_message(f"{DISABLED}: to sync, {ENABLE_HINT}")
     elif status.running:
-        print(_discovery(status) if status.online else "offline: connections are turned off")
+        print_message(_discovery(status) if status.online else "offline: connections are turned off")
     if status.hyperswarm:
         print(f"Hyperswarm: {printable(status.hyperswarm)}")
     if status.restart_required:
         print(f"restart to apply: {', '.join(status.restart_required)}")
     if status.moved:  # the identity was exported to another device
-        print(f"Writing and sending are disabled: {printable(status.moved)}.")
+        print_message(f"Writing and sending are disabled: {status.moved}.")
     elif not status.publishing:
-        print(f"Sending is paused because another copy of this device may be running: {IDENTITY_CHOICE_HINT}.")
+        print_message(f"Sending is paused because another copy of this device may be running: {IDENTITY_CHOICE_HINT}.")
     for warning in status.warnings:
-        print(f"Warning: {printable(warning)}.")
+        print_message(f"Warning: {warning}.")
     for who in status.asking:
-        print(
+        print_message(
             f"{printable(repr(who.name))} ({who.short}) has an invite and wants to join: "
             f"run `meshnode invite approve {who.short}` or `deny`"
         )
     _print_peers(status)
     for line in (*peer_lines(status.peers), *progress_lines(status, _GAPS_SHOWN)):
-        print(printable(line))
+        print_message(line)
     _print_notices(status)

@@ -11,7 +11,7 @@ from meshnode.api.views.reconcile import ComparedRowView, ComparedTableView, Ver
 from meshnode.cli import connect
 from meshnode.cli.arguments import ONLY_TABLE, argument, flag
 from meshnode.cli.columns import find_optional_table
-from meshnode.cli.output import cell, print_many, print_table, print_with_summary, printable
+from meshnode.cli.output import cell, print_many, print_message, print_note, print_table, print_with_summary, printable
 from meshnode.cli.progress import status_line
 from meshnode.model.formatting import clock_text, pluralize
 from meshnode.model.tokens import is_internal, without_internal
@@ -61,10 +61,10 @@ def _print(report: VerifyReport) -> None:
         print_table([_differing_row(each) for each in report.rows], _ROWS)
     for each in report.rows:
         for line in _events(each):
-            print(line)
+            print_message(line)
     for line in _footnotes(report):
-        print(line, file=sys.stderr)
-    print(printable(f"{report.name} ({report.short}): {_verdict(report)}"))
+        print_note(line)
+    print_message(f"{report.name} ({report.short}): {_verdict(report)}")
 
 
 def _table_row(table: ComparedTableView) -> dict[str, object]:
