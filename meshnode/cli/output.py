@@ -53,8 +53,10 @@ def print_one(value: Any, output: str | None) -> None:
         print(f"{printable(name):{width}}  {cell(item)}")
 
 
-def print_result(value: Any, output: str | None, text: str) -> None:
-    print(json_line(value) if output in ("json", "jsonl") else message(text))
+def print_result(value: Any, output: str | None, text: str, *, has_values: bool = False) -> None:
+    """Print a result as JSON, or else `text`. That is a message, unless it quotes stored values."""
+    shown = text if has_values else message(text)
+    print(json_line(value) if output in ("json", "jsonl") else shown)
 
 
 def print_with(print_text: Callable[[T], None], value: T, output: str | None) -> None:

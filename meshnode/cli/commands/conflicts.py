@@ -21,7 +21,7 @@ from meshnode.api.views.conflicts import (
 )
 from meshnode.cli import connect
 from meshnode.cli.arguments import argument, flag, has_subcommands, number, one_of, subcommand
-from meshnode.cli.output import message, print_many, print_note, print_result, print_with, printable
+from meshnode.cli.output import message, print_many, print_note, print_result, printable
 from meshnode.cli.progress import progress
 from meshnode.errors import UsageError
 from meshnode.model.formatting import key_text, pluralize, time_text
@@ -84,7 +84,7 @@ def _show(options: argparse.Namespace) -> None:
     """Compare a conflict's versions, and list the choices."""
     # The choices depend on the engine, so this opens the node for writing.
     (card,) = connect.write(options, "conflicts show", lambda node: node.explain_conflicts([options.id]))
-    print_with(lambda _: print("\n".join(map(printable, _card_lines(card)))), card, options.output)
+    print_result(card, options.output, "\n".join(map(printable, _card_lines(card))), has_values=True)
 
 
 @subcommand(run_conflicts, "resolve")
@@ -110,7 +110,7 @@ async def _resolve(options: argparse.Namespace) -> int:
             receipt = await _prefer(operations, options)
     chosen = f"{options.prefer}'s version" if options.value is None else "your value"
     text = f"Conflict {receipt.id[:_SHORT]} is {receipt.status}. Chosen: {chosen}. {receipt.note or ''}"
-    print_result(receipt, options.output, printable(text.strip()))
+    print_result(receipt, options.output, printable(text.strip()), has_values=True)
     # Resolving two writes to one cell creates no event if the chosen value was already current.
     if receipt.event is None and receipt.kind == "write" and not options.as_json:
         print(_NOTHING_WRITTEN)

@@ -13,7 +13,7 @@ from meshnode.api.views.common import NoticeView
 from meshnode.api.views.events import EVENTS_PER_PAGE, VERDICTS, EventPage, EventQuery, EventView
 from meshnode.cli import connect
 from meshnode.cli.arguments import argument, flag, number
-from meshnode.cli.output import JsonRows, TableRows, print_many, print_note, print_one, print_progress
+from meshnode.cli.output import JsonRows, TableRows, message, print_many, print_note, print_one, print_progress
 from meshnode.errors import UsageError
 from meshnode.model.formatting import pluralize, time_text
 from meshnode.model.tokens import is_internal, without_internal
@@ -150,5 +150,5 @@ def _notice_row(notice: NoticeView) -> dict[str, Any]:
         "table": notice.table,
         "count": notice.count,
         "acknowledged": "yes" if notice.acknowledged else "",
-        "sample": notice.sample,
+        "sample": message(notice.sample),
     }

@@ -14,17 +14,7 @@ from meshnode.api.views.history import HistoryEntry, RevertedRow, RevertReport, 
 from meshnode.cli import connect
 from meshnode.cli.arguments import YES, argument, flag, number
 from meshnode.cli.columns import find_key, find_optional_table, find_table
-from meshnode.cli.output import (
-    Row,
-    cell,
-    print_many,
-    print_note,
-    print_result,
-    print_table,
-    print_warnings,
-    print_with,
-    printable,
-)
+from meshnode.cli.output import Row, cell, print_many, print_note, print_result, print_table, print_warnings, printable
 from meshnode.cli.progress import status_line
 from meshnode.cli.prompts import require_yes
 from meshnode.errors import UsageError
@@ -157,7 +147,7 @@ def run_revert(options: argparse.Namespace) -> int:
     text = _preview_text(preview, scope)
     # A preview has stored values, so it is not printed as a message.
     if options.dry_run or not preview.changed:
-        print_with(lambda _: print(text), preview, options.output)
+        print_result(preview, options.output, text, has_values=True)
         print_warnings(preview.warnings)
         return 1 if preview.skipped else 0
     if not (options.yes and options.as_json):

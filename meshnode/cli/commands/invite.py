@@ -205,9 +205,8 @@ async def _list_devices(options: argparse.Namespace) -> None:
         print_many(devices, options.output, ("name", "short", "mesh_tag", "addresses"))
     else:
         why = f" ({printable(problem)})" if problem else ""
-        print_message(
-            f"No device on this network is open to pairing{why}. Run `meshnode nearby --open` on one in the mesh."
-        )
+        advice = "Run `meshnode nearby --open` on one in the mesh."
+        print_message(f"No device on this network is open to pairing{why}. {advice}")
 
 
 async def _open(options: argparse.Namespace, ttl_ms: int) -> None:

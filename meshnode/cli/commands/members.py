@@ -9,15 +9,7 @@ from meshnode.api.times import TIME_FORMS, parse_time
 from meshnode.api.views.members import MemberView, RecordView, is_only_authority, only_authority
 from meshnode.cli import connect
 from meshnode.cli.arguments import YES, argument, flag
-from meshnode.cli.output import (
-    print_many,
-    print_message,
-    print_one,
-    print_result,
-    print_table,
-    print_warnings,
-    printable,
-)
+from meshnode.cli.output import message, print_many, print_one, print_result, print_table, print_warnings, printable
 from meshnode.cli.passphrase import RECOVERY, recovery_from_options
 from meshnode.cli.prompts import LAST_AUTHORITY_WARNING, require_yes
 from meshnode.errors import MeshError
@@ -48,7 +40,7 @@ def print_acknowledgements(view: MemberView | RecordView) -> None:
     if view.acknowledged:
         print(f"{subject} acknowledged by: {printable(', '.join(view.acknowledged))}.")
     if view.unacknowledged:
-        print_message(
+        print(
             f"{subject} not yet acknowledged by: {printable(', '.join(view.unacknowledged))}. "
             "They may still sync with the retired device."
         )
@@ -157,10 +149,8 @@ def run_retire(options: argparse.Namespace) -> None:
     print_acknowledgements(view)
     print_warnings([each for each in view.warnings if each not in warnings])
     if view.lost:
-        print_message(
-            "No longer in the mesh, because only the retired device had admitted them: "
-            f"{printable(', '.join(view.lost))}. Run `meshnode vouch DEVICE` to readmit one."
-        )
+        lost = "No longer in the mesh, because only the retired device had admitted them: "
+        print(message(f"{lost}{printable(', '.join(view.lost))}. Run `meshnode vouch DEVICE` to readmit one."))
 
 
 def _warnings(options: argparse.Namespace, site: str, at_ms: int | None, *, alone: bool) -> list[str]:
@@ -189,4 +179,4 @@ def run_leave(options: argparse.Namespace) -> None:
         advice = "Keep `meshnode up` running until one of them connects, or reads the sync folder if you use one."
         if view.told:
             advice = f"They will be notified through {printable(', '.join(view.told))}."
-        print_message(f"Not yet notified: {printable(', '.join(view.untold))}. {advice}")
+        print(message(f"Not yet notified: {printable(', '.join(view.untold))}. {advice}"))

@@ -195,9 +195,8 @@ def _print(status: Status) -> None:
         _print_file(file, is_running=status.running)
     _print_blobs(status.blobs)
     if conflicts := status.conflicts.to_decide:
-        print_message(
-            f"{pluralize(conflicts, 'unresolved conflict')}{status.conflicts.caveat}: see `meshnode conflicts`"
-        )
+        counted = pluralize(conflicts, "unresolved conflict") + status.conflicts.caveat
+        print_message(f"{counted}: see `meshnode conflicts`")
     if not status.reachable:  # an application runs the node without a control socket
         print_message(connect.UNREACHABLE_NOTE)
     elif not status.enabled:

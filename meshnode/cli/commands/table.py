@@ -8,15 +8,7 @@ from meshnode.api.views.common import TableDetails, TableView
 from meshnode.cli import connect
 from meshnode.cli.arguments import argument, class_name, flag, has_subcommands, repeatable, subcommand, table_name
 from meshnode.cli.commands.status import mismatch_lines
-from meshnode.cli.output import (
-    print_many,
-    print_message,
-    print_one,
-    print_result,
-    print_table,
-    print_warnings,
-    printable,
-)
+from meshnode.cli.output import message, print_many, print_one, print_result, print_table, print_warnings, printable
 from meshnode.errors import UsageError
 from meshnode.model.formatting import pluralize
 
@@ -90,7 +82,7 @@ def _show_table(options: argparse.Namespace) -> None:
         return
     _print_definition(details)
     for line in mismatch_lines(details.mismatches):
-        print_message(line)
+        print(message(line))
     print_warnings(details.definition.warnings if details.definition else ())
 
 
@@ -129,7 +121,7 @@ def _print_definition(details: TableDetails) -> None:
         print(f"{name}: {'removed from' if details.removed else 'not on'} this device")
         return
     if table.unusable:
-        print_message(f"{name}: {table.table_class}, cannot sync: {table.unusable}")
+        print(message(f"{name}: {table.table_class}, cannot sync: {printable(table.unusable)}"))
         return
     print(f"{name}: {table.table_class}, {'at least ' if table.rows_more else ''}{pluralize(table.shown_rows, 'row')}")
     print_table(

@@ -13,6 +13,7 @@ from pathlib import Path
 from meshnode.api.views.common import Status
 from meshnode.control.client import ControlClient
 from meshnode.errors import MeshError, StoreError
+from meshnode.home.config_file import change_settings
 from meshnode.home.directory import Home
 from meshnode.util.child_processes import start_process
 
@@ -53,6 +54,7 @@ class DemoDevice:
     async def start(self) -> None:
         """Run `meshnode up` and return once it answers."""
         self._node = None  # a new control socket is a new address
+        change_settings(self.home / "config.toml", {"desktop_notifications": False})  # its conflicts are on purpose
         with self.log.open("ab") as log:
             self.process = await start_process(
                 *self._command("up", *self.extra), stdin=asyncio.subprocess.DEVNULL, stdout=log, stderr=log

@@ -16,11 +16,7 @@ from meshnode.home.config import DISABLED, ENABLE_HINT
 from meshnode.model.formatting import pluralize, span
 from meshnode.model.problems import Problem, Remedy, as_problem
 
-_LABELS: Final = {
-    "retired": "this device is retired",
-    "not-a-member": "this device is not a member",
-    "unsynced-data": "some data does not sync",
-}
+_LABELS: Final = {"retired": "this device is retired", "not-a-member": "this device is not a member"}
 
 
 class _Work(NamedTuple):
@@ -106,10 +102,8 @@ def problems(status: Status) -> Iterator[Problem]:
         text = f"{pluralize(count, 'conflict')} to decide"
         yield Problem("conflict", text, Remedy("conflicts", "see"), {"count": count})
     for file in status.files:
-        for each in file.warnings:
-            if each.is_unsynced:
-                data: dict[str, str | int] = {"database": each.database, "table": each.table, "cause": each.code}
-                yield Problem("unsynced-data", each.text, data=data)
+        for each in (each for each in file.warnings if each.is_unsynced):
+            yield Problem("some-data-does-not-sync", each.text, data={"database": each.database, "table": each.table})
     if status.restart_required:
         yield Problem("restart-needed", f"Restart to apply: {', '.join(status.restart_required)}")
 

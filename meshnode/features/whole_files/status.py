@@ -145,7 +145,7 @@ def warnings(tx: Tx) -> list[str]:
 
 
 def defect_problem(defect: Defect) -> Problem:
-    return Problem(f"file-{defect.name.lower()}", _DEFECTS[defect], replace(_TAKE_MESH, before="put it back, or run"))
+    return Problem(f"file-{defect.name.lower()}", _DEFECTS[defect], _TAKE_MESH, detail="put it back, or replace it")
 
 
 def _assess(tx: Tx, membership: Membership, path: Path, known: FileState, table: VersionTable) -> _Assessment:

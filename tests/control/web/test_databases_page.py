@@ -198,7 +198,7 @@ def test_a_whole_file_is_adopted_decided_and_brought_back(desk, lap, page, tmp_p
     ours.unlink()
     page.goto(lap.origin + "/databases")
     page.get_by_label("That of the other devices").check()
-    expect(page.locator(".file-reason")).to_have_text("Paused: it is missing: put it back.")
+    expect(page.locator(".file-reason")).to_have_text("Paused: it is missing: put it back, or replace it.")
     check_layout(page)
     page.get_by_role("button", name="Continue").click()
     expect(page.get_by_text("You may open it here")).to_be_visible()

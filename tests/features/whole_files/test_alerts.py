@@ -88,7 +88,7 @@ async def test_up_notifies_the_desktop_once_unless_that_is_off_and_names_stay_te
         daemon = ("dbus-daemon", "--print-address", f"--config-file={tmp_path}/bus.xml")
         bus = stack.enter_context(running(tmp_path / "bus.log", *daemon))
         await eventually(lambda: "guid=" in bus())
-        monkeypatch.setenv("DBUS_SESSION_BUS_ADDRESS", bus().splitlines()[-1])
+        monkeypatch.setenv("DBUS_SESSION_BUS_ADDRESS", next(line for line in bus().splitlines() if "guid=" in line))
         seen = stack.enter_context(running(tmp_path / "monitor.log", "dbus-monitor", "--session"))
         await eventually(lambda: "NameLost" in seen())
         for is_on, name in ((False, "quiet.db"), (True, """-<b>"it's"\\n&$(id).db""")):

@@ -18,6 +18,8 @@ class NoticeHelp:
     remedy: Remedy | None = None
 
 
+_DEVICES: Final = Remedy("members")
+_TABLES: Final = Remedy("table list")
 _UPDATE: Final = "If this continues, install the same meshnode version on both devices."
 _NO_ACTION: Final = "No action is needed."
 
@@ -35,48 +37,36 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     ),
     "clock-recovered": NoticeHelp("Future-dated changes were reissued", _NO_ACTION),
     "voided": NoticeHelp("A change that its author has since reissued was ignored", _NO_ACTION),
-    "quota": NoticeHelp(
-        "A device sent too many changes for missing tables", "Add the missing tables.", Remedy("table list")
-    ),
+    "quota": NoticeHelp("A device sent too many changes for missing tables", "Add the missing tables.", _TABLES),
     "hlc-reuse": NoticeHelp(
         "A device wrote two changes with the same timestamp",
         "Its home was copied, or restored from a backup: run `meshnode identity resume` on the copy to keep, and "
         "`meshnode identity renew INVITE` on the other.",
     ),
     "malformed": NoticeHelp("A malformed change was received", _UPDATE),
-    "unknown-signer": NoticeHelp(
-        "Changes from an unknown device", "If it should be in the mesh, invite it.", Remedy("members")
-    ),
+    "unknown-signer": NoticeHelp("Changes from an unknown device", "If it should be in the mesh, invite it.", _DEVICES),
     "bad-signature": NoticeHelp(
         "Changes with an invalid signature", "Check that device: the changes differ from what was signed."
     ),
-    "retired-signer": NoticeHelp("A retired device kept writing", "Its new writes were rejected.", Remedy("members")),
+    "retired-signer": NoticeHelp("A retired device kept writing", "Its new writes were rejected.", _DEVICES),
     "late-below-cutoff": NoticeHelp("Changes arrived from before a device's retirement", _NO_ACTION),
-    "retired-claim": NoticeHelp(
-        "A device claims to be retired", "If that is correct, retire it here too.", Remedy("members")
-    ),
+    "retired-claim": NoticeHelp("A device claims to be retired", "If that is correct, retire it here too.", _DEVICES),
     "own-retirement": NoticeHelp("This device is retired", "Its rows are kept. To sync again, join as a new device."),
-    "role": NoticeHelp("A read-only device wrote data", "To allow writes, give it the member role.", Remedy("members")),
+    "role": NoticeHelp("A read-only device wrote data", "To allow writes, give it the member role.", _DEVICES),
     "scope": NoticeHelp("Rows excluded by this device's policy", "Review `scope`.", Remedy("config show")),
     "reserved-name": NoticeHelp("A table has a reserved name", "Rename it on the device that writes to it."),
     "empty-key": NoticeHelp("A row without a key", "Write it with a key."),
     "wrong-origin": NoticeHelp(
         "A device wrote a row of another origin", "The write was dropped. If you do not trust the device, retire it."
     ),
-    "unresolved-key": NoticeHelp(
-        "A row has an incompatible key", "Compare the table's primary key on both devices.", Remedy("table list")
-    ),
+    "unresolved-key": NoticeHelp("A row has an incompatible key", "Compare the primary key on both devices.", _TABLES),
     "forgotten": NoticeHelp("Writes to a forgotten row", _NO_ACTION),
-    "schema-drift": NoticeHelp(
-        "Other devices write columns that are missing here", "Add the columns here.", Remedy("table list")
-    ),
+    "schema-drift": NoticeHelp("Other devices write columns that are missing here", "Add the columns here.", _TABLES),
     "schema-limit": NoticeHelp("A table definition exceeds a limit", "Add the table on each device that needs it."),
     "renumbered": NoticeHelp(
         "A new row got another id", "Another device had used its id. Correct it wherever you have written it down."
     ),
-    "replaced": NoticeHelp(
-        "A file got the mesh's data", "Delete its backup once you are sure that you do not need it."
-    ),
+    "replaced": NoticeHelp("A file got the mesh's data", "Delete its backup once you no longer need it."),
     "runtime-table": NoticeHelp(
         "Another device has created or dropped a table that this one uses", "Check its rows in the application."
     ),
@@ -86,9 +76,7 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
         "Local rows refer to a key that is gone",
         "In the application, give them the new key or delete them.",
     ),
-    "table-unusable": NoticeHelp(
-        "A table cannot sync", "Look up the reason, then alter the table in SQLite.", Remedy("table list")
-    ),
+    "table-unusable": NoticeHelp("A table cannot sync", "Look up the reason, then alter it in SQLite.", _TABLES),
     "withheld": NoticeHelp(
         "Rows violate a table's constraints", "Relax the CHECK, NOT NULL or trigger that rejects them."
     ),
@@ -112,14 +100,12 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     ),
     "evicted-unconfirmed": NoticeHelp("A device may lack evicted changes"),
     "resurrected": NoticeHelp("A deleted row exists again", "Delete it again if you do not want it."),
-    "joined": NoticeHelp("A device joined", "If you do not know it, retire it.", Remedy("members")),
+    "joined": NoticeHelp("A device joined", "If you do not know it, retire it.", _DEVICES),
     "pairing-refused": NoticeHelp("A join attempt was refused", "If it was you, create a new invite."),
     "twin": NoticeHelp("Another device is using this device's key", "Stop one of them and rejoin it as a new device."),
     "incarnation": NoticeHelp("This home was copied or restored", "See `meshnode identity --help` to resume syncing."),
     "rolled-back": NoticeHelp("A database was rolled back", "No action is needed: the missing data was requested."),
-    "port-taken": NoticeHelp(
-        "The UDP port is taken", "Stop the program using it, or change `port`.", Remedy("config show")
-    ),
+    "port-taken": NoticeHelp("The UDP port is taken", "Free it, or change `port`.", Remedy("config show")),
     "config-refused": NoticeHelp("The configuration is invalid", "Run `meshnode config check` to find the line."),
     "discovery": NoticeHelp("Discovery is degraded", "See the mdns check.", Remedy("doctor")),
     "announcement-ignored": NoticeHelp("An announcement was ignored", _UPDATE),
@@ -130,33 +116,23 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
         "A device can connect to at most 255 other devices over its lifetime. Retiring a device does not free its "
         "slot. To add more devices, create a new mesh.",
     ),
-    "conflicts-dropped": NoticeHelp(
-        "Too many conflicts; some were dropped", "Resolve the open ones.", Remedy("conflicts")
-    ),
-    "unsigned": NoticeHelp(
-        "Local changes are not syncing yet", "They sync once this device may write.", Remedy("members")
-    ),
+    "conflicts-dropped": NoticeHelp("Too many conflicts; some were dropped", "Resolve the rest.", Remedy("conflicts")),
+    "unsigned": NoticeHelp("Local changes are not syncing yet", "They sync once this device may write.", _DEVICES),
     "unsyncable": NoticeHelp("Some rows cannot sync", "Fix the reported problem in the application's database."),
     "dangling-references": NoticeHelp("A migration left rows without their parent", "Tell the application's maker."),
     "possible-ledger": NoticeHelp("A synced table may list migrations", "If it does, keep it local on every device."),
     "unwatched": NoticeHelp("Change capture on an adopted table was interrupted", _NO_ACTION),
     "mended": NoticeHelp("Rows or clocks were repaired", _NO_ACTION),
-    "too-many-peers": NoticeHelp(
-        "The connection limit was reached", "Raise `max_links` if this device has enough memory."
-    ),
-    "handshakes": NoticeHelp("Many handshakes failed", "To find the device, see the links check.", Remedy("doctor")),
+    "too-many-peers": NoticeHelp("The connection limit was reached", "Raise `max_links` if memory allows."),
+    "handshakes": NoticeHelp("Many handshakes failed", "The links check names the device.", Remedy("doctor")),
     "handshake-failed": NoticeHelp("A handshake failed", "See the links check.", Remedy("doctor")),
     "taking-back": NoticeHelp("Revoked writes are being reverted", "Rows may show revoked values until this finishes."),
     "revoked-edit-merged": NoticeHelp(
         "A merged value may still hold a revoked edit", "Check the named rows, and correct them by hand."
     ),
     "taken-back": NoticeHelp("Revoked writes were reverted", _NO_ACTION),
-    "retired": NoticeHelp(
-        "A retired device was refused", "Retirement is permanent. It can rejoin as a new device.", Remedy("members")
-    ),
-    "not-a-member": NoticeHelp(
-        "An unknown device was refused", "If it should be in the mesh, invite it.", Remedy("members")
-    ),
+    "retired": NoticeHelp("A retired device was refused", "It can rejoin only as a new device.", _DEVICES),
+    "not-a-member": NoticeHelp("An unknown device was refused", "If it should be in the mesh, invite it.", _DEVICES),
     "not-authenticated": NoticeHelp("A device failed to authenticate", _UPDATE),
     "protocol-error": NoticeHelp("A device violated the protocol", _UPDATE),
     "version": NoticeHelp("A device uses a different protocol version", "Install the same version on both."),

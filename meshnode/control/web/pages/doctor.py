@@ -16,14 +16,9 @@ from meshnode.control.web.page_context import ADVANCED, Context, Form, Fragment,
 from meshnode.model.formatting import pluralize
 
 _SEE: Final[Mapping[str, tuple[str, str]]] = {  # the related page for each check
-    "node": ("Overview", "/"),
-    "links": ("Overview", "/"),
-    "streams": ("Overview", "/"),
-    "clock": ("Overview", "/"),
+    **dict.fromkeys(("node", "links", "streams", "clock"), ("Overview", "/")),
+    **dict.fromkeys(("schema", "held", "withheld"), ("Tables", "/tables")),
     "membership": ("Devices", "/members"),
-    "schema": ("Tables", "/tables"),
-    "held": ("Tables", "/tables"),
-    "withheld": ("Tables", "/tables"),
     "conflicts": ("Conflicts", "/conflicts"),
     "notices": ("Notices", "/notices"),
 }
