@@ -13,7 +13,7 @@ from meshnode.node.services import EVERYDAY, modules_of
 
 # The libraries come first only to divide the work into short steps, between which a closing node can give up.
 _LIBRARIES: Final = ("cryptography.x509", "service_identity", "aioquic.tls", "aioquic.asyncio", "zeroconf")
-_FEATURES: Final = ("pairing.invite_listener", "reconcile.coordinator", "replication.network")
+_FEATURES: Final = ("pairing.invite_listener", "reconcile.coordinator", "replication.network", "status.alerts")
 _MODULES: Final = (*_LIBRARIES, *(f"meshnode.features.{name}" for name in _FEATURES), *modules_of(EVERYDAY))
 
 _loading: Final = threading.Lock()
