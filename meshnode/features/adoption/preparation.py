@@ -20,6 +20,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from meshnode.codec import cbor
+from meshnode.engine.apply.local_writes import is_writer
 from meshnode.engine.core.missed_events import RESUMED
 from meshnode.engine.schema import schema_changes
 from meshnode.features.adoption import store_move, undeclared_references
@@ -213,12 +214,14 @@ class Preparation:
         """Return whether the store has caught up with a peer, or need not.
 
         Starter rows must be read before a user edits them, and can be folded into their twins later. That takes more
-        events than matching them, so a new installation gives its peers a moment.
+        events than matching them, so a new installation gives its peers a moment. A reader cannot sign them, and waits.
         """
         session = self._session
         if {
             no for no, scan in session.scans.items() if scan is Scan.MATCH
         } - session.new_tables or session.state.was_ahead:
+            return session.host.caught_up()
+        if not session.run(lambda workspace: is_writer(workspace.context)):
             return session.host.caught_up()
         for _ in range(_CATCH_UP_CHECKS):
             if session.host.caught_up():

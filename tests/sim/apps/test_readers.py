@@ -54,3 +54,17 @@ def test_a_migrated_value_does_not_stay_in_a_row_that_was_inserted_again(when_cl
 
     schema = Schema([Table("text", ("t0", "t0"))] * 2, [("derive", "t0")], profile=Profile(when_closed=when_closed))
     assert play(script, "reader", "migrations", schema=schema).findings == []
+
+
+def test_a_reader_that_is_installed_offline_gets_the_starter_rows_of_the_mesh():
+    async def script(mesh):
+        a, reader = mesh.devices
+        await mesh.starter_rows.change(a, "rename", "label", "todo")
+        await mesh.starter_rows.change(a, "delete", "lane", "done")
+        mesh.cut(reader)
+        await mesh.join(reader)
+        await mesh.connect(mesh.members)
+        result = await reader.node.wait(timeout_s=300)
+        assert result.complete, result.reason
+
+    assert play(script, "reader", "late_join", "database", "starter_rows").findings == []
