@@ -10,7 +10,7 @@ from sim.apps.run import Outcome, Script, run
 from sim.apps.schema import Schema, Table
 from sim.chance import Chance
 
-EVERYDAY_SEEDS = (8, 31, 285, 15, 11, 38, 281)  # they have every feature, on few devices because each takes time
+EVERYDAY_SEEDS = (8, 31, 285, 867, 11, 38, 281)  # they have every feature, on few devices because each takes time
 SCHEMA = Schema(
     [Table("rowid", ("t0", "t0"), uniques=("(u)",)), Table("rowid", ("t0", "t0"), ("ON DELETE CASCADE", ""))],
     [("convert", "t0")],

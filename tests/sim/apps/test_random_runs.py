@@ -16,7 +16,7 @@ from sim.watch import EXCUSE
 
 ROOT = Path(__file__).parents[3]
 EVERYDAY_PLANS = [plan_of(seed) for seed in EVERYDAY_SEEDS]
-FULL_SEEDS = (8, 15, 31, 285)  # the other three have one way each to use the node
+FULL_SEEDS = (8, 31, 285, 867)  # the other three have one way each to use the node
 ACCIDENT_PLANS = [plan_of(seed, tier=ACCIDENTS) for seed in (2, 7, 9, 12)]
 
 # None of these lets a value be lost or return.
