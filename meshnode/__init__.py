@@ -30,6 +30,7 @@ if TYPE_CHECKING:  # `as` tells type checkers that a name is exported
     from meshnode.api.views.common import ClockView as ClockView
     from meshnode.api.views.common import ColumnView as ColumnView
     from meshnode.api.views.common import ConflictCounts as ConflictCounts
+    from meshnode.api.views.common import DeviceStateView as DeviceStateView
     from meshnode.api.views.common import DifferenceView as DifferenceView
     from meshnode.api.views.common import ForgetReport as ForgetReport
     from meshnode.api.views.common import GroupView as GroupView
@@ -183,8 +184,8 @@ _MODULES = {
     "api.views.clock": "ClockRepair ClockStatus",
     "api.views.common": (
         "AcknowledgedView AdoptedFileView AvailableDatabaseView BehindView BlobsView CatchUpView CellView ChangeView "
-        "CheckReport ClockView ColumnView ConflictCounts DifferenceView ForgetReport GroupView HistoryRequest "
-        "IdentityView ImportReport LaggingView NoticeView PeerView PolicyView Receipt RetentionReport "
+        "CheckReport ClockView ColumnView ConflictCounts DeviceStateView DifferenceView ForgetReport GroupView "
+        "HistoryRequest IdentityView ImportReport LaggingView NoticeView PeerView PolicyView Receipt RetentionReport "
         "RetirementPreview RowChange RowExplanation RowView Status SuspectView TableDetails TableDigest TableView "
         "WaitResult"
     ),

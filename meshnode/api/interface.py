@@ -658,11 +658,14 @@ class Operations:
         """Request one table, or all, from `peer` or from every active member, and start a sync cycle now."""
 
     @operation("waiting", waits=True)
-    async def wait(self, *, timeout_s: float, live_only: bool = False) -> WaitResult:
+    async def wait(self, *, timeout_s: float, live_only: bool = False, sent: bool = False) -> WaitResult:
         """Wait up to `timeout_s` seconds until this node and every active member have all of each other's events.
 
         It then compares tables and adopted files with each connected member, and repairs a difference. One that it
         cannot repair ends the wait at once, with that member in `behind`.
+
+        Disconnected members are dialed and the sync folder is read first. `unreached` names those that did not answer.
+        With `sent`, it waits only until one other member or the sync folder has this device's changes.
 
         `live_only` considers only connected members. A timeout is not an error: check `complete` in the result.
         The result also lists `mismatches`, which can keep delivered values out of a table.

@@ -32,6 +32,9 @@ CONFLICT: Final = "conflict"  # only of a whole file
 # Of the node
 NEEDS_ATTENTION: Final = "needs attention"
 
+WAITS_FOR_APPLICATION: Final = ("close", "lock")
+WAITS_FOR_DATA: Final = ("peer", "changeset", "content")
+
 _UNFINISHED: Final = "has not confirmed that it sent everything"
 
 
@@ -100,12 +103,12 @@ def lag_reason(lag: LaggingView) -> str:
 
 def file_state(file: AdoptedFileView) -> str:
     """Return an adopted file's state. Only `PAUSED`, `INCOMPLETE` and `VERSIONS_DIFFER` can need the user."""
-    if file.problem and file.waits_for in ("close", "lock"):  # the application has the file open or locked
+    if file.problem and file.waits_for in WAITS_FOR_APPLICATION:  # the application has the file open or locked
         return IN_USE
     if file.cause and file.cause.code == LACKS_ROWS:
         return INCOMPLETE
     if file.problem:  # a wait for data from other devices ends by itself
-        return SYNCING if file.waits_for in ("peer", "changeset", "content") else PAUSED
+        return SYNCING if file.waits_for in WAITS_FOR_DATA else PAUSED
     if file.versions:
         return VERSIONS_DIFFER
     return SYNCING if file.unsigned or file.pending else UP_TO_DATE

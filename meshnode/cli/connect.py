@@ -50,7 +50,7 @@ def loaded_home(options: argparse.Namespace) -> Home:
     return Home.load(home_path(options), passphrase=passphrase_from_options(options))
 
 
-def _home_without_config(options: argparse.Namespace) -> Home:
+def home_without_config(options: argparse.Namespace) -> Home:
     """Return an existing home without reading its config, so that an invalid file does not hide a running node."""
     home = Home(home_path(options), Config())
     home.refuse_empty()
@@ -59,7 +59,7 @@ def _home_without_config(options: argparse.Namespace) -> Home:
 
 def check_reachable(options: argparse.Namespace) -> None:
     """Raise BusyError if an application is running the node without a control socket."""
-    path = _home_without_config(options).lock_path
+    path = home_without_config(options).lock_path
     if holder := unreachable_node(path):
         raise BusyError(unreachable_text(path, holder))
 
@@ -121,7 +121,7 @@ def _warnings_on_stderr() -> Iterator[None]:
 @asynccontextmanager
 async def open_for_reading(options: argparse.Namespace, *, with_engine: bool = False) -> AsyncIterator[Operations]:
     """Yield the running node or a read-only one. Takes no lock. The engine is slow to load, and few reads need it."""
-    if running := await _running(_home_without_config(options)):
+    if running := await _running(home_without_config(options)):
         yield running
     elif with_engine:
         from meshnode.node.local import open_local
@@ -198,7 +198,7 @@ async def open_for_config(
 
     If `command` is given and no node is running, take the home's lock.
     """
-    home = _home_without_config(options)
+    home = home_without_config(options)
     if command is None:
         yield home, await _running(home)
         return

@@ -86,11 +86,12 @@ class ControlClient(ControlOperations):
                 break
         return view
 
-    async def wait(self, *, timeout_s: float, live_only: bool = False) -> WaitResult:
+    async def wait(self, *, timeout_s: float, live_only: bool = False, sent: bool = False) -> WaitResult:
         loop = asyncio.get_running_loop()
+        newer = {"sent": True} if sent else {}  # a running node of an earlier release would refuse the argument
         for slice_s in _time_slices(timeout_s):
             started = loop.time()
-            result = await super().wait(timeout_s=slice_s, live_only=live_only)
+            result = await super().wait(timeout_s=slice_s, live_only=live_only, **newer)
             # The node returns early if it finds a difference that waiting cannot remove.
             gave_up = loop.time() - started < slice_s / 2
             if result.complete or gave_up:

@@ -28,7 +28,9 @@ MAX_ORIGINS: Final = 256
 MAX_SQL_BYTES: Final = 64 * 1024  # for one run-time table
 MAX_REVISION: Final = 2**63 - 1
 CHECKSUM_MASK: Final = 2**48 - 1
-PAUSES_TABLE: Final = (":meshnode", "pauses")  # the pseudo table whose history cut lists its signer's pauses
+PSEUDO_SCHEMA: Final = ":meshnode"  # the history cuts of its tables describe their signer
+PAUSES_TABLE: Final = (PSEUDO_SCHEMA, "pauses")
+STATES_TABLE: Final = (PSEUDO_SCHEMA, "states")
 _TYPE: Final = re.compile(r"[A-Za-z][A-Za-z0-9_ ]{0,63}(?:\([0-9]{1,9}(?:, ?[0-9]{1,9})?\))?\Z")
 _CONSTRAINTS: Final = frozenset(
     ("AS", "CHECK", "COLLATE", "CONSTRAINT", "DEFAULT", "GENERATED", "NOT", "NULL", "PRIMARY", "REFERENCES", "UNIQUE")
@@ -190,6 +192,32 @@ class Pause(NamedTuple):
         return self.before.physical - self.after.physical
 
 
+class DatabaseState(StrEnum):
+    """The state of a database on one device (profile §21.9)."""
+
+    CURRENT = "current"
+    BEHIND = "behind"
+    OPEN = "open"
+    UNSENT = "unsent changes"
+    PAUSED = "paused"
+    RELEASED = "released"
+    # A device never publishes the rest. The others infer them.
+    NOT_ADDED = "not added"
+    OTHER_MODE = "other mode"
+    UNKNOWN = "unknown"
+
+    @classmethod
+    def _missing_(cls, value: object) -> DatabaseState:
+        return cls.UNKNOWN  # a later release may add states
+
+
+class PublishedState(msgspec.Struct, frozen=True, omit_defaults=True):
+    schema: bytes  # a `name_tag`, because every member gets the record, whatever its scope
+    state: str
+    file: int | None = None  # as in `FileTable`; None for a whole file
+    version: Hlc = ZERO  # the clock of the version that a whole file has
+
+
 class HistoryCut(msgspec.Struct, frozen=True):
     """Says that the signer may send a table without some of these events. It replaces its earlier cuts of the table."""
 
@@ -201,6 +229,8 @@ class HistoryCut(msgspec.Struct, frozen=True):
     raw: bool = False  # the table's class at the signer is `raw`
     issued: Hlc = ZERO
     pauses: tuple[Pause, ...] | msgspec.UnsetType = msgspec.UNSET  # only in the cut of PAUSES_TABLE
+    databases: tuple[PublishedState, ...] | msgspec.UnsetType = msgspec.UNSET  # only in the cut of STATES_TABLE
+    software: str | msgspec.UnsetType = msgspec.UNSET  # the release that published `databases`
 
 
 SchemaBody: TypeAlias = TableDefinition | VersionChange | HistoryCut
@@ -240,6 +270,11 @@ class SchemaRecord(msgspec.Struct, frozen=True):
     signer: bytes
     data: bytes
     body: SchemaBody
+
+    @property
+    def is_about_tables(self) -> bool:
+        """Whether it can affect a table. The states of databases cannot, and they change often."""
+        return not (isinstance(self.body, HistoryCut) and (self.body.schema, self.body.table) == STATES_TABLE)
 
 
 def is_schema_record(data: bytes) -> bool:

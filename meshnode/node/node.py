@@ -26,6 +26,7 @@ from meshnode.features.replication.listeners import BoundPort, bind_port
 from meshnode.features.retention.history_limit import limit_history
 from meshnode.features.retention.maintenance import follow_purges, follow_requests, run_maintenance
 from meshnode.features.settings.service import store_policy
+from meshnode.features.status.sending import send_last_save
 from meshnode.home import location
 from meshnode.home.app_home import app_home, default_home
 from meshnode.home.config import Config, require_enabled
@@ -164,7 +165,7 @@ class Node(LocalNode):
         await self._shutdown()
 
     async def close(self) -> None:
-        """Close peer connections and finish pending writes. Idempotent."""
+        """Send the last changes to connected peers, for up to 4 seconds, and finish pending writes. Idempotent."""
         self._entered = True  # so that it cannot be started later
         await self._shutdown()
 
@@ -372,6 +373,7 @@ class Node(LocalNode):
             "meshnode-history": limit_history(storage, self._mesh),
             "meshnode-files": self._services.follow_files(),
             "meshnode-whole-files": self._services.follow_whole_files(),
+            "meshnode-states": self._services.follow_states(),
             "meshnode-definitions": self._services.definitions.follow(),
             "meshnode-merges": self._services.write_backs.follow(),
             "meshnode-alerts": self._services.follow_alerts(),
@@ -399,10 +401,11 @@ class Node(LocalNode):
         """Stop everything and release the home's lock, after any repair in progress. Idempotent."""
         try:
             await self._servers.aclose()  # first, so that requests in progress can finish
-            if self._folder is not None:
-                async with self._repairing:
-                    if not self._runtime.closed:  # a failed repair may have ended the node
-                        await self._folder.stop()  # writes the last changes to the sync folder
+            async with self._repairing:  # a repair that fails ends the node
+                if self._network and self._network.linked and self._network.publishing and not self._runtime.closed:
+                    await send_last_save(self._runtime, self._mesh)
+                if self._folder is not None and not self._runtime.closed:
+                    await self._folder.stop()  # writes the last changes to the sync folder
         finally:
             self._runtime.closing.set()
             async with self._repairing:

@@ -75,6 +75,7 @@ class Services:
         self._runtime = runtime
         self._node = node
         runtime.finish_merges = lambda: self.write_backs.finish()  # the lambda defers building the service
+        runtime.publish_states = lambda: self.status.publish_states()
         self._loading = asyncio.Lock()  # keeps calls in order
         self._adoption_built = asyncio.Event()
         self.network_ready = asyncio.Event()  # clear while the network starts in the background
@@ -157,6 +158,12 @@ class Services:
         await self.load("whole_files")
         await self.whole_files.follow()
 
+    async def follow_states(self) -> None:
+        """Publish the states of the databases until cancelled, once this device may have one."""
+        await self._runtime.storage.changed.until(lambda: self._is_built("adoption") or self._is_built("whole_files"))
+        await self.load("status")
+        await self.status.follow_states()
+
     def _is_built(self, service: str) -> bool:
         return service in vars(self)  # `cached_property` stores its result there
 
@@ -233,7 +240,7 @@ class Services:
     def reconcile(self) -> ReconcileService:
         from meshnode.features.reconcile.service import ReconcileService
 
-        return ReconcileService(self._runtime, self.mesh)
+        return ReconcileService(self._runtime, self.mesh, self.status.compare_files)
 
     @cached_property
     def bundles(self) -> BundleService:

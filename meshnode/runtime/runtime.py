@@ -42,6 +42,8 @@ class Runtime:
         self.finish_merges: Callable[[], Awaitable[None]] = partial(asyncio.sleep, 0)
         # Syncs the whole files for up to some seconds, and returns why one is not current. Their service replaces this.
         self.sync_whole_files: Callable[[float], Awaitable[dict[str, str]]] = lambda _seconds: asyncio.sleep(0, {})
+        # Tells the members the states of this device's databases. `Services` replaces this no-op.
+        self.publish_states: Callable[[], Awaitable[None]] = partial(asyncio.sleep, 0)
         self.running = running  # False when a command opens the home of a stopped node
         self.started_ms = 0
         self.poll_s = None if running else POLL_S

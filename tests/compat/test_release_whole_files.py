@@ -1,4 +1,4 @@
-"""A release without whole files relays their versions."""
+"""A release without whole files relays their versions, and their states on each device."""
 
 import pytest
 from support.whole_files import SCHEMA, execute, notes
@@ -23,5 +23,7 @@ def test_release_0_2_0_as_relay(build_of, tmp_path):
                 execute(files[device.home], f"INSERT INTO note VALUES ('{device.home.name}')")
                 device.run("wait", "--live", "--timeout", 30)
     assert notes(files[a.home]) == ["a", "c", "a"]
+    states = {each["name"]: each["state"] for each in a.json("status")["files"][0]["devices"]}
+    assert states == {"old": "not added", "c": "behind"}
     old.run("compact")
     old.run("check")

@@ -523,7 +523,7 @@ class MemoryNode:
             by_site=SITE, issued=(1_800_000_000_000, 0),
         )  # fmt: skip
 
-    async def wait(self, *, timeout_s: float, live_only: bool = False) -> WaitResult:
+    async def wait(self, *, timeout_s: float, live_only: bool = False, sent: bool = False) -> WaitResult:
         self.waits.append(timeout_s)
         self.complete = self.complete or len(self.waits) == self.complete_after
         if self.complete:

@@ -163,6 +163,19 @@ class SuspectView(View, frozen=True, kw_only=True):
     evidence: str
 
 
+class DeviceStateView(View, frozen=True):
+    """The state of a database on another device.
+
+    It is "not added", "current", "behind", "open", "unsent changes", "paused", "released", "other mode" or "unknown".
+    """
+
+    site: str
+    name: str
+    linked: bool
+    state: str
+    reported_ms: int | None = None  # when that device published it, by its own clock
+
+
 class AdoptedFileView(View, frozen=True, kw_only=True):
     """An adopted database file. The counts stop at 10,000."""
 
@@ -184,7 +197,9 @@ class AdoptedFileView(View, frozen=True, kw_only=True):
     profile: str = ""  # the name of the application profile in effect
     state: str = ""  # "up to date", "syncing", "in use", "versions differ", "conflict", "incomplete" or "paused"
     versions_elsewhere: list[str] = []  # those of `versions` in which the other device is behind
+    needs_upgrade: bool = False  # one of `versions` is known to be newer than this file's
     warnings: list[TableWarning] = []  # only for a file from `node.database`
+    devices: list[DeviceStateView] = []  # in `status`: its state on each other device
     whole: bool = False  # it syncs as a unit; the fields below are only for such a file
     version: str = ""  # the id of the version that it last had
     may_open: bool = False  # no newer version is known; `status` also considers the connections to other devices
@@ -518,6 +533,8 @@ class WaitResult(View, frozen=True, kw_only=True):
     versions: list[str] = []  # the `versions` of all adopted files
     warnings: list[str] = []  # rows that differ on purpose, or that changed too often to be compared
     waits_for: dict[str, str] = {}  # the `waits_for` of each adopted file that has one, by path
+    unreached: list[str] = []  # names of the members that are not connected, and so may have newer changes
+    notes: list[str] = []  # states of databases on other devices that do not affect `complete`, such as "not added"
 
 
 class TableDigest(View, frozen=True, kw_only=True):

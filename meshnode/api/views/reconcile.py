@@ -73,3 +73,5 @@ class VerifyReport(Struct, frozen=True, kw_only=True):
     asked_again: int = 0  # events that a repair asked the peer for
     sent_again: int = 0  # events that a repair sent
     seconds: float = 0.0
+    files: list[str] = []  # why adopted files may differ although the nodes agree; any makes `equal` false
+    notes: list[str] = []  # as in `WaitResult`

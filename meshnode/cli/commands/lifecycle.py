@@ -180,6 +180,8 @@ def _stop_on_signals(stop: asyncio.Event) -> None:
 async def run_stop(options: argparse.Namespace) -> None:
     """Stop the running node, and wait until it has finished its writes.
 
+    The node first sends its last changes, for a few seconds at most. This command says what is left.
+
     This succeeds if no node is running. A node inside an application is not stopped. An installed service starts again
     at the next login or boot; `meshnode service remove` prevents that.
     """
@@ -191,6 +193,11 @@ async def run_stop(options: argparse.Namespace) -> None:
     # The node holds the home's lock until it has closed its database.
     (await acquire_lock(home.lock_path, "stop", wait_s=_STOP_S)).release()
     print_result({"stopped": True}, options.output, "The node has stopped.")
+    with suppress(MeshError):  # the stop has succeeded, even if the database cannot be read now
+        async with connect.open_for_reading(options) as stopped:
+            result = await stopped.wait(timeout_s=0, sent=True)
+        if result.members and not result.complete:
+            print_note(printable(f"meshnode: left for the next start: {result.reason}"))
 
 
 def notify(state: str, environment: Mapping[str, str]) -> None:

@@ -8,6 +8,8 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
+from msgspec.structs import replace
+
 from meshnode.api.states import wait_text
 from meshnode.api.views.common import WaitResult
 from meshnode.api.views.metrics import MetricView, Sample, exposition
@@ -26,11 +28,13 @@ from meshnode.cli.output import (
     print_warnings,
     printable,
 )
+from meshnode.home.lock import holder_of
 from meshnode.model.formatting import pluralize
 
 _PEER_COLUMNS = ("id", "name", "state", "role", "connection", "address", "behind", "ahead", "via", "note")
 BEHIND = 2  # exit code
 _POLL_S = 0.2  # polling interval while the node starts
+_START_S = 3.0  # how long a node that was started together with this command may need to take its lock
 _PEER = argument("--peer", metavar="DEVICE", help="show only this device, given by name, id or public key")
 
 
@@ -55,13 +59,15 @@ def run_peers(options: argparse.Namespace) -> None:
 @one_of(
     flag("--all", "wait for every device that is not retired (the default)"),
     flag("--live", "wait only for connected devices; at least one must connect"),
+    flag("--sent", "wait only until another device or the sync folder has this device's changes"),
 )
 @number("--timeout", float, 0, default=60.0, metavar="S", help="timeout in seconds (default: 60)")
 def run_wait(options: argparse.Namespace) -> int:
-    """Wait until all devices, and the adopted files of this device, are up to date.
+    """Wait until all devices and their adopted files are up to date.
 
     Connected devices must also show the same rows. A difference is repaired, or reported with exit code 2.
     On timeout, list the devices that are behind. If the node is not running yet, wait for it to start.
+    Devices that do not answer are named, and fail the wait only if something is known to be missing.
     Differences between the devices' table definitions are listed too, but do not change the exit code.
     """
     result = connect.run(_wait(options))
@@ -71,8 +77,13 @@ def run_wait(options: argparse.Namespace) -> int:
         for line in mismatch_lines(result.mismatches, result.mismatches_more):
             print_note(line)
         print_warnings([*result.versions, *result.warnings])
-        if result.complete:
-            print_confirmation(f"Up to date with all {'connected ' if options.live else ''}devices.")
+        for line in result.notes:
+            print_note(printable(line))
+        if result.complete and (options.sent or options.live or not result.unreached):
+            devices = "connected devices" if options.live else "devices"
+            print_confirmation("All changes have been sent." if options.sent else f"Up to date with all {devices}.")
+        elif result.complete:
+            print_note(printable(f"Not reached: {', '.join(result.unreached)}. Up to date, apart from changes there."))
     if result.complete:
         return 0
     print_note(f"meshnode: not up to date: {printable(wait_text(result))}")
@@ -85,10 +96,18 @@ async def _wait(options: argparse.Namespace) -> WaitResult:
 
     clock = asyncio.get_running_loop().time
     end, announced = clock() + options.timeout, False
+    started_by, lock = clock() + _START_S, connect.home_without_config(options).lock_path
     while True:
         async with connect.open_for_reading(options) as operations:
-            result = await operations.wait(timeout_s=max(0.0, end - clock()), live_only=options.live)
+            result = await operations.wait(timeout_s=max(0.0, end - clock()), live_only=options.live, sent=options.sent)
             running = not isinstance(operations, ReadOnlyNode)
+        # A stopped node cannot know what is new elsewhere, so its answer counts only if no node is about to run.
+        if not running and result.complete and result.unreached and not options.sent:
+            if (holder := holder_of(lock)) and holder.verb == "up":
+                result = replace(result, complete=False, reason="the node is still starting")
+            elif holder is None and clock() < min(started_by, end):
+                await asyncio.sleep(_POLL_S)
+                continue
         if result.complete or running or clock() >= end:
             return result
         connect.check_reachable(options)  # raises if an application runs the node without a control socket

@@ -23,6 +23,7 @@ from meshnode.api.views.schema import MismatchView
 from meshnode.cli import connect
 from meshnode.cli.output import cell, print_message, print_one, print_table, printable
 from meshnode.features.status.summary import progress_lines, with_states
+from meshnode.features.status.verdicts import age_text
 from meshnode.home.config import DISABLED, ENABLE_HINT
 from meshnode.model.formatting import pluralize, span, transport_text
 
@@ -78,6 +79,8 @@ def _print_file(file: AdoptedFileView, *, is_running: bool) -> None:
         print_message(f"  {line}")
     if file.problem:
         print_message(f"  not current: {file.problem}")
+    for device in file.devices:
+        print(printable(f"  on {device.name}: {device.state}{age_text(device, int(time.time() * 1000))}"))
     if file.advice:
         print(f"  {printable(file.advice)}")
     if file.backup and os.path.exists(file.backup):

@@ -62,6 +62,8 @@ def _print(report: VerifyReport) -> None:
     for each in report.rows:
         for line in _events(each):
             print_message(line)
+    for line in (*report.files, *report.notes):
+        print_message(line)
     for line in _footnotes(report):
         print_note(line)
     print_message(f"{report.name} ({report.short}): {_verdict(report)}")
@@ -125,6 +127,8 @@ def _verdict(report: VerifyReport) -> str:
         parts = [_equal(report.tables)]
     else:
         parts = [", ".join(f"{number} {kind}" for kind, number in report.counts.items()) or "differs"]
+    if report.files:
+        parts.append("adopted files are not in sync")
     if report.sent_again:
         parts.append(f"{pluralize(report.sent_again, 'change')} resent")
     if report.asked_again:

@@ -20,6 +20,7 @@ from starlette.routing import Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from meshnode.api.interface import Operations
+from meshnode.api.states import UP_TO_DATE
 from meshnode.api.views.common import Status
 from meshnode.control.address import DashboardView
 from meshnode.control.http_server import loopback_listener, serve_http
@@ -217,9 +218,10 @@ def state_of(status: Status) -> State:
     if not peers:
         return State("idle", "no other devices yet")
     linked = sum(peer.linked for peer in peers)
-    if not linked:
+    if not linked and status.state == UP_TO_DATE:
         return State("idle", f"0 of {len(peers)} connected")
-    return State(badge_of(status.state).kind, f"{linked} of {len(peers)} connected, {status.state}")
+    state = status.state if linked else "changes are waiting"
+    return State(badge_of(status.state).kind, f"{linked} of {len(peers)} connected, {state}")
 
 
 def shell_context(pages: Sequence[Page], current: Page, status: Status, now_ms: int) -> Context:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from meshnode.errors import MalformedError
 from meshnode.limits import MIB, SCHEMA_BYTES_PER_SIGNER, SCHEMA_RECORDS_PER_SIGNER
 from meshnode.model.hlc import Hlc
-from meshnode.model.schema_records import PAUSES_TABLE, HistoryCut, SchemaBody, SchemaRecord, seal_schema_record
+from meshnode.model.schema_records import PSEUDO_SCHEMA, HistoryCut, SchemaBody, SchemaRecord, seal_schema_record
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 
@@ -45,8 +45,8 @@ def store_within_quota(context: Context, tx: Tx, record: SchemaRecord) -> bool:
 
 def _next_issued(context: Context, tx: Tx, body: SchemaBody) -> Hlc:
     """Return a reading above this site's earlier records. The HLC does not tick: captured writes may be older."""
-    # Ordinary writes can publish the list of pauses (`own_pauses.py`). It is ordered separately, or one write under a
+    # Ordinary writes can publish pauses and the states of databases. They are ordered separately, or one write under a
     # wrong clock would date every later record in the future.
-    of_pauses = isinstance(body, HistoryCut) and (body.schema, body.table) == PAUSES_TABLE
-    last = schema_records.last_issued(tx, context.site, of_pauses=of_pauses)
+    is_pseudo = isinstance(body, HistoryCut) and body.schema == PSEUDO_SCHEMA
+    last = schema_records.last_issued(tx, context.site, of_pseudo_tables=is_pseudo)
     return max(Hlc(last.physical, last.logical + 1), Hlc(context.env.wall_ms(), 0), context.clock)

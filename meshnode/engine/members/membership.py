@@ -302,7 +302,7 @@ def add_schema_records_untrusted(
     The peer is never asked to retry a record. An unknown signer's records are dropped, and arrive again when this node
     requests that signer's events.
     """
-    added = dropped = 0
+    added = dropped = about_tables = 0
     for data in records:
         if schema_records.is_stored(tx, blake3_256(data)):
             continue
@@ -320,13 +320,14 @@ def add_schema_records_untrusted(
             dropped += 1
             continue
         added += 1
+        about_tables += record.is_about_tables
         if isinstance(record.body, TableDefinition) and any(column.former_names for column in record.body.columns):
             context.schema.changed = context.pending.schema_update = True  # the next job learns the renames
         # Without a peer, a repair is only restoring old records.
         if isinstance(record.body, HistoryCut) and peer is not None:
             record_cut(context, tx, record.signer, record.body)
-    if added:
+    if about_tables:
         # Adopted files watch the counter, and the hook applies the members' definitions to this device's tables.
-        context.schema_records_added += added
+        context.schema_records_added += about_tables
         context.on_definitions(context, tx)
     return added, dropped

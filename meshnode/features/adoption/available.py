@@ -47,7 +47,7 @@ def available_databases(mesh: MeshSnapshot) -> list[AvailableDatabaseView]:
 
 def _members_files(mesh: MeshSnapshot) -> Mapping[tuple[bytes, int], Sequence[TableDefinition]]:
     """Return the tables of other active members' adopted files, by member and file number, within our scope."""
-    active = {member.site for member in mesh.others() if member.cutoff is None}
+    active = set(mesh.active_others())
     files: dict[tuple[bytes, int], list[TableDefinition]] = {}
     for site, definition in schema_records.definitions(mesh.tx):
         if (

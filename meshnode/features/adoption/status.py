@@ -197,6 +197,7 @@ def _view(tx: Tx, home: Path, file: AdoptedFile) -> AdoptedFileView:
         cause=file.state.cause,
         versions=list(versions),
         versions_elsewhere=[line for line, order in versions.items() if order is Order.OLDER],
+        needs_upgrade=Order.NEWER in versions.values(),
         question=file.state.question.value,
         suspects=suspect_views(file.state),
         waits_for=(file.state.wait or Wait.NONE).value,

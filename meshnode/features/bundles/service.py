@@ -52,6 +52,7 @@ class BundleService:
         """
         to = await self._recipient(peer)
         await self._runtime.sync_whole_files(math.inf)
+        await self._runtime.publish_states()
         await asyncio.to_thread(check_output_path, self._runtime.home, Path(file))
         path = await asyncio.to_thread(Path(file).absolute)
         spool = None if spool_key is None else await asyncio.to_thread(SpoolOutput, path, spool_key, force=force)

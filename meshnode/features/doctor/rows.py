@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing
@@ -15,6 +16,7 @@ from meshnode.features.adoption.status import schema_gaps
 from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext, failed, or_passed, passed, warned
 from meshnode.features.mismatches.comparison import UPGRADE
 from meshnode.features.status import files
+from meshnode.features.status.verdicts import Effect, verdicts
 from meshnode.limits import SKEW_MS
 from meshnode.model.formatting import date_text, first_names, pluralize
 from meshnode.model.verdict import UNRESOLVED_KEY, key_mismatch_message
@@ -155,7 +157,14 @@ async def check_notices(context: DiagnosticContext) -> list[FindingView]:
     return [warned("notices", found, "see `meshnode notices`")]
 
 
-def check_adopted(context: DiagnosticContext) -> list[FindingView]:
+async def check_adopted(context: DiagnosticContext) -> list[FindingView]:
+    """Report the trouble with adopted files, here and on the other devices."""
+    here = await asyncio.to_thread(_check_own_files, context)
+    differing = verdicts((await context.status()).files, Effect.DIFFERS)
+    return here + [warned("adopted", each.dated(context.now_ms), "run `meshnode status` there") for each in differing]
+
+
+def _check_own_files(context: DiagnosticContext) -> list[FindingView]:
     """Report the files that are not current, and the tables that should sync and do not."""
     if not context.home.database_path.exists():
         raise CheckSkippedError("the database is missing (see the `database` check)")

@@ -58,7 +58,7 @@ CHECKS: Final = (
     Check("links", mesh.check_links),
     Check("membership", mesh.check_membership),
     Check("schema", rows.check_schema),
-    Check("adopted", _in_thread(rows.check_adopted)),
+    Check("adopted", rows.check_adopted),
     Check("held", rows.check_held),
     Check("withheld", rows.check_withheld),
     Check("conflicts", rows.check_conflicts),

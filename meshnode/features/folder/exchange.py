@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
@@ -23,7 +24,7 @@ from meshnode.engine.apply import deferred_merges
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.engine.members.membership import accept_retirement_untrusted, load_retirement_proof
-from meshnode.errors import MalformedError, NoRoomError
+from meshnode.errors import CorruptStateError, MalformedError, NoRoomError
 from meshnode.features.blobs import parts
 from meshnode.features.blobs.outgoing import unconfirmed
 from meshnode.features.blobs.upload import write_part_untrusted
@@ -35,6 +36,7 @@ from meshnode.features.folder.channel import RETIREMENT_NAME, Channel, Encrypted
 from meshnode.limits import BLOB_CHUNK_BYTES, INTRODUCE_BYTES, KIB
 from meshnode.model.blobs import Blob
 from meshnode.model.membership import Member
+from meshnode.model.schema_records import STATES_TABLE
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.blobs import content, holders
@@ -42,6 +44,7 @@ from meshnode.store.delivery import folder_state, inbound, peers, policies, rese
 from meshnode.store.delivery.backlog import count_unacknowledged
 from meshnode.store.delivery.folder_state import FolderState
 from meshnode.store.delivery.outbound_stream import Stream
+from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.util.tasks import run_in_thread_shielded as in_thread
@@ -266,9 +269,20 @@ def read_outstanding(tx: Tx, peer: bytes, own_name: str, now_ms: int) -> Outstan
     return Outstanding(
         needs_reply=bool(answers or count_unacknowledged(tx, peer, scope.contains, now_ms)),
         is_written=folder_state.covers_backlog(tx, peer, scope.contains, now_ms),
-        summary=blake3_256(cbor.encode([requests, answers, pack_addresses(blobs), wants, scopes, own_name])),
+        summary=blake3_256(
+            cbor.encode([requests, answers, pack_addresses(blobs), wants, scopes, own_name, *_states(tx, peer)])
+        ),
         blobs=blobs,
     )
+
+
+def _states(tx: Tx, peer: bytes) -> list[bytes]:
+    """Return the states of databases that a peer should know, undated, so that a restart alone writes no file."""
+    signers = {each[1] for each in schema_records.subjects(tx) if each[2:4] == STATES_TABLE} - {peer}
+    with suppress(CorruptStateError):  # `check` reports a damaged record, which must not stop events
+        cuts = (schema_records.cut_by(tx, site, *STATES_TABLE) for site in sorted(signers))
+        return [msgspec.msgpack.encode(cut.databases) for cut in cuts if cut and cut.databases]
+    return []
 
 
 async def write_retirement(runtime: Runtime, channel: Channel) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -112,7 +113,7 @@ class FolderSync:
                     self._drive.abandon()
 
     async def _round(self, folder: Path, *, stopping: bool, backing_off: bool) -> None:
-        self._errors = []
+        self._errors, began = [], time.monotonic()
         with self._collect_errors():
             has_changed = await self._scan(folder)
             if backing_off and not has_changed:
@@ -123,7 +124,9 @@ class FolderSync:
                     with suppress(MeshError):  # what was captured earlier must still be sent
                         await self._runtime.files.flush()
                         await self._runtime.sync_whole_files(FLUSH_S)
+                    await self._runtime.publish_states()
                 await self._send(stopping=stopping)
+        self._mesh.folder_read_at = began
         self._report(self._errors[0] if self._errors else "")
 
     def _report(self, reason: str) -> None:

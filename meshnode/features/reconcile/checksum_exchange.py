@@ -29,6 +29,7 @@ from meshnode.features.replication.session_driver import SessionDriver
 from meshnode.limits import COMPARED_COLUMNS, COMPARED_TABLES
 from meshnode.model.hlc import ZERO
 from meshnode.model.scope import Scope
+from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.blobs import waiting_rows
@@ -37,7 +38,7 @@ from meshnode.store.log import history_gaps, schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import adopted_files, queries, row_checksums
+from meshnode.store.tables import adopted_files, queries, row_checksums, whole_files
 from meshnode.store.tables.adopted_files import AdoptedFile
 from meshnode.store.tables.definition import Column, ReplicatedTable
 from meshnode.util.log_events import LogEvent, log_event
@@ -120,7 +121,8 @@ class ChecksumExchange:
     async def _own_checksums(self, driver: SessionDriver, request: ChecksumsRequest) -> ChecksumsResponse:
         """Bring the adopted files up to date, and return our checksums. They are `settled` if no change is pending."""
         peer_scope, home = driver.offered.scope, self._runtime.home.path
-        stale_paths = await self._runtime.files.flush()
+        stale_paths = await self._runtime.files.flush() | await self._runtime.sync_whole_files(FLUSH_S)
+        await self._runtime.publish_states()  # the peer's `wait` needs them too
         await self._recompute_checksums(driver, request.rescan)
         is_rewriting = self._storage.engine.context.pending.is_rewriting
 
@@ -129,6 +131,7 @@ class ChecksumExchange:
             # Rows will still change if history is requested, a table is being rewritten or large values are awaited.
             settled = pending.settled and not (pending.requests or is_rewriting or waiting_rows.exist(tx))
             stale_files = [file.no for file in adopted_files.read_all(tx) if str(home / file.path) in stale_paths]
+            stale_files += [file.no for file in whole_files.read_all(tx) if str(home / file.path) in stale_paths]
             return ChecksumsResponse(request.id, settled, summarize(tx, peer_scope, stale_files))
 
         return await self._storage.read(read)
@@ -301,6 +304,7 @@ def compared_tables(tx: Tx, offered: Scope) -> list[tuple[TableEntry, Replicated
 
 def summarize(tx: Tx, offered: Scope, stale_files: Collection[int]) -> tuple[TableChecksums, ...]:
     """Return the checksums of the compared tables. `stale_files` has the numbers of the files that are not current."""
+    stale_whole = {(file.schema, whole_files.TABLE) for file in whole_files.read_all(tx) if file.no in stale_files}
     tables = compared_tables(tx, offered)
     file_of = dict(tx.execute("SELECT table_no, file_no FROM meshnode_file_tables").fetchall())
     not_erased = {table.no: entry for entry, table in tables if not _is_erased(tx, entry)}
@@ -320,7 +324,7 @@ def summarize(tx: Tx, offered: Scope, stale_files: Collection[int]) -> tuple[Tab
                 rows=Checksum(key_shape(table), stored.rows),
                 columns=tuple(columns),
                 hidden=None if file_shape is None else Checksum(file_shape, _hidden_checksum(tx, table.no)),
-                current=file_of.get(table.no) not in stale_files,
+                current=file_of.get(table.no) not in stale_files and (entry.schema, entry.name) not in stale_whole,
                 erased=table.no not in not_erased,
                 has_horizon=entry.horizon != ZERO,
             )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 import msgspec
@@ -49,10 +49,12 @@ PROGRESS_S: Final = 0.2  # interval between progress reports
 POLL_S: Final = 0.5  # polling interval in the absence of change notifications
 
 ProgressCallback = Callable[[VerifyProgress], None]
+_CompareFiles = Callable[[VerifyReport], Awaitable[VerifyReport]]
 
 
 class ReconcileService:
-    def __init__(self, runtime: Runtime, mesh: Mesh) -> None:
+    def __init__(self, runtime: Runtime, mesh: Mesh, compare_files: _CompareFiles) -> None:
+        self._compare_files = compare_files
         self._runtime = runtime
         self._mesh = mesh
 
@@ -69,7 +71,8 @@ class ReconcileService:
         (member,) = await self._runtime.storage.read(lambda tx: named_sites(tx, self._mesh.others(tx, peer)))
         network = self._mesh.require_network()
         comparison = Verification(network, self._runtime.storage, member, only, tell or (lambda _progress: None))
-        return await comparison.run(repair=repair)
+        report = await comparison.run(repair=repair)
+        return report if only else await self._compare_files(report)
 
 
 class Verification:

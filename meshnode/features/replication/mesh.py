@@ -44,6 +44,7 @@ class Mesh:
         self.lock = asyncio.Lock()  # held while the network is started, stopped or reconfigured
         self.folder_problem = ""  # why the sync folder cannot be used
         self.folder_inbox: FolderInbox | None = None  # None until the sync folder has been read
+        self.folder_read_at = 0.0  # when the last finished reading began, by `time.monotonic`
         self._runtime = runtime
         self._last_states: Mapping[bytes, PeerState] = {}
 

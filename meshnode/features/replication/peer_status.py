@@ -54,6 +54,7 @@ class PeerState(msgspec.Struct, frozen=True):
     offered: PeerFilter | None = None  # its requested filter; None means use its stored hello
     links: frozenset[bytes] = frozenset()  # the sites that it reports being connected to
     stopped: str = ""  # why the outbound stream to it is stalled
+    has_failed: bool = False  # an error on this device, such as a full disk, ended the last connection
     incoming: int = 0  # events that it said it has yet to send
     report_current: bool = False  # connected peers have no newer progress report of it
 
@@ -113,6 +114,9 @@ class MeshSnapshot:
 
     def others(self) -> list[Member]:
         return [member for member in self.membership.members() if member.site != self.own]
+
+    def active_others(self) -> list[bytes]:
+        return [member.site for member in self.others() if member.cutoff is None]
 
     def class_of(self, schema: str, table: str) -> TableClass:
         return self._classes.get((schema, table), TableClass.SHARED)
@@ -177,7 +181,7 @@ def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> 
     row = mesh.rows.get(member.site)  # from its last hello or bundle; None if there has been no contact
     state = mesh.state_of(member.site)
     note = state.stopped or state.note
-    stuck = bool(state.stopped)
+    stuck = bool(state.stopped) or (state.has_failed and not state.linked)
     pending, groups = Backlog(), PeerGroups()
     blobs = 0
     in_folder = False  # all that the member lacks is waiting for it in the sync folder

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meshnode.api.views.common import ConflictCounts, PeerView, Status
+from meshnode.api.views.common import ConflictCounts, Status
 from meshnode.features.adoption.available import available_databases
 from meshnode.features.blobs.wanted import blobs_view
 from meshnode.features.clock.service import clock_warning
@@ -17,8 +17,8 @@ from meshnode.features.replication.peer_status import (
     lagging_groups,
     peer_views,
 )
+from meshnode.features.status.database_states import with_devices
 from meshnode.features.status.files import file_views
-from meshnode.features.status.summary import with_peer_states
 from meshnode.features.whole_files import status as whole_status
 from meshnode.home.directory import Home
 from meshnode.home.move_marker import moved_text, read_move_marker
@@ -28,7 +28,6 @@ from meshnode.runtime import row_queries
 from meshnode.store.log import event_counts
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.meta import may_publish
-from meshnode.store.tables import queries
 
 
 def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, encrypted: bool) -> Status:
@@ -63,7 +62,7 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
         unusable={view.table: view.unusable for view in tables if view.unusable},
         mismatches=mismatches[:MISMATCHES_SHOWN],
         mismatches_more=max(len(mismatches) - MISMATCHES_SHOWN, 0),
-        files=file_views(tx, home.path, mesh.membership),
+        files=with_devices(mesh, file_views(tx, home.path, mesh.membership)),
         blobs=blobs_view(tx),
         open_invites=invite_store.open_count(tx, mesh.now_ms),
         expired_invites=invite_store.expired_count(tx, mesh.now_ms),
@@ -83,14 +82,3 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
         lagging=lagging[:GROUPS_SHOWN],
         lagging_more=max(len(lagging) - GROUPS_SHOWN, 0),
     )
-
-
-def read_peers(mesh: MeshSnapshot) -> list[PeerView]:
-    """Return the peers with the states that they have in the status, without building the rest of it."""
-    peers, retired = peer_views(mesh), mesh.membership.retired(mesh.own) is not None
-    # Table problems matter only to a connected peer with `groups`, whose watermarks differ from this device's.
-    if not any(peer.linked and peer.groups for peer in peers):
-        return with_peer_states(peers, {}, {}, [], retired=retired)
-    unusable = {entry.text: why for entry, why in queries.registered_tables(mesh.tx) if isinstance(why, str)}
-    mismatches = find_mismatches(mesh)[:MISMATCHES_SHOWN]
-    return with_peer_states(peers, unusable, mesh.waiting, mismatches, retired=retired)

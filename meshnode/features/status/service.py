@@ -7,6 +7,7 @@ import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -15,6 +16,7 @@ from meshnode.api.interface import CONFLICTS_PER_PAGE
 from meshnode.api.views.common import PeerView, Status
 from meshnode.api.views.discovery import DiscoverView
 from meshnode.api.views.metrics import MetricView
+from meshnode.api.views.reconcile import VerifyReport
 from meshnode.api.views.replication import SyncStatus
 from meshnode.engine.conflicts import conflict_store
 from meshnode.errors import CorruptStateError
@@ -22,9 +24,11 @@ from meshnode.features.conflicts import grouping
 from meshnode.features.conflicts.causes import Causes
 from meshnode.features.conflicts.conflict_queries import stored_conflicts
 from meshnode.features.replication.mesh import Mesh
+from meshnode.features.status import database_states
 from meshnode.features.status.metrics import live_metrics, stored_metrics
-from meshnode.features.status.overview import read_peers, read_status
-from meshnode.features.status.summary import in_brief, with_states
+from meshnode.features.status.overview import read_status
+from meshnode.features.status.summary import in_brief, peers_with_states, with_states
+from meshnode.features.status.verdicts import Effect, verdicts
 from meshnode.home.lock import unreachable_node
 from meshnode.model.transports import TRANSPORT_HYPERSWARM
 from meshnode.runtime.runtime import Runtime
@@ -45,12 +49,25 @@ class StatusService:
         self._mesh = mesh
         self._config = config
         self._sharing = (-1, 0)  # the last change to any conflict, and how many then shared the card of another
+        self.publish_states = partial(database_states.publish, runtime)
+        self.follow_states = partial(database_states.follow, runtime)
 
     async def status(self) -> Status:
         return with_states(await self._counting_cards(await self._read_status()))
 
     async def peers(self) -> list[PeerView]:
-        return await self._mesh.read(read_peers)
+        return peers_with_states(await self._read_status())
+
+    async def compare_files(self, report: VerifyReport) -> VerifyReport:
+        """Add the adopted files to a comparison of two stores."""
+        files = (await self._read_status()).files
+
+        def there(effect: Effect) -> list[str]:
+            return [each.text for each in verdicts(files, effect) if each.device.site == report.site]
+
+        here = [f"{file.database}: {why}" for file in files for why in (file.problem, *file.versions) if why]
+        differing, notes = here + there(Effect.DIFFERS), there(Effect.NOTE | Effect.CAVEAT)
+        return msgspec.structs.replace(report, equal=report.equal and not differing, files=differing, notes=notes)
 
     async def follow_status(self) -> AsyncIterator[SyncStatus]:
         runtime, last = self._runtime, None

@@ -12,6 +12,7 @@ from meshnode.api import states
 from meshnode.api.views.common import AdoptedFileView, PeerView, Status
 from meshnode.api.views.replication import SyncStatus
 from meshnode.api.views.schema import MismatchView
+from meshnode.features.status.verdicts import Effect, verdicts
 from meshnode.home.config import DISABLED, ENABLE_HINT
 from meshnode.model.formatting import pluralize, span
 from meshnode.model.problems import Problem, Remedy, as_problem
@@ -25,7 +26,7 @@ class _Work(NamedTuple):
 
 
 def with_states(status: Status) -> Status:
-    peers = with_peer_states(status.peers, status.unusable, status.waiting, status.mismatches, retired=status.retired)
+    peers = peers_with_states(status)
     status = replace(status, peers=peers, available=[] if status.retired else status.available)
     status = replace(status, files=[_with_advice(file, status) if file.whole else file for file in status.files])
     if problem := next(problems(status), None):
@@ -36,6 +37,7 @@ def with_states(status: Status) -> Status:
     # An unreachable node runs in an application without a control socket, so its connections are unknown.
     offline = [peer for peer in peers if peer.state == states.OFFLINE and status.reachable]
     caveat = f", apart from any new changes on {_names(offline)} (offline)" if offline else ""
+    caveat += "".join(f"; {each.text}" for each in verdicts(status.files, Effect.CAVEAT)[:1])
     return replace(status, state=states.UP_TO_DATE, summary=f"Up to date{caveat}.")
 
 
@@ -43,7 +45,8 @@ def in_brief(status: Status) -> SyncStatus:
     """Reduce the result of `with_states` to what an application's window shows."""
     peers = [peer for peer in status.peers if not peer.retired]
     if problem := next(problems(status), None):
-        label = "update this application" if problem.code == "versions-differ" else label_of(problem)
+        is_outdated = problem.code == "versions-differ" and any(file.needs_upgrade for file in status.files)
+        label = "update this application" if is_outdated else label_of(problem)
         text = label[0].upper() + label[1:]
     elif work := next(_unfinished_work(status), None):
         text = f"Syncing: {work.text}"
@@ -60,25 +63,17 @@ def in_brief(status: Status) -> SyncStatus:
     )
 
 
-def with_peer_states(
-    peers: Sequence[PeerView],
-    unusable: Mapping[str, str],
-    held: Mapping[str, int],
-    mismatches: Sequence[MismatchView],
-    *,
-    retired: bool,
-) -> list[PeerView]:
-    """Fill in each peer's state. If this device is `retired`, nothing remains to be synced.
-
-    `unusable` gives the reason why each such table cannot sync. `held` counts the events that wait for each missing
-    table.
-    """
-    has_connection = any(peer.linked for peer in peers)
+def peers_with_states(status: Status) -> list[PeerView]:
+    """Fill in each peer's state. If this device is retired, nothing remains to be synced."""
+    has_connection = any(peer.linked for peer in status.peers)
+    differing = {each.device.site: each.text for each in verdicts(status.files, Effect.DIFFERS)}
     described = []
-    for peer in peers:
-        problem = _table_problem(peer, unusable, held, mismatches)
-        owed = replace(peer, behind=0, ahead=0, blobs_behind=0) if retired else peer
+    for peer in status.peers:
+        problem = _table_problem(peer, status.unusable, status.waiting, status.mismatches)
+        owed = replace(peer, behind=0, ahead=0, blobs_behind=0) if status.retired else peer
         state, detail = states.peer_state(owed, problem, has_connection=has_connection)
+        if state == states.UP_TO_DATE and peer.site in differing:  # its node has everything, but its file does not
+            state, detail = states.SYNCING, differing[peer.site]
         described.append(replace(peer, state=state, detail=detail))
     return described
 
@@ -133,6 +128,8 @@ def _with_advice(file: AdoptedFileView, status: Status) -> AdoptedFileView:
         advice = "Do not open it here yet."
     elif not status.running:
         advice = "Start the node before you open it here: another device may have changed it."
+    elif in_use := verdicts([file], Effect.DO_NOT_OPEN):
+        advice = f"Do not open it here yet: {in_use[0].text}."
     elif sending:
         advice = f"Do not open it here yet: changes from {_names(sending)} have not arrived."
     else:
@@ -179,8 +176,10 @@ def _data_problems(status: Status) -> Iterator[Problem]:
         if table not in status.unusable and table not in not_adopted:
             text = f"{pluralize(held, 'change')} waiting for missing table {table}"
             yield Problem("table-missing", text, data={"table": table, "count": held})
+    released_on = {each.site for file in status.files for each in file.devices if each.state == "released"}
     for mismatch in status.mismatches:
-        if not mismatch.fix_elsewhere and mismatch.table not in not_adopted:
+        is_expected = mismatch.table in not_adopted or (mismatch.kind == "table" and mismatch.site in released_on)
+        if not (mismatch.fix_elsewhere or is_expected):
             yield Problem("tables-differ", f"Mismatch in {mismatch.message}", data={"table": mismatch.table})
     for name in sorted({group.name or group.site[:8] for group in status.lagging if group.reason == "rejected"}):
         text = f"Changes from {name} were rejected"
@@ -211,7 +210,8 @@ def progress_lines(status: Status, most_gaps: int) -> Iterator[str]:
 
 def _unfinished_work(status: Status) -> Iterator[_Work]:
     """Yield each reason why the node is still syncing, most important first."""
-    if syncing := [peer for peer in status.peers if peer.state == states.SYNCING]:
+    exchanging = (peer for peer in status.peers if peer.incoming or not states.is_delivered(peer))
+    if syncing := [peer for peer in exchanging if peer.state == states.SYNCING]:
         yield _Work(f"exchanging changes with {_names(syncing)}")
     if unread := [peer for peer in status.peers if peer.site in status.folder_unread and not peer.linked]:
         yield _Work(f"changes from {_names(unread)} are arriving through the sync folder")
@@ -223,6 +223,7 @@ def _unfinished_work(status: Status) -> Iterator[_Work]:
             yield _Work(f"{name} (local changes stay on this device while it is a reader)")
         elif file.state != states.UP_TO_DATE:
             yield _Work(name, file.problem or "changes are being signed or written")
+    yield from (_Work(each.text) for each in verdicts(status.files, Effect.DIFFERS))
     if status.blobs.missing:
         yield _Work(download_text(status))
     if away := [peer for peer in status.peers if peer.state == states.OFFLINE and not states.is_delivered(peer)]:

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Container, Hashable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
 from meshnode.api.states import is_delivered, wait_reason, wait_text
-from meshnode.api.views.common import BehindView, PeerView, WaitResult
+from meshnode.api.views.common import AdoptedFileView, BehindView, PeerView, WaitResult
 from meshnode.errors import BehindError
 from meshnode.features.adoption.status import reader_changes
 from meshnode.features.blobs.wanted import unfinished_reason
@@ -20,10 +22,15 @@ from meshnode.features.replication.handlers import RowComparison
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, peer_views
 from meshnode.features.status import files
+from meshnode.features.status.database_states import with_devices
+from meshnode.features.status.sending import sent_result
+from meshnode.features.status.verdicts import Effect, verdicts
 from meshnode.home.config import DISABLED
+from meshnode.limits import HANDSHAKE_S
 from meshnode.model.ancestry import Periods
 from meshnode.model.scope import Scope
 from meshnode.model.site import site_text
+from meshnode.model.transports import TRANSPORT_QUIC
 from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
@@ -38,6 +45,8 @@ _POLL_S = 1.0  # longest interval between two checks while waiting
 _PAUSE_FACTOR = 10  # the pause after a check, as a multiple of its duration
 _MAX_PAUSE_S = 0.1
 
+DIAL_S = 3.0  # how long a member on the local network gets to answer a dial
+_REDIAL_S: Final = 15.0  # waits that follow each other share a round of dialing
 ANSWER_S: Final = 2.0  # the least time that a member gets to answer, so that a short wait can succeed
 CHANGING_ROUNDS: Final = 20  # a member that never stops writing must not keep a wait from ending
 
@@ -49,30 +58,72 @@ class WaitService:
         self._runtime = runtime
         self._mesh = mesh
         self._update_definitions = update_definitions
+        self._dialed_at = -_REDIAL_S
 
-    async def wait(self, *, timeout_s: float, live_only: bool = False) -> WaitResult:
+    async def wait(self, *, timeout_s: float, live_only: bool = False, sent: bool = False) -> WaitResult:
         if self._runtime.running:
-            return await self._finish(await self._until_complete(timeout_s, live_only=live_only))
-        return await self._finish(await self._mesh.read(lambda mesh: self._stored_result(mesh, live_only=live_only)))
+            deadline = time.monotonic() + timeout_s
+            if sent:
+                return await self._finish(await self._until_sent(deadline))
+            if timeout_s > 0 and not live_only:
+                await self._make_contact(deadline - timeout_s / 2)  # a short wait must have time left to sync
+            return await self._finish(await self._until_complete(deadline - time.monotonic(), live_only=live_only))
+        return await self._finish(await self._mesh.read(partial(self._stored_result, live_only=live_only, sent=sent)))
 
     async def wait_synced(self, peer: str | None, timeout_s: float) -> WaitResult:
-        only = (
-            await self._runtime.storage.read(lambda tx: self._mesh.others(tx, peer)[0].site)
-            if peer is not None
-            else None
-        )
+        only = None if peer is None else await self._mesh.read(lambda mesh: self._mesh.others(mesh.tx, peer)[0].site)
         result = await self._finish(await self._until_complete(timeout_s, only=only, require_contact=True))
         if not result.complete:
             raise BehindError(f"sync is incomplete after {timeout_s:g} s: {wait_text(result)}")
         return result
 
-    def _stored_result(self, mesh: MeshSnapshot, *, live_only: bool) -> WaitResult:
+    async def _make_contact(self, deadline: float) -> None:
+        """Give the disconnected members one round of dialing, and the sync folder one reading."""
+        mesh, began = self._mesh, time.monotonic()
+        sites = await mesh.read(MeshSnapshot.active_others)
+        round_s = DIAL_S if set(mesh.config.transports) == {TRANSPORT_QUIC} else HANDSHAKE_S
+        while (network := mesh.network) and (absent := {site for site in sites if not network.driver_to(site)}):
+            if began > self._dialed_at + _REDIAL_S:
+                self._dialed_at = began
+                await network.wake(absent)
+            # A member that has connected may still owe its hello.
+            is_dialing = time.monotonic() < self._dialed_at + round_s or absent & network.linked
+            is_reading = mesh.config.sync_folder and not mesh.folder_problem and mesh.folder_read_at < began
+            if not (is_dialing or is_reading) or time.monotonic() >= deadline:
+                return
+            await asyncio.sleep(_MAX_PAUSE_S)
+
+    async def _until_sent(self, deadline: float) -> WaitResult:
+        """Wait until the files' changes are in the store, and the store's have left this device."""
+        while True:
+            stale_files = await self._sync_files(min(deadline - time.monotonic(), FLUSH_S))
+            result = _with_files(await self._mesh.read(partial(sent_result, config=self._mesh.config)), stale_files)
+            if result.complete or time.monotonic() >= deadline:
+                return result
+            await asyncio.sleep(_POLL_S / 4)
+
+    def _files(self, mesh: MeshSnapshot) -> list[AdoptedFileView]:
+        return with_devices(mesh, files.file_views(mesh.tx, self._runtime.home.path, mesh.membership))
+
+    def _with_other_files(self, mesh: MeshSnapshot, result: WaitResult, peers: Sequence[PeerView]) -> WaitResult:
+        """Add those of these members whose files are known to differ."""
+        differing, behind = verdicts(self._files(mesh), Effect.DIFFERS), {each.site: each for each in result.behind}
+        for peer in peers:
+            if reasons := [each.dated(mesh.now_ms) for each in differing if each.device.site == peer.site]:
+                earlier = [behind[peer.site].reason] if peer.site in behind else []
+                behind[peer.site] = _behind_view(peer, ", ".join(reasons + earlier))
+        return replace(result, complete=result.complete and not behind, behind=[*behind.values()])
+
+    def _stored_result(self, mesh: MeshSnapshot, *, live_only: bool, sent: bool) -> WaitResult:
         """Answer from the database alone, because a stopped node has nothing to wait for."""
+        stale_files = partial(files.unfinished_work, mesh.tx, self._runtime.home.path, mesh.membership)
+        if sent:
+            return _with_files(sent_result(mesh, self._mesh.config), stale_files())
         result = wait_result(peer_views(mesh), live_only=live_only)
         if not result.complete:
             return replace(result, reason=self._runtime.not_running_reason())
-        stale_files = files.unfinished_work(mesh.tx, self._runtime.home.path, mesh.membership)
-        return _with_files(_with_reasons(result, unfinished_reason(mesh.tx)), stale_files)
+        result = self._with_other_files(mesh, result, peer_views(mesh))
+        return _with_files(_with_reasons(result, unfinished_reason(mesh.tx)), stale_files())
 
     async def _finish(self, result: WaitResult) -> WaitResult:
         return result if self._runtime.closed else await self._mesh.read(lambda mesh: self._with_report(mesh, result))
@@ -85,11 +136,13 @@ class WaitService:
         home, member = self._runtime.home.path, mesh.membership.by_site.get(mesh.own)
         for is_edit, text in reader_changes(mesh.tx, home) if member and member.role == "reader" else ():
             result = _with_reasons(result, text) if is_edit else replace(result, warnings=[*result.warnings, text])
-        mismatches, views = find_mismatches(mesh), files.file_views(mesh.tx, home, mesh.membership)
+        mismatches, views = find_mismatches(mesh), self._files(mesh)
         return replace(
             result,
             mismatches=mismatches[:MISMATCHES_SHOWN],
             mismatches_more=max(len(mismatches) - MISMATCHES_SHOWN, 0),
+            unreached=sorted(mesh.name_of(site) for site in mesh.active_others() if not mesh.state_of(site).linked),
+            notes=[each.dated(mesh.now_ms) for each in verdicts(views, Effect.NOTE | Effect.CAVEAT)],
             versions=[f"{file.database}: {line}" for file in views for line in file.versions],
             waits_for={file.database: file.waits_for for file in views if file.waits_for and not result.complete},
         )
@@ -105,10 +158,9 @@ class WaitService:
         scopes = await self._runtime.storage.read(lambda tx: _scopes_of_recent_peers(tx, disconnected))
         network = self._mesh.network
         rows = await network.comparisons.unasked_rows() if network and scopes else []
-        can_ask = any(scope.contains(row.schema, row.table) for scope in scopes for row in rows)
-        return (
-            "the values of deleted rows in conflicts have not been fetched: connect another device" if can_ask else ""
-        )
+        if any(scope.contains(row.schema, row.table) for scope in scopes for row in rows):
+            return "the values of deleted rows in conflicts have not been fetched: connect another device"
+        return ""
 
     async def _merge_count(self) -> int | None:
         """Return a counter of automatic merges of concurrent edits, or None while one is queued.
@@ -141,14 +193,16 @@ class WaitService:
             if result.complete and not stale_files:  # for the events that arrived during the check
                 stale_files = await self._sync_files(min(deadline - loop.time(), FLUSH_S))
             result = await row_check.add_to(_with_files(result, stale_files), views)
+            rows_differ_for_good = row_check.is_final and not result.complete
+            awaited = [view for view in views if view.linked or not live_only]
+            if result.complete or loop.time() >= deadline:  # at the end, they explain why rows were not compared
+                result = await self._mesh.read(partial(self._with_other_files, result=result, peers=awaited))
             if result.complete and (merges_before is None or merges_before != await self._merge_count()):
                 result = _with_reasons(result, "concurrent edits are being merged")
-                row_check.is_final = False
             if result.complete and not live_only and (reason := await self._deleted_rows_reason(views)):
                 result = _with_reasons(result, reason)
-                row_check.is_final = False
             remaining_s = deadline - loop.time()
-            if result.complete or row_check.is_final or remaining_s <= 0 or self._runtime.closed:
+            if result.complete or rows_differ_for_good or remaining_s <= 0 or self._runtime.closed:
                 return result if result.complete or self._mesh.config.enabled else replace(result, reason=DISABLED)
             if loop.time() >= hurry_at:
                 hurry_at = loop.time() + _POLL_S  # rate-limited, because hurrying wakes this loop

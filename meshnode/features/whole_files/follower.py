@@ -45,6 +45,7 @@ LOG = logging.getLogger("meshnode.node")
 POLL_S = 0.5
 QUIET_S = access.Timing().quiet_s  # before a closed file is read, or a defect is believed
 OPEN_QUIET_S = 3.0  # before an open file is read, since that can delay the application's commits
+OPEN_POLL_S = 1.0  # between two looks at whether a program has the file open
 _REST_FACTOR: Final = 10  # an open file must also be quiet for this many times as long as its last reading took
 _REST_S: Final = 0.1  # between rounds, while the store keeps changing
 _RETRY_S: Final = (5.0, 600.0)  # the first and the longest pause after an error
@@ -78,6 +79,9 @@ class Follower:
             found, now = await asyncio.to_thread(snapshots.stamp_of, self.path), time.monotonic()
             if found != stamp:
                 stamp, quiet_since, retry_at = found, now, now
+                self._runtime.storage.changed.notify()  # the file's state has changed, although the store has not
+            if (self._state.is_open or await asyncio.to_thread(self._has_wal)) and not retry_s:
+                retry_at = min(retry_at, now + OPEN_POLL_S)  # a round notices that it was opened or closed
             if changed.is_set() and not retry_s:  # after an error, the pause holds whatever arrives
                 retry_at = now
             changed = self._runtime.storage.changed.listen()
@@ -114,10 +118,23 @@ class Follower:
             except MeshError:  # the store cannot be written either, so only try again
                 self._state = replace(self._state, error=error or "the store cannot be written", wait=Wait.NONE)
 
+    def _has_wal(self) -> bool:
+        return Path(f"{self.path.resolve()}-wal").exists()
+
+    def _is_open(self, stamp: Stamp) -> bool:
+        """Return whether a program has the file open. One without a sign of use is left alone. This blocks."""
+        try:
+            if self._state.is_open or stamp != self._state.stamp or self._has_wal():
+                replacement.check_closed(self.path)
+        except (MeshError, OSError) as error:
+            return isinstance(error, access.InUseError)
+        return False
+
     async def _run_pass(self, *, only_if_closed: bool) -> bool:
         """Read the file if need be, and take the next step. Return whether the file must be read again."""
         graph, is_writer = await self._read_table()
         stamp = await asyncio.to_thread(snapshots.stamp_of, self.path)
+        await self._save(replace(self._state, is_open=await self._in_thread(partial(self._is_open, stamp))))
         if stamp != self._state.stamp or await self._has_content_to_store(graph, is_writer=is_writer):
             with ExitStack() as stack:
                 folder = await asyncio.to_thread(stack.enter_context, scratch_folder(self._runtime.home.path))

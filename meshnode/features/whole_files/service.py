@@ -326,7 +326,9 @@ class FileRouter:
                 if files and len(files) + len(others) > 1:
                     raise UsageError("several databases are adopted; give the path of the database to release")
                 found = files[0] if files else None
-            return await (self._by_rows.release_file(file) if found is None else self._whole.release(found))
+            released = await (self._by_rows.release_file(file) if found is None else self._whole.release(found))
+        await self._runtime.publish_states()  # a node that starts without files does not
+        return released
 
     async def adopted_files(self) -> list[AdoptedFileView]:
         return [*await self._by_rows.adopted_files(), *await self._whole.views()]

@@ -70,6 +70,7 @@ class FileState(msgspec.Struct, frozen=True, kw_only=True):
     installing: Installation | None = None
     copy: str = ""  # the latest copy in `before-adopt`
     warning: str = ""  # that this copy seems to be another application's database
+    is_open: bool = False  # a program had it open at the last look
     error: str = ""  # why the last round failed
     wait: Wait = Wait.NONE  # what ends that error, if it ends without the user
 

@@ -16,10 +16,12 @@ from meshnode.features.whole_files.state import Defect, FileState, Reading, Step
 from meshnode.features.whole_files.version_table import VersionTable, device_names
 from meshnode.features.whole_files.versions import Content, Version
 from meshnode.model.formatting import quoted
+from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.membership import Membership
 from meshnode.model.notice_kinds import NEWER_VERSION
 from meshnode.model.problems import Problem, Remedy, as_problem
 from meshnode.model.record import READER
+from meshnode.model.schema_records import DatabaseState
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
@@ -75,6 +77,19 @@ def _file_view(tx: Tx, home: Path, membership: Membership, file: WholeFile) -> A
         may_open=found.may_open,
         backup=known.copy,
     )
+
+
+def own_state(tx: Tx, home: Path, membership: Membership, file: WholeFile) -> tuple[DatabaseState, Hlc]:
+    """Return what the other devices are told of a file: its state, and the clock of its version."""
+    view, graph = _file_view(tx, home, membership, file), version_table.read(tx, file.schema).graph
+    known = state.recognized(state.load(tx, file), graph)
+    version = Hlc(*known.base.hlc) if known.base else ZERO
+    if view.state == states.PAUSED:
+        return DatabaseState.PAUSED, version
+    if view.state == states.UP_TO_DATE:
+        return DatabaseState.OPEN if known.is_open else DatabaseState.CURRENT, version
+    is_changed = stamp_of(home / file.path) != known.stamp or state.next_step(known, graph) is Step.PUBLISH
+    return DatabaseState.UNSENT if is_changed and not known.gives_way else DatabaseState.BEHIND, version
 
 
 def unfinished_work(tx: Tx, home: Path, membership: Membership) -> dict[str, str]:

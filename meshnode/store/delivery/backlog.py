@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.policy import TableClass
-from meshnode.model.schema_records import PAUSES_TABLE
+from meshnode.model.schema_records import PSEUDO_SCHEMA
 from meshnode.store.delivery import policies
 from meshnode.store.delivery.inbound import read_inbound
 from meshnode.store.delivery.outbound_stream import (
@@ -240,11 +240,11 @@ def own_number(reads: Queryable) -> int | None:
 def records_after(reads: Queryable, stream: Stream, cursor: int, allows: Allows) -> int:
     """Count the membership and schema records after a cursor, except schema records that the peer will not get.
 
-    Those are its own, and those of tables that the policy or its scope (`allows`) excludes. Lists of pauses do not
-    count either, because they only accompany events.
+    Those are its own, and those of tables that the policy or its scope (`allows`) excludes. Pauses and the states
+    of databases do not count either, because they are not changes that a user waits for.
     """
     count = int(reads.execute("SELECT count(*) FROM meshnode_records WHERE position > ?", (cursor,)).fetchone()[0])
-    subjects = [each[1:] for each in schema_records.subjects(reads, cursor) if each[2:4] != PAUSES_TABLE]
+    subjects = [each[1:] for each in schema_records.subjects(reads, cursor) if each[2] != PSEUDO_SCHEMA]
     if signers := {signer for signer, *_ in subjects} - {stream.peer}:
         allowed = SchemaFilter(reads, policies.read(reads), allows, signers)
         count += sum(allowed(*each) for each in subjects)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Container
 from typing import Final
 
 from meshnode.model.policy import Policy, TableClass
-from meshnode.model.schema_records import PAUSES_TABLE
+from meshnode.model.schema_records import PAUSES_TABLE, STATES_TABLE
 from meshnode.model.tokens import plain_name
 from meshnode.store.delivery import resend_queue
 from meshnode.store.delivery.outbound_stream import Stream
@@ -45,8 +45,8 @@ class SchemaFilter:
         """Return whether the peer may receive a record. One without a table is not limited by scope or policy."""
         if signer not in self._signers:
             return False
-        # A signer's list of pauses is stored under a pseudo table, but concerns all of its events (profile §27.8).
-        if schema is None or table is None or (schema, table) == PAUSES_TABLE:
+        # A signer's pauses and database states are stored under pseudo tables, but concern every member.
+        if schema is None or table is None or (schema, table) in (PAUSES_TABLE, STATES_TABLE):
             return True
         return self._in_scope(schema, table) and replicates(self._tx, self._policy, schema, table, raw=bool(raw))
 

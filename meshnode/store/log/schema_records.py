@@ -13,7 +13,7 @@ from meshnode.errors import REPAIR_ADVICE, CorruptStateError, EnvelopeError
 from meshnode.model.ancestry import NODE_FILE
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.schema_records import (
-    PAUSES_TABLE,
+    PSEUDO_SCHEMA,
     HistoryCut,
     Published,
     SchemaRecord,
@@ -74,7 +74,7 @@ def definitions_of(tx: Queryable, schema: str, table: str) -> list[TableDefiniti
 
 
 def generation(tx: Queryable) -> int:
-    """Return a number that changes whenever a record is stored."""
+    """Return a number that changes whenever a record about tables is stored."""
     return int(meta.read(tx, _GENERATION) or 0)
 
 
@@ -94,10 +94,10 @@ def is_stored(tx: Queryable, record_id: bytes) -> bool:
     return tx.execute(query, (record_id,)).fetchone() is not None
 
 
-def last_issued(tx: Queryable, signer: bytes, *, of_pauses: bool) -> Hlc:
-    """Return the `issued` of a signer's list of pauses, or else the highest among its other records."""
-    query = "SELECT max(issued) FROM meshnode_schema_records WHERE signer = ? AND (schema IS ? AND name IS ?) = ?"
-    (packed,) = tx.execute(query, (signer, *PAUSES_TABLE, of_pauses)).fetchone()
+def last_issued(tx: Queryable, signer: bytes, *, of_pseudo_tables: bool) -> Hlc:
+    """Return the highest `issued` among a signer's cuts of the pseudo tables, or else among its other records."""
+    query = "SELECT max(issued) FROM meshnode_schema_records WHERE signer = ? AND (schema IS ?) = ?"
+    (packed,) = tx.execute(query, (signer, PSEUDO_SCHEMA, of_pseudo_tables)).fetchone()
     return ZERO if packed is None else Hlc(*_CLOCK.unpack(packed))
 
 
@@ -140,7 +140,8 @@ def insert(tx: Tx, record: SchemaRecord) -> None:
             record.data,
         ),
     )
-    meta.write(tx, _GENERATION, generation(tx) + 1)
+    if record.is_about_tables:
+        meta.write(tx, _GENERATION, generation(tx) + 1)
 
 
 def _table_of(record: SchemaRecord) -> tuple[str | None, str | None, bool]:

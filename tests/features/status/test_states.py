@@ -12,7 +12,7 @@ from meshnode.api.states import file_state
 from meshnode.api.views.common import AdoptedFileView, AvailableDatabaseView, ConflictCounts, PeerView, Status
 from meshnode.cli.commands.status import mismatch_lines
 from meshnode.control.web.dashboard import state_of
-from meshnode.features.status.summary import with_states
+from meshnode.features.status.summary import in_brief, with_states
 from meshnode.features.status.wait import wait_result
 
 pytestmark = pytest.mark.slow
@@ -75,6 +75,12 @@ def test_file_states(fields, state, of_node):
     status = status_of({}, files=[AdoptedFileView(database="app.db", state=state, **fields)])
     assert status.state == of_node
     assert (state_of(status).kind == "warn") == (of_node == "needs attention")
+
+
+@pytest.mark.parametrize(("is_older", "text"), [(True, "Update this application"), (False, "Versions differ")])
+def test_only_a_version_that_is_known_to_be_older_asks_for_an_update(is_older, text):
+    file = AdoptedFileView(database="app.db", state="versions differ", versions=["x"], needs_upgrade=is_older)
+    assert in_brief(status_of({}, files=[file])).text == text
 
 
 def test_the_summary_is_the_most_urgent_problem():

@@ -197,6 +197,10 @@ class Mesh:
                         if self.has("relay") and "sync folder" in result.reason:  # no connection can replace that file
                             self.shared_folder.finish([each.sync_folder for each in self.members])
                         await asyncio.sleep(1)  # `wait` returns at once if it has found rows that differ
+                if not (result.versions or result.notes or result.mismatches):  # these announce a difference
+                    reached = [each for each in self.members if each.name not in result.unreached]
+                    if difference := self.difference(reached):
+                        self.report(Finding(f"wait on {device.name} succeeded: {difference}", checker="files_equal"))
             if before == [self.rows(device) for device in self.members]:
                 self.awaiting_merge.clear()
                 return ""
@@ -238,9 +242,9 @@ class Mesh:
         with device.connect() as db:
             return self.history.rows(db)
 
-    def difference(self) -> str:
+    def difference(self, devices: list[Device] | None = None) -> str:
         """Describe where two files differ, or return an empty string."""
-        first, *others = self.members
+        first, *others = devices or self.members
         for other in others:
             for (table, ours), theirs in zip(self.rows(first).items(), self.rows(other).values(), strict=True):
                 if repr(ours) != repr(theirs):  # unlike ==, this tells 1 from 1.0

@@ -1,0 +1,129 @@
+"""Exchange the state of each database with the members: publish this device's, and read theirs (profile §21.9)."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from meshnode.api import states
+from meshnode.api.views.common import AdoptedFileView, DeviceStateView
+from meshnode.engine.core.schema_signing import sign_and_store
+from meshnode.errors import CorruptStateError, MeshError
+from meshnode.features.replication.peer_status import MeshSnapshot
+from meshnode.features.whole_files import status as whole
+from meshnode.features.whole_files import version_table
+from meshnode.home.network_settings import SOFTWARE
+from meshnode.model.progress_report import name_tag
+from meshnode.model.schema_records import STATES_TABLE, DatabaseState, HistoryCut, PublishedState
+from meshnode.model.site import site_text
+from meshnode.runtime.runtime import Runtime
+from meshnode.store.log import schema_records
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import adopted_files, whole_files
+from meshnode.util.log_events import LogEvent, log_event
+
+LOG = logging.getLogger("meshnode.node")
+_REST_S: Final = 0.5  # most states that a change causes are over by then
+
+
+async def follow(runtime: Runtime) -> None:
+    """Publish until cancelled. An idle node neither reads nor writes."""
+    await publish(runtime, even_if_unchanged=True)  # after a restore, the members have a later record than this store
+    while True:
+        changed = runtime.storage.changed.listen()
+        await publish(runtime)
+        await changed.wait()
+        await asyncio.sleep(_REST_S)
+
+
+async def publish(runtime: Runtime, *, even_if_unchanged: bool = False) -> None:
+    """Sign the states if they have changed. A failure is logged, and the next call tries again."""
+    try:
+        before, now = await runtime.storage.read(lambda tx: _read(runtime, tx))
+        if now and (now != before or even_if_unchanged):
+            record = HistoryCut(*STATES_TABLE, databases=now, software=SOFTWARE)
+            await runtime.storage.transact(lambda context, tx: sign_and_store(context, tx, record, ""))
+            runtime.peers.log_grew()
+    except MeshError as error:
+        log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work="publishing database states", reason=str(error))
+
+
+def _read(runtime: Runtime, tx: Tx) -> tuple[tuple[PublishedState, ...], tuple[PublishedState, ...]]:
+    """Return the states as they were last published, and as they are now."""
+    context, home = runtime.storage.engine.context, runtime.home.path
+    mesh_id, files = context.mesh_id, adopted_files.read_all(tx)
+    now = [PublishedState(name_tag(mesh_id, each.options.schema), _state_by_rows(each), each.no) for each in files]
+    for each in whole_files.read_all(tx):
+        state, version = whole.own_state(tx, home, context.membership, each)
+        now.append(PublishedState(name_tag(mesh_id, each.schema), state, version=version))
+    record = schema_records.cut_by(tx, context.site, *STATES_TABLE)
+    before = record.databases if record and record.databases else ()
+    in_use = {each.schema for each in now}
+    released = [replace(each, state=DatabaseState.RELEASED) for each in before if each.schema not in in_use]
+    return before, (*now, *released)
+
+
+def _state_by_rows(file: adopted_files.AdoptedFile) -> DatabaseState:
+    """Return a file's state. Rows that are merely on their way do not count, or every write would sign two records."""
+    if not file.state.problem:
+        return DatabaseState.CURRENT
+    if file.state.wait in states.WAITS_FOR_APPLICATION:
+        return DatabaseState.OPEN
+    return DatabaseState.BEHIND if file.state.wait in states.WAITS_FOR_DATA else DatabaseState.PAUSED
+
+
+def with_devices(mesh: MeshSnapshot, files: Sequence[AdoptedFileView]) -> list[AdoptedFileView]:
+    try:
+        return [replace(file, devices=[*map(_Database(mesh, file).on_device, mesh.active_others())]) for file in files]
+    except CorruptStateError:  # `check` and `doctor` report the damage, and status must still answer
+        return [*files]
+
+
+class _Database:
+    """Recognizes one of this device's files in the members' records."""
+
+    def __init__(self, mesh: MeshSnapshot, file: AdoptedFileView) -> None:
+        self._mesh = mesh
+        self._file = file
+        self._tag = name_tag(meta.read_bytes(mesh.tx, meta.MESH_ID), file.schema)
+        self._versions = version_table.read(mesh.tx, file.schema)
+        tables = defaultdict[tuple[bytes, int], set[str]](set)  # by site and file number
+        for site, each in schema_records.definitions(mesh.tx):
+            if each.schema == file.schema and each.file and not each.removed:
+                tables[site, each.file.file] |= {each.table, each.file.name}
+        # Several files that sync by rows can share a schema name, so their tables tell them apart.
+        self._unrelated = {key for key, names in tables.items() if file.tables and names.isdisjoint(file.tables)}
+        self._added_on = {site for site, _ in tables.keys() - self._unrelated}.union(self._versions.devices.values())
+
+    def on_device(self, site: bytes) -> DeviceStateView:
+        mesh, record = self._mesh, self._record_of(site)
+        state = DatabaseState.UNKNOWN if record is None and site in self._added_on else DatabaseState.NOT_ADDED
+        for each in record.databases if record and record.databases else ():
+            if each.schema == self._tag and (site, each.file) not in self._unrelated:
+                state = self._interpret(each)
+        at_ms = min(record.issued.physical, mesh.now_ms) if record else None
+        return DeviceStateView(site_text(site), mesh.name_of(site), mesh.state_of(site).linked, state.value, at_ms)
+
+    def _record_of(self, site: bytes) -> HistoryCut | None:
+        """Return a member's record, unless the member now runs another release, which may never replace it."""
+        mesh = self._mesh
+        record, hello = schema_records.cut_by(mesh.tx, site, *STATES_TABLE), mesh.rows.get(site)
+        is_outdated = record and hello and mesh.state_of(site).linked and hello.software != record.software
+        return None if is_outdated else record
+
+    def _interpret(self, published: PublishedState) -> DatabaseState:
+        """Correct a member's own view, which cannot account for the versions that have not reached it or left it."""
+        state, graph = DatabaseState(published.state), self._versions.graph
+        if state is not DatabaseState.RELEASED and (published.file is None) != self._file.whole:
+            return DatabaseState.OTHER_MODE
+        if not self._file.whole or graph.current is None or state not in (DatabaseState.CURRENT, DatabaseState.OPEN):
+            return state
+        if any(each.hlc == published.version for each in graph.with_digest(graph.current.digest)):
+            return state
+        return DatabaseState.UNSENT if published.version > graph.current.hlc else DatabaseState.BEHIND

@@ -1,0 +1,66 @@
+"""Whether this device may be turned off: its changes have reached another device or the sync folder."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+from typing import Final
+
+from meshnode.api.views.common import PeerView, WaitResult
+from meshnode.errors import MeshError
+from meshnode.features.replication.mesh import Mesh
+from meshnode.features.replication.peer_status import MeshSnapshot, peer_views
+from meshnode.home.config import Config
+from meshnode.model.formatting import first_names
+from meshnode.runtime.runtime import Runtime
+from meshnode.util.log_events import LogEvent, log_event
+
+LAST_SAVE_S: Final = 4.0  # the longest that sending may delay a stop
+_CAPTURE_S: Final = 2.5  # the part of it for reading the files
+
+LOG = logging.getLogger("meshnode.node")
+
+
+def sent_result(mesh: MeshSnapshot, config: Config) -> WaitResult:
+    """Check whether the stored changes can reach the other devices without this one."""
+    peers = [peer for peer in peer_views(mesh) if not peer.retired]
+    lacking = [peer.name or peer.short for peer in peers if _lacks_changes(peer) and not peer.in_folder]
+    if not lacking or any(_can_relay(mesh, peer) for peer in peers):
+        return WaitResult(complete=True, members=len(peers))
+    reason = (
+        f"some changes have not reached {first_names(lacking)}{' or the sync folder' if config.sync_folder else ''}"
+    )
+    return WaitResult(complete=False, members=len(peers), reason=reason)
+
+
+def _lacks_changes(peer: PeerView) -> bool:
+    return bool(peer.behind or peer.blobs_behind or peer.stuck)
+
+
+def _can_relay(mesh: MeshSnapshot, peer: PeerView) -> bool:
+    """Return whether a member has everything. One with a narrow scope lacks nothing, and still does not."""
+    scope = mesh.offered_to(bytes.fromhex(peer.site)).scope
+    return not _lacks_changes(peer) and all(scope.contains(schema, table) for _, schema, table in mesh.applied)
+
+
+async def send_last_save(runtime: Runtime, mesh: Mesh) -> None:
+    """Capture the files, and let the connected members acknowledge everything. Log what is left after `LAST_SAVE_S`."""
+
+    def is_acknowledged(snapshot: MeshSnapshot) -> bool:
+        connected = (peer for peer in peer_views(snapshot) if peer.linked and not peer.stuck)
+        return not any(_lacks_changes(peer) or peer.in_flight for peer in connected)
+
+    stale_files, unfinished = {}, "the adopted files could not be read in time"
+    with suppress(TimeoutError, MeshError):
+        async with asyncio.timeout(LAST_SAVE_S):
+            stale_files = await runtime.files.flush(_CAPTURE_S)
+            if await runtime.sync_whole_files(_CAPTURE_S):  # a round that adds a version gives that as a reason
+                stale_files |= await runtime.sync_whole_files(0)
+            await runtime.publish_states()
+            runtime.peers.hurry()
+            unfinished = "a connected device has not acknowledged every change"
+            await runtime.storage.changed.poll(lambda: mesh.read(is_acknowledged), bool, 2 * LAST_SAVE_S)
+            unfinished = ""
+    for reason in filter(None, [unfinished, *(f"{path}: {why}" for path, why in stale_files.items())]):
+        log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work="sending the last changes", reason=reason)
