@@ -160,7 +160,10 @@ async def check_notices(context: DiagnosticContext) -> list[FindingView]:
 async def check_adopted(context: DiagnosticContext) -> list[FindingView]:
     """Report the trouble with adopted files, here and on the other devices."""
     here = await asyncio.to_thread(_check_own_files, context)
-    differing = verdicts((await context.status()).files, Effect.DIFFERS)
+    try:
+        differing = verdicts((await context.status()).files, Effect.DIFFERS)
+    except CheckSkippedError:  # the node cannot be opened, which other checks report
+        return here
     return here + [warned("adopted", each.dated(context.now_ms), "run `meshnode status` there") for each in differing]
 
 
