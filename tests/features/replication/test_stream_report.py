@@ -232,7 +232,7 @@ def test_an_event_to_be_offered_that_cannot_be_read_stops_the_stream_until_it_is
     wire = Wire(left, right)
     wire.settle()
     assert wire.left.session.stopped == fault
-    assert right.rows().keys() == {"n2"}, "what this node wrote comes first"
+    assert right.rows() == {}, "a later write must not overtake it"
     assert left.query("SELECT offer_cursor FROM meshnode_outbound ORDER BY site_no") == before
     left.query(repair)
     later(left, CYCLE_MS)
