@@ -349,7 +349,7 @@ class FrameStager:
     def _new_events(self) -> bool:
         """Stage the next events in log order. A batch that skips events is specific to this peer, and not cached."""
         last, end = self._in_order_to, self._context.next_position - 1
-        self._stopped_at = last if max(last, self.cursor) < end else None
+        self._stopped_at = last if last < end and self._has_own_event_after(max(last, self.cursor)) else None
         if self.cursor == end or (self._stopped_at is not None and self.cursor >= last):
             return False
         query = self._tx, self.cursor, self._stream.no, self._allowed, end, self._batch
@@ -366,6 +366,9 @@ class FrameStager:
         # The scan reached its bound without finding anything to send, so it continues in the next transaction.
         self._log_scan_pending = not batch.positions and not batch.exhausted
         return not (batch.exhausted or self._log_scan_pending)
+
+    def _has_own_event_after(self, position: int) -> bool:
+        return bool(offers.newest_of(self._tx, self._context.sites.number(self._tx, self._context.site), position, 1))
 
     def _offers(self) -> bool:
         planner = self._planner
