@@ -170,6 +170,7 @@ class VersionChange(msgspec.Struct, frozen=True, omit_defaults=True):
     waits_for: tuple[bytes, ...] = ()  # in an announcement, the members that cannot read ancestry (profile §27.2)
     ends: tuple[bytes, Hlc] | None = None  # the signer and `issued` of an announcement whose signer was downgraded
     declared: bool = False  # the application has marked the migration, so no other write is among its events
+    moves: bool = False  # that migration may have moved users' values from one row to another
 
 
 class AuthorSum(msgspec.Struct, frozen=True, array_like=True):

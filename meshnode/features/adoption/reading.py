@@ -80,12 +80,12 @@ class FileReader:
         migration = None if session.is_announced and not scans else Migration(session, db)
         if migration is not None:
             self._confirm_deletions(scans)
-            migration.study_new_columns()
+            migration.study()
             if session.finished_migration:
                 self._migrated = VersionChanged(migration.is_watched, Seeds(), migration.converts, edits={})
             elif migration.changes_version:
                 self._migrated = VersionChanged(migration.is_watched, Seeds())
-        starters = session.run(self._expect_starter_rows) if migration and session.options.own else None
+        starters = self._expect_starter_rows(migration) if migration and session.options.own else None
         rows = sum(app_file.count_rows(db, table.app) for table in session.tables if table.no in scans)
         if scans:
             session.host.progress("reading", 0, rows)
@@ -126,11 +126,10 @@ class FileReader:
             session.host.progress("signing", 0, rows)
         return True
 
-    def _expect_starter_rows(self, workspace: Workspace) -> StarterCapture:
-        session = self._session
-        starters = StarterCapture(
-            workspace, session.state, session.new_tables, is_declared=session.is_declared_migration
-        )
+    def _expect_starter_rows(self, migration: Migration) -> StarterCapture:
+        session, moved = self._session, migration.removed.ids_and_times
+        new, is_declared = session.new_tables, session.is_declared_migration
+        starters = session.run(lambda each: StarterCapture(each, session.state, new, moved, is_declared=is_declared))
         self._starters = starters.tables
         return starters
 

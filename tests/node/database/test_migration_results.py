@@ -70,6 +70,27 @@ def test_a_delete_conflicts_with_an_unseen_edit_that_was_converted(mesh, files, 
     assert [each.ours.value for each in next(iter(mesh)).conflicts()] == [{"price": 600}]
 
 
+@connected_and_apart
+def test_a_delete_conflicts_with_an_unseen_edit_that_was_moved_into_the_row(mesh, files, apart):
+    move = (
+        "ALTER TABLE items ADD COLUMN remark TEXT",
+        "UPDATE items SET remark = (SELECT upper(body) FROM remarks WHERE item = items.id)",
+        "DROP TABLE remarks",
+    )
+    for db in files:
+        migrate(db, "CREATE TABLE remarks (id INTEGER PRIMARY KEY, item INTEGER REFERENCES items, body TEXT)")
+    mesh.wait_synced()
+    if apart:
+        mesh.partition()
+    migrate(files[1], *move, version=3)
+    sql(files[0], "INSERT INTO remarks (item, body) SELECT id, 'keep dry' FROM items WHERE name = 'Tea'")
+    sql(files[1], DELETE)
+    mesh.wait_synced()
+    migrate(files[0], *move, version=3)
+    reconnect(mesh)
+    assert [each.ours.value["remark"] for each in next(iter(mesh)).conflicts()] == ["KEEP DRY"]
+
+
 def test_a_row_that_a_migration_inserted_does_not_restore_its_parent(mesh, desk, files):
     split = (
         "CREATE TABLE prices (id INTEGER PRIMARY KEY, item INTEGER NOT NULL REFERENCES items, price INTEGER)",

@@ -323,15 +323,24 @@ def test_a_long_list_is_cut_to_fit_in_a_record():
 
 
 @pytest.mark.parametrize("devices", ["apart"], indirect=True)
-def test_a_users_value_that_a_migration_moves_does_not_count_as_generated(devices):
+@pytest.mark.parametrize(
+    ("values", "copy", "removal"),
+    [
+        ((RANDOM, RANDOM), "secret", "ALTER TABLE account DROP COLUMN secret"),
+        ((RANDOM, RANDOM), "upper(secret)", "DELETE FROM account"),
+        (("datetime('now', '1 hour')", "datetime('now', '2 hours')"), "unixepoch(secret)", "DROP TABLE account"),
+    ],
+    ids=["column", "row", "table"],
+)
+def test_a_users_value_that_a_migration_moves_does_not_count_as_generated(devices, values, copy, removal):
     first = "CREATE TABLE account (id INTEGER PRIMARY KEY, secret TEXT)"
-    second = """
-    CREATE TABLE vault (id INTEGER PRIMARY KEY, secret TEXT);
-    INSERT INTO vault (secret) SELECT secret FROM account; ALTER TABLE account DROP COLUMN secret
+    second = f"""
+    CREATE TABLE vault (id INTEGER PRIMARY KEY, secret);
+    INSERT INTO vault (secret) SELECT {copy} FROM account; {removal}
     """
-    secrets = ["a1" * 16, "b2" * 16]
-    apps = devices.desk.migrate(first), devices.install(first)
-    for app, secret in zip(apps, secrets, strict=True):
-        app.run(f"INSERT INTO account (secret) VALUES ('{secret}')")
+    apps, secrets = (devices.desk.migrate(first), devices.install(first)), []
+    for app, value in zip(apps, values, strict=True):
+        app.run(f"INSERT INTO account (secret) VALUES ({value})")
+        secrets += app.rows(f"SELECT {copy} FROM account")
         app.migrate(second)
-    devices.meet({"SELECT secret FROM vault": secrets})
+    devices.meet({"SELECT secret FROM vault": sorted(secrets)})

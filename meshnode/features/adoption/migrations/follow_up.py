@@ -129,7 +129,7 @@ def _is_expendable(workspace: Workspace, conflict: Conflict, stored: StoreRow, s
     if column := conflict.column:
         return all(results.is_arbitrary(column, each.value, results.migrated_ms(each.rank)) for each in (side, rival))
     replicated = context.destination(tx, context.tables.numbered(tx, conflict.table_no))
-    if not (replicated and side.cells and side.kept):
+    if not (replicated and side.cells and side.kept) or any(map(results.may_be_moved, side.cells.values())):
         return False
     heads = HeadReader(tx, context.sites, replicated, periods(context, tx)).of_history(conflict.key_bytes, stored.state)
     delete = next((each for each in heads.writes if each.rank == rival.rank), None)

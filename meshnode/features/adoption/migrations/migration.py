@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from meshnode.features.adoption.file import app_file, ledgers, schema
 from meshnode.features.adoption.file.tables import AppTable, same_value
-from meshnode.features.adoption.migrations import announce, renames, unconverted
+from meshnode.features.adoption.migrations import announce, removed, renames, unconverted
 from meshnode.features.adoption.migrations.versions import AppVersion
 from meshnode.features.adoption.profiles.selection import declare_merge_rules
 from meshnode.features.adoption.session import Session
@@ -65,6 +65,7 @@ class Migration:
     def __init__(self, session: Session, db: sqlite3.Connection) -> None:
         self._session = session
         self._db = db
+        self.removed = removed.Removed()
         known, version = session.state.version, session.file_version
         self.changes_version = (
             known is not None and version is not None and AppVersion.of(known) != AppVersion.of(version)
@@ -80,9 +81,13 @@ class Migration:
         # These names may be published, so leave out those that are too long.
         self._table_names = [name for name in schema.application_tables(db) if 0 < len(name.encode()) <= NAME_BYTES]
 
-    def study_new_columns(self) -> None:
+    def study(self) -> None:
+        """Find what the new columns hold, and in a program's own file what has been `removed`."""
+        session = self._session
         for table in self._with_new_columns:
             self._analyze_new_columns(table)
+        if session.options.own and (self._record or session.new_tables):
+            self.removed = removed.find(session, self._db)
 
     def finish(self, workspace: Workspace, state: FileState) -> None:
         """Make the snapshot's version the file's, and publish it before any event is signed at it."""
@@ -108,7 +113,10 @@ class Migration:
         for table in self._with_new_columns:
             _record_fillers(workspace, table, until_ms)
         change = VersionChange(session.file_no, version, after, migrated, until_ms, created=created, dropped=dropped)
-        announce.announce_version(workspace, replace(change, declared=is_declared))
+        moves = is_declared and any(
+            _has_updates(workspace, no) for no in filter(self.removed.may_move_into, workspace.tables)
+        )
+        announce.announce_version(workspace, replace(change, declared=is_declared, moves=moves))
         declare_merge_rules(workspace, session.options, state)
         announce.announce_tables(workspace, session.options, session.creations)
         if version is not None and self.converts:
@@ -160,6 +168,11 @@ class Migration:
         filler = _find_filler(self._db, table.app, name, known, is_fresh=self.is_watched)
         default = table.checks.defaults.get(name)
         return default if filler is None and limits.fits_definition(default) else filler
+
+
+def _has_updates(workspace: Workspace, table_no: int) -> bool:
+    changes = (base.unsigned for _, base in base_rows.unsigned_rows(workspace.tx, table_no))
+    return any(each and each.action is Action.UPDATE and each.unproven for each in changes)
 
 
 def _date_early(workspace: Workspace, table: BoundTable, *, is_declared: bool) -> None:

@@ -34,6 +34,11 @@ class Results:
         period = self._workspace.mesh.table(self._table.schema, self._table.name).period(rank)
         return period.change.issued.physical if period and period.change.declared else None
 
+    def may_be_moved(self, rank: Rank) -> bool:
+        """Return whether a write is a result that may have another row's value, which this history does not show."""
+        period = self._workspace.mesh.table(self._table.schema, self._table.name).period(rank)
+        return period is not None and period.change.moves
+
     def has_seen_input(self, rank: Rank, has_seen: Callable[[str, Rank], bool]) -> bool:
         """Return whether a write is a result, and `has_seen` the column and rank of each edit that came before it."""
         if self.migrated_ms(rank) is None:

@@ -317,7 +317,8 @@ class Comparison:
         sources = (
             self._our_source(unsigned, name, row[name]) for name in unsigned.unproven if row.get(name) is not None
         )
-        is_result = action is Action.UPDATE and self._own_block  # any edit that it converts has its own conflict
+        # An edit that a migration converts has a conflict of its own, unless it was made to another row.
+        is_result = action is Action.UPDATE and self._own_block and not self._own_block.moves
         if is_edit or action is Action.FOUND or (Source.MIGRATED in sources and not is_result):
             self.conflicts.append((None, row, Version(tombstone, None)))
         # Only a later edit brings the row back, and not without its children, or beside the same row under a new key.

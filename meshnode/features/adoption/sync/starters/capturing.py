@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable
 from enum import Enum, auto
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -18,11 +17,10 @@ from meshnode.features.adoption.sync.capturing.new_rows import content_token, ke
 from meshnode.features.adoption.sync.starters.lists import LISTED_CELLS, StarterRows
 from meshnode.features.adoption.sync.starters.originals import (
     Original,
-    digest,
     digests_of,
     generated_columns,
-    looks_generated,
     mesh_form,
+    plain_forms,
 )
 from meshnode.features.adoption.sync.starters.twins import NO_SITE, Twin, Twins, unlisted
 from meshnode.features.adoption.sync.starters.yielding import Yielding
@@ -30,8 +28,6 @@ from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.store.tables.adopted_files import Existing, FileState
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.queries import key_of
-
-_PAGE_ROWS: Final = 256
 
 
 class Origin(Enum):
@@ -46,7 +42,15 @@ class Origin(Enum):
 class StarterCapture:
     """Follows one snapshot, over several transactions. `new` has the tables that the file lacked before."""
 
-    def __init__(self, workspace: Workspace, state: FileState, new: Collection[int], *, is_declared: bool) -> None:
+    def __init__(
+        self,
+        workspace: Workspace,
+        state: FileState,
+        new: Collection[int],
+        moved: Collection[object],
+        *,
+        is_declared: bool,
+    ) -> None:
         self.tables: dict[int, NewRows] = {}
         self._starters = starters = StarterRows(workspace)
         self._is_declared = is_declared
@@ -62,7 +66,6 @@ class StarterCapture:
                 self.tables[no] = NewRows(workspace, starters, table, Origin.FORMER_MESH, is_new=False)
             if declares and starters.own[no].declared_ms is None:
                 starters.own[no] = replace(starters.own[no], declared_ms=0 if is_new else workspace.now_ms)
-        moved = frozenset(_dropped_values(workspace, starters) if self.tables else ())
         for rows in self.tables.values():
             rows.moved = moved
 
@@ -108,20 +111,6 @@ class StarterCapture:
                 starters.add(row, Original(key, starters.born_ms(row), digests, generated), starters.site)
 
 
-def _dropped_values(workspace: Workspace, starters: StarterRows) -> Iterator[object]:
-    """Yield the users' ids and times in dropped columns and tables. A starter row may now have their only copy."""
-    for no, binding in workspace.bindings.items():
-        names = binding.dropped if no in workspace.tables else [*binding.key, *binding.columns]
-        for page in base_rows.pages(workspace.tx, no, _PAGE_ROWS) if names else ():
-            for key, base in page:
-                originals = starters.of_row((no, key)) if no in workspace.tables else []
-                for name in names:
-                    value = base.file_row.get(name)
-                    is_original = any(each.digests.get(name) == digest(value) for each in originals)
-                    if not is_original and looks_generated(value, workspace.now_ms):
-                        yield value
-
-
 class NewRows:
     """The rows of one table that get a base. Call `survey` for each page, and `take_twin` or else `add` for a row."""
 
@@ -131,7 +120,7 @@ class NewRows:
         self.table, self.origin = table, origin
         self.is_new = is_new  # the file did not have the table before
         self.taken: list[Twin] = []
-        self.moved: Collection[object] = ()  # users' values that only look generated
+        self.moved: Collection[object] = ()  # the `plain_forms` of users' values that only look generated
         self._starters = starters
         self._now_ms = workspace.now_ms
         own = starters.own_keys(table)
@@ -151,12 +140,15 @@ class NewRows:
                 continue
             if base_rows.holder(workspace.tx, table.no, table.app.uniques[0].claim(key)) is None:
                 seeming = generated_columns(table, values, self._now_ms)
-                generated = self._generated[key] = tuple(name for name in seeming if values[name] not in self.moved)
+                generated = self._generated[key] = tuple(name for name in seeming if not self._is_moved(values[name]))
                 others = [values[name] for name in names if name not in generated]
                 alike[repr(others)][key] = repr([values[name] for name in generated])
         for group in alike.values():
             if len(set(group.values())) > 1:
                 self._generated.update(dict.fromkeys(group, ()))
+
+    def _is_moved(self, value: object) -> bool:
+        return plain_forms(value, self._now_ms)[0] in self.moved
 
     def inserted_ms(self, values: Values) -> int | None:
         """Return the time for the birth token of a row that is to be listed, and None for any other."""

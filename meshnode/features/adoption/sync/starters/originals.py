@@ -90,11 +90,17 @@ def generated_columns(table: BoundTable, row: Values, now_ms: int | None) -> tup
     """
     foreign_keys = {name for each in table.app.references for name in each.columns}
     names = (name for name in table.app.names if name not in foreign_keys)
-    return tuple(name for name in names if looks_generated(row.get(name), now_ms))
+    return tuple(name for name in names if _is_random(row.get(name)) or _times(row.get(name), now_ms))
 
 
-def looks_generated(value: Any, now_ms: int | None) -> bool:
-    return _is_random(value) or _is_time(value, now_ms)
+def plain_forms(value: Any, now_ms: int) -> list[object]:
+    """Return a random id or a recent time without its format, followed by what else a migration may make of it.
+
+    An id loses its hyphens and letter case. A time becomes whole seconds, and may be cut to its date.
+    """
+    if _is_random(value):
+        return [value.hex() if isinstance(value, bytes) else str(value).replace("-", "").lower()]
+    return [form for each in map(int, _times(value, now_ms)) for form in (each, each - each % _DAY_S)]
 
 
 def _is_random(value: Any) -> bool:
@@ -105,14 +111,17 @@ def _is_random(value: Any) -> bool:
     return isinstance(value, int) and abs(value) > _RANDOM_INTEGER
 
 
-def _is_time(value: Any, now_ms: int | None) -> bool:
-    readings = []  # in seconds since 1970
+def _times(value: Any, now_ms: int | None) -> list[float]:
+    """Return the times near `now_ms` that a value may mean, in seconds since 1970."""
+    readings = []
     if isinstance(value, int | float):
         readings = [value, value / 1e3, value / 1e6, (value - _JULIAN_1970) * _DAY_S]
     elif isinstance(value, str):
-        with suppress(ValueError):
-            readings = [datetime.fromisoformat(value).replace(tzinfo=UTC).timestamp()]
-    return any(now_ms is None or abs(each - now_ms / 1000) < _RECENT_S for each in readings)
+        with suppress(ValueError, OverflowError, OSError):
+            time = datetime.fromisoformat(value)
+            readings = [time.replace(tzinfo=UTC).timestamp()]
+            readings.append(time.timestamp())  # in its own zone, or the local one
+    return [each for each in readings if now_ms is None or abs(each - now_ms / 1000) < _RECENT_S]
 
 
 class TwinIndex:
