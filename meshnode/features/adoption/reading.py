@@ -27,7 +27,7 @@ from meshnode.features.adoption.declarations import findings
 from meshnode.features.adoption.file import app_file, id_blocks, repeated_keys, setup
 from meshnode.features.adoption.file.app_file import FileRow, Key
 from meshnode.features.adoption.file.undeclared import Suspects
-from meshnode.features.adoption.migrations import announce, early_edits
+from meshnode.features.adoption.migrations import announce, starter_images
 from meshnode.features.adoption.migrations.created_tables import check_moved_ids
 from meshnode.features.adoption.migrations.migration import Migration
 from meshnode.features.adoption.root_rows import RootRows
@@ -65,7 +65,7 @@ class FileReader:
         # A released file's writes have no notes to date them.
         self._released_edits_ms = session.state.modified_ms if session.state.existing is Existing.EDITED else None
         self._suspects = Suspects(db, session.options.profile)
-        self._images = {each.no: early_edits.of_edited_rows(db, session.record, each.app) for each in session.tables}
+        self._images = {each.no: starter_images.of_edited_rows(db, session.record, each.app) for each in session.tables}
 
     def capture(self, newest: tuple[int, float] | None) -> bool:
         """Capture the notes up to the `newest`, and run the scans. Return whether there were any.
@@ -231,7 +231,7 @@ class FileReader:
             assert not others, "only a unique value beside the key can displace a row"
 
         displaced = []
-        for page in self._pages(early_edits.as_inserted(rows, self._images[table.no])):
+        for page in self._pages(starter_images.as_inserted(rows, self._images[table.no])):
             # Without a unique index no row is displaced, so a small page can share the signing transaction.
             if not table.app.indexes and len(page) < PAGE_ROWS and sum(map(_size, page)) < POSTPONED_BYTES:
                 self._session.postponed.append(partial(read_later, page))
@@ -335,7 +335,7 @@ class FileReader:
             reader.read(workspace, (path_spellings.as_in_store(workspace, table, row) for row in page))
 
         page = None
-        for page in self._pages(early_edits.as_inserted(rows, self._images[table.no])):
+        for page in self._pages(starter_images.as_inserted(rows, self._images[table.no])):
             self._session.run(partial(read, page))
         if page is None:  # an empty table raises no question, and needs no transaction of its own
             self._session.postponed.append(lambda workspace, _state: reader.finish(workspace))

@@ -26,7 +26,7 @@ from meshnode.features.adoption.declarations.sections import with_sections
 from meshnode.features.adoption.file import app_file, ledgers, migration_record, schema, setup
 from meshnode.features.adoption.file.migration_record import MigrationRecord, OpenBlock, Phase, Shape
 from meshnode.features.adoption.file.tables import AppTable
-from meshnode.features.adoption.migrations import early_edits
+from meshnode.features.adoption.migrations import starter_images
 from meshnode.features.adoption.migrations.versions import AppVersion
 from meshnode.model.formatting import pluralize
 from meshnode.store.tables.adopted_files import FileOptions
@@ -116,7 +116,7 @@ def mark_signed(db: sqlite3.Connection, record: MigrationRecord, tables: Iterabl
     current = MigrationRecord(record.version, record.dangling)
     with app_file.transaction(db, write=True):
         for table in tables:
-            early_edits.note_again(db, record, table)
+            starter_images.note_again(db, record, table)
         migration_record.write(db, current)
     return current
 
@@ -161,7 +161,7 @@ def _keep_images(
     watched = sorted(after.tables.keys() - setup.unwatched_tables(db))
     created = after.tables.keys() - block.before.tables.keys()
     for table in schema.describe(db, watched, with_sections(db, options).profile)[0] if app_file.read_stamp(db) else ():
-        early_edits.keep_images(db, record, table, created, block.last_note)
+        starter_images.keep_images(db, record, table, created, block.last_note)
 
 
 def _declare_version(record: MigrationRecord, version: int | None, *, has_new_ledger: bool) -> None:
