@@ -71,7 +71,9 @@ _BLOBS: Final = {"blob-damaged", "blob-invalid", "blob-lost", "blob-no-room", "b
 _NODE: Final = {"config-refused", "incarnation", "joined", "pairing-refused"}
 
 CONFLICT, PAUSED, NEWER_VERSION = "conflict", "paused", "newer-version"
-ALERTS: Final = frozenset({CONFLICT, PAUSED, NEWER_VERSION})
+DISK_FULL: Final = "disk-full"  # it cannot be stored, so it appears only in streams and in the log
+DISK_FULL_TEXT: Final = "The disk is full, so nothing syncs until you free some space"
+ALERTS: Final = frozenset({CONFLICT, PAUSED, NEWER_VERSION, DISK_FULL})
 """The kinds that repeat what the status shows, for a person who is not looking. Each ends with its cause."""
 
 NOTICE_KINDS: Final = frozenset(_EVENTS | _ROWS | _LINKS | _BLOBS | _NODE | ALERTS)

@@ -26,7 +26,7 @@ from meshnode.features.replication.listeners import BoundPort, bind_port
 from meshnode.features.retention.history_limit import limit_history
 from meshnode.features.retention.maintenance import follow_purges, follow_requests, run_maintenance
 from meshnode.features.settings.service import store_policy
-from meshnode.features.status.sending import send_last_save
+from meshnode.features.status.sending import log_unsent, send_last_save
 from meshnode.home import location
 from meshnode.home.app_home import app_home, default_home
 from meshnode.home.config import Config, require_enabled
@@ -406,6 +406,8 @@ class Node(LocalNode):
                     await send_last_save(self._runtime, self._mesh)
                 if self._folder is not None and not self._runtime.closed:
                     await self._folder.stop()  # writes the last changes to the sync folder
+                if self._network and not self._runtime.closed:
+                    await log_unsent(self._runtime, self._mesh)
         finally:
             self._runtime.closing.set()
             async with self._repairing:

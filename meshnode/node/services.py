@@ -234,7 +234,7 @@ class Services:
     def waiting(self) -> WaitService:
         from meshnode.features.status.wait import WaitService
 
-        return WaitService(self._runtime, self.mesh, lambda: self.definitions.update())
+        return WaitService(self._runtime, self.mesh, self.status, lambda: self.definitions.update())
 
     @cached_property
     def reconcile(self) -> ReconcileService:

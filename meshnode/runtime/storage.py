@@ -15,15 +15,17 @@ import msgspec
 from msgspec.structs import replace
 
 from meshnode.engine.core.environment import Environment
-from meshnode.errors import ClosedError, MeshError, StoreError, UsageError
+from meshnode.errors import ClosedError, MeshError, NoRoomError, StoreError, UsageError
 from meshnode.home.database_file import DatabaseFile
 from meshnode.home.format_upgrade import in_current_format
 from meshnode.limits import JOIN_S
+from meshnode.model.notice_kinds import DISK_FULL, DISK_FULL_TEXT
 from meshnode.model.site import SiteKey, short_text
 from meshnode.runtime.meter import Meter
 from meshnode.runtime.notice_log import NoticeLog
 from meshnode.runtime.reader_pool import Loan, ReaderPool
 from meshnode.store.log.notices import StoredNotice
+from meshnode.store.sqlite.connection import is_disk_full
 from meshnode.store.sqlite.database import Database, Tx
 from meshnode.store.sqlite.migrations import check_readable
 from meshnode.store.sqlite.reader import Reader
@@ -75,6 +77,7 @@ class Storage:
         self.changed = ChangeNotifier()
         self.ahead = ReadAhead()
         self._closing = False
+        self._full_since_ms = 0
         self._updating_rows = False  # a schema or membership change is being applied to rows
         self._review: asyncio.TimerHandle | None = None
         self._notices = NoticeLog(time.monotonic)
@@ -260,6 +263,10 @@ class Storage:
         if (error := done.exception()) is not None:
             if not answer.cancelled():
                 answer.set_exception(error)
+            if isinstance(error, NoRoomError) and not self.full_since_ms() and is_disk_full(self.file.path):
+                self._full_since_ms = wall_ms()
+                log_event(logger, logging.WARNING, LogEvent.NOTICE, kind=DISK_FULL, count=1, text=DISK_FULL_TEXT)
+                self.changed.notify()
             return
         result, notices = done.result()
         self.changed.notify()  # first, so that subscribers do not wait while a received frame is acknowledged
@@ -277,6 +284,12 @@ class Storage:
             log_event(
                 logger, logging.DEBUG, LogEvent.BATCH_COMMITTED, lane=name, events=verdicts.total(), seconds=seconds
             )
+
+    def full_since_ms(self) -> int:
+        """Return when a write first failed on a disk that is still full, or else 0."""
+        if self._full_since_ms and not is_disk_full(self.file.path):
+            self._full_since_ms = 0
+        return self._full_since_ms
 
     def jobs_waiting(self) -> tuple[int, int]:
         """Return the number of queued local jobs and of queued jobs for all peers."""

@@ -25,6 +25,7 @@ class LogEvent(StrEnum):
     """Event names, with their fields. The level is INFO unless stated."""
 
     NODE_UP = "node-up"  # site, port
+    UNSENT = "unsent"  # a stopping node leaves changes for its next start: reason
     FOUNDED = "founded"  # a mesh was created: site, recovery_key (the path of its file)
     LINK_UP = "link-up"  # peer, address
     LINK_DOWN = "link-down"  # peer, code, by (here or peer), reason

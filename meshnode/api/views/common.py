@@ -321,6 +321,7 @@ class Status(View, frozen=True, kw_only=True):
     folder_unread: list[str] = []  # sites whose latest file in the sync folder is incomplete or not imported yet
     hidden_rows: int = 0  # those of the rows that an adopted file does not show
     hyperswarm: str = ""  # "on", "connecting", or a problem and its remedy; empty if it is not in use
+    disk_full: bool = False  # a write to the store has failed, and there is still no room
 
     @property
     def shown_rows(self) -> int:
@@ -535,6 +536,7 @@ class WaitResult(View, frozen=True, kw_only=True):
     waits_for: dict[str, str] = {}  # the `waits_for` of each adopted file that has one, by path
     unreached: list[str] = []  # names of the members that are not connected, and so may have newer changes
     notes: list[str] = []  # states of databases on other devices that do not affect `complete`, such as "not added"
+    problems: list[Problem] = []  # those of this device that do not affect `complete`, such as conflicts of rows
 
 
 class TableDigest(View, frozen=True, kw_only=True):

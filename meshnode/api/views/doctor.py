@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from meshnode.api.views.common import View
+from meshnode.model.problems import Remedy
 
 PASS, WARN, FAIL = "pass", "warn", "fail"
 VERDICTS = (PASS, WARN, FAIL)  # best to worst
@@ -17,6 +18,8 @@ class FindingView(View, frozen=True, kw_only=True):
     verdict: str  # pass, warn or fail
     found: str
     todo: str = ""  # the suggested fix; empty if no action is needed
+    advice: str = ""  # `todo` without `remedy`
+    remedy: Remedy | None = None
 
 
 class DoctorView(View, frozen=True, kw_only=True):

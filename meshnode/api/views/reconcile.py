@@ -74,4 +74,4 @@ class VerifyReport(Struct, frozen=True, kw_only=True):
     sent_again: int = 0  # events that a repair sent
     seconds: float = 0.0
     files: list[str] = []  # why adopted files may differ although the nodes agree; any makes `equal` false
-    notes: list[str] = []  # as in `WaitResult`
+    notes: list[str] = []  # the `notes` and `problems` of `WaitResult`

@@ -77,7 +77,7 @@ def run_wait(options: argparse.Namespace) -> int:
         for line in mismatch_lines(result.mismatches, result.mismatches_more):
             print_note(line)
         print_warnings([*result.versions, *result.warnings])
-        for line in result.notes:
+        for line in (*result.notes, *map(str, result.problems)):
             print_note(printable(line))
         if result.complete and (options.sent or options.live or not result.unreached):
             devices = "connected devices" if options.live else "devices"

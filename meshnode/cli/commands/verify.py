@@ -29,7 +29,8 @@ def run_verify(options: argparse.Namespace) -> int:
 
     Each difference has a kind: `pending` (in transit), `schema` (the tables differ), `policy`, `horizon` (no longer
     retained) or `fault`. The nodes exchange range digests, so a few kilobytes locate one difference among a million
-    changes. Changes newer than both clocks are excluded.
+    changes. Changes newer than both clocks are excluded. Only a fault gives exit code 1. An adopted file that is not
+    in sync is listed with its reason, and is no fault: use `wait` in scripts.
 
     `--output jsonl` prints one line per differing row, then a final object whose `line` field is `summary`.
     """
@@ -126,7 +127,8 @@ def _verdict(report: VerifyReport) -> str:
     elif report.equal:
         parts = [_equal(report.tables)]
     else:
-        parts = [", ".join(f"{number} {kind}" for kind, number in report.counts.items()) or "differs"]
+        uncounted = "differs" if report.fault else "no fault"
+        parts = [", ".join(f"{number} {kind}" for kind, number in report.counts.items()) or uncounted]
     if report.files:
         parts.append("adopted files are not in sync")
     if report.sent_again:

@@ -15,6 +15,7 @@ from meshnode.errors import ConfigError, StoreError
 from meshnode.home.config import Config
 from meshnode.home.database_file import DatabaseFile, database_of
 from meshnode.home.directory import Home
+from meshnode.model.problems import Remedy
 
 T = TypeVar("T")
 
@@ -82,12 +83,12 @@ def passed(check: str, found: str) -> list[FindingView]:
     return [FindingView(check=check, verdict=PASS, found=_line(found))]
 
 
-def warned(check: str, found: str, todo: str) -> FindingView:
-    return FindingView(check=check, verdict=WARN, found=_line(found), todo=_line(todo))
+def _finding(verdict: str, check: str, found: str, advice: str, remedy: Remedy | None = None) -> FindingView:
+    todo = _line(": ".join(str(part) for part in (advice, remedy) if part))
+    return FindingView(check=check, verdict=verdict, found=_line(found), todo=todo, advice=_line(advice), remedy=remedy)
 
 
-def failed(check: str, found: str, todo: str) -> FindingView:
-    return FindingView(check=check, verdict=FAIL, found=_line(found), todo=_line(todo))
+warned, failed = partial(_finding, WARN), partial(_finding, FAIL)
 
 
 def or_passed(check: str, findings: Iterable[FindingView], summary: str) -> list[FindingView]:

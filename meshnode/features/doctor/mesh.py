@@ -111,9 +111,6 @@ def _link_findings(status: Status, discovery: DiscoverView) -> list[FindingView]
     if status.retired:
         todo = "the others refuse connections from a retired device; see the `membership` check"
     findings = [warned("links", f"not connected to {who}: {dial.why}", todo) for who, dial in unreachable]
-    if status.folder_problem:
-        found = f"cannot use the sync folder {status.folder_problem}"
-        findings.append(warned("links", found, "check that it is mounted, writable and not full; sync then resumes"))
     if by_folder:
         return findings + passed("links", f"not connected, using the sync folder: {first_names([*by_folder.values()])}")
     if relayed:

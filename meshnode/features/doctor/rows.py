@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing
@@ -14,9 +13,7 @@ from meshnode.api.views.replication import SyncStateView
 from meshnode.engine.members.membership import load_membership
 from meshnode.features.adoption.status import schema_gaps
 from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext, failed, or_passed, passed, warned
-from meshnode.features.mismatches.comparison import UPGRADE
 from meshnode.features.status import files
-from meshnode.features.status.verdicts import Effect, verdicts
 from meshnode.limits import SKEW_MS
 from meshnode.model.formatting import date_text, first_names, pluralize
 from meshnode.model.verdict import UNRESOLVED_KEY, key_mismatch_message
@@ -44,10 +41,6 @@ async def check_schema(context: DiagnosticContext) -> list[FindingView]:
     if status.mismatches_more:
         more = f"{status.mismatches_more} more differences between the devices' tables"
         findings.append(warned("schema", more, "`meshnode table show TABLE` lists those of one table"))
-    for file in status.files:  # differences between the devices' versions of its application
-        todo = "run `meshnode doctor` on that device"
-        findings += [warned("schema", f"{file.database}: {line}", UPGRADE) for line in file.versions_here]
-        findings += [warned("schema", f"{file.database}: {line}", todo) for line in file.versions_elsewhere]
     findings += [_unresolved(each) for each in status.notices if each.kind == UNRESOLVED_KEY]
     return or_passed("schema", findings, f"{pluralize(len(tables), 'table')}, no schema drift")
 
@@ -157,17 +150,7 @@ async def check_notices(context: DiagnosticContext) -> list[FindingView]:
     return [warned("notices", found, "see `meshnode notices`")]
 
 
-async def check_adopted(context: DiagnosticContext) -> list[FindingView]:
-    """Report the trouble with adopted files, here and on the other devices."""
-    here = await asyncio.to_thread(_check_own_files, context)
-    try:
-        differing = verdicts((await context.status()).files, Effect.DIFFERS)
-    except CheckSkippedError:  # the node cannot be opened, which other checks report
-        return here
-    return here + [warned("adopted", each.dated(context.now_ms), "run `meshnode status` there") for each in differing]
-
-
-def _check_own_files(context: DiagnosticContext) -> list[FindingView]:
+def check_adopted(context: DiagnosticContext) -> list[FindingView]:
     """Report the files that are not current, and the tables that should sync and do not."""
     if not context.home.database_path.exists():
         raise CheckSkippedError("the database is missing (see the `database` check)")

@@ -5,15 +5,18 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
 from meshnode.api.interface import Operations
-from meshnode.api.views.doctor import FAIL, DoctorView, FindingView, worst
+from meshnode.api.views.doctor import FAIL, PASS, DoctorView, FindingView, worst
 from meshnode.errors import DamagedError, MeshError, UsageError
 from meshnode.features.doctor import database, home, mesh, network, ports, rows, software
 from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext, failed, warned
 from meshnode.features.settings.service import ConfigSource
+from meshnode.features.status.summary import verdicts
+from meshnode.features.status.verdicts import Effect, Verdict
 from meshnode.home.network_settings import SOFTWARE
 from meshnode.model.formatting import did_you_mean, quoted
 from meshnode.runtime.runtime import Runtime
@@ -21,6 +24,7 @@ from meshnode.runtime.storage import wall_ms
 from meshnode.util.log_events import LogEvent, log_event
 
 LOG = logging.getLogger("meshnode.doctor")
+TROUBLE: Final = Effect.ATTENTION | Effect.SYNCING
 ProgressCallback = Callable[[str], None]  # receives each check's name before it runs
 _Run = Callable[[DiagnosticContext], Awaitable[list[FindingView]]]
 
@@ -58,7 +62,7 @@ CHECKS: Final = (
     Check("links", mesh.check_links),
     Check("membership", mesh.check_membership),
     Check("schema", rows.check_schema),
-    Check("adopted", rows.check_adopted),
+    Check("adopted", _in_thread(rows.check_adopted)),
     Check("held", rows.check_held),
     Check("withheld", rows.check_withheld),
     Check("conflicts", rows.check_conflicts),
@@ -100,9 +104,12 @@ async def diagnose(
         wanted = [check for check in CHECKS if check.standalone and (check in wanted or check.name == "home")]
     findings: list[FindingView] = []
     damage: list[DamagedError] = []
+    trouble: list[Verdict] = []
+    with suppress(Exception):  # the checks that need the status report why it cannot be read
+        trouble = verdicts(await context.status(), TROUBLE)
     for check in wanted:
         tell(check.name)
-        findings += await _run(check, context, damage)
+        findings += with_verdicts(check.name, await _run(check, context, damage), trouble, context.now_ms)
     if damage:
         findings = _with_damage(findings, damage[0])
     return DoctorView(
@@ -112,6 +119,17 @@ async def diagnose(
         verdict=worst(findings),
         findings=tuple(findings),
     )
+
+
+def with_verdicts(check: str, own: list[FindingView], trouble: Sequence[Verdict], now_ms: int) -> list[FindingView]:
+    """Add the status's verdicts to a check's own findings, unless those already explain them."""
+    has_passed = worst(own) == PASS
+    added = [
+        warned(check, each.dated(now_ms), each.rule.advice or "fix that, then run doctor again", each.problem.remedy)
+        for each in trouble
+        if each.rule.check == check and (each.rule.advice or has_passed)
+    ]
+    return added if added and has_passed else own + added
 
 
 def _with_damage(findings: list[FindingView], error: DamagedError) -> list[FindingView]:

@@ -16,12 +16,10 @@ from meshnode.store.sqlite.database import Tx
 
 def file_views(tx: Tx, home: Path, membership: Membership) -> list[AdoptedFileView]:
     causes = whole.forgotten_whole(tx, home, membership)
-    views = (
-        replace(each, state=states.PAUSED, problem=causes[each.database], question="", waits_for="")
-        if each.problem and each.database in causes
-        else each
-        for each in by_rows.file_views(tx, home)
-    )
+    views = by_rows.file_views(tx, home)
+    for index, view in enumerate(views):
+        if view.problem and (cause := causes.get(view.database)):
+            views[index] = replace(view, state=states.PAUSED, problem=cause, cause=None, question="", waits_for="")
     return [*views, *whole.file_views(tx, home, membership)]
 
 

@@ -17,7 +17,7 @@ from meshnode.limits import MIB, NOTICE_ROWS
 from meshnode.model.event import DELETE, UPSERT
 from meshnode.model.formatting import did_you_mean, quoted
 from meshnode.model.membership import Membership
-from meshnode.model.notice_kinds import NOTICE_KINDS
+from meshnode.model.notice_kinds import DISK_FULL, DISK_FULL_TEXT, NOTICE_KINDS
 from meshnode.model.site import site_text
 from meshnode.runtime.row_queries import notice_view
 from meshnode.runtime.runtime import Runtime
@@ -58,9 +58,12 @@ class LogService:
 
     async def follow_notices(self, *, kind: str | None = None, everything: bool = False) -> AsyncIterator[NoticeView]:
         _check_kind(kind)
-        seq = 0
+        seq = told_ms = 0
         while not self._runtime.closed:
             changed = self._runtime.storage.changed.listen()
+            if kind in (None, DISK_FULL) and (full_ms := self._runtime.storage.full_since_ms()) > told_ms:
+                told_ms = full_ms
+                yield NoticeView(kind=DISK_FULL, count=1, first_ms=full_ms, last_ms=full_ms, sample=DISK_FULL_TEXT)
             page = await self._runtime.storage.read(
                 lambda tx, at=seq: notices.recorded_after(  # type: ignore[misc]
                     tx, at, NOTICE_PAGE, kind=kind, everything=everything

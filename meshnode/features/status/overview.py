@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from meshnode.api.views.common import ConflictCounts, Status
+from msgspec.structs import replace
+
+from meshnode.api.views.common import ConflictCounts, PeerView, Status, TableView
 from meshnode.features.adoption.available import available_databases
 from meshnode.features.blobs.wanted import blobs_view
 from meshnode.features.clock.service import clock_warning
@@ -19,6 +21,7 @@ from meshnode.features.replication.peer_status import (
 )
 from meshnode.features.status.database_states import with_devices
 from meshnode.features.status.files import file_views
+from meshnode.features.status.summary import peers_with_states
 from meshnode.features.whole_files import status as whole_status
 from meshnode.home.directory import Home
 from meshnode.home.move_marker import moved_text, read_move_marker
@@ -30,13 +33,14 @@ from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.meta import may_publish
 
 
-def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, encrypted: bool) -> Status:
-    """Build the status of a stopped node. A running node then fills in its own fields."""
+def read_peers(mesh: MeshSnapshot, home: Home) -> list[PeerView]:
+    return peers_with_states(_read_sync_facts(mesh, home, row_queries.table_views(mesh.tx, rows_counted=0)))
+
+
+def _read_sync_facts(mesh: MeshSnapshot, home: Home, tables: list[TableView]) -> Status:
+    """Read only what decides the states of the peers."""
     tx, site, member = mesh.tx, mesh.own, mesh.membership.by_site.get(mesh.own)
-    lagging, move_marker = lagging_groups(mesh), read_move_marker(home)
-    tables, mismatches = row_queries.table_views(tx), find_mismatches(mesh)
-    certain, possible = count_open(tx)
-    clock = clock_warning(tx, mesh.membership, mesh.now_ms) or ""
+    mismatches = find_mismatches(mesh)
     return Status(
         running=False,
         enabled=home.config.enabled,
@@ -46,10 +50,26 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
         mesh_tag=mesh_tag(meta.read_bytes(tx, meta.MESH_ID)).hex(),
         home=str(home.path),
         database=str(home.database_path),
-        encrypted=encrypted,
         peers=peer_views(mesh),
         role=member.role if member else "none",
         retired=member is not None and member.cutoff is not None,
+        waiting=mesh.waiting,
+        unusable={view.table: view.unusable for view in tables if view.unusable},
+        mismatches=mismatches[:MISMATCHES_SHOWN],
+        mismatches_more=max(len(mismatches) - MISMATCHES_SHOWN, 0),
+        files=with_devices(mesh, file_views(tx, home.path, mesh.membership)),
+    )
+
+
+def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, encrypted: bool) -> Status:
+    """Build the status of a stopped node. A running node then fills in its own fields."""
+    tx, tables = mesh.tx, row_queries.table_views(mesh.tx)
+    lagging, move_marker = lagging_groups(mesh), read_move_marker(home)
+    certain, possible = count_open(tx)
+    clock = clock_warning(tx, mesh.membership, mesh.now_ms) or ""
+    return replace(
+        _read_sync_facts(mesh, home, tables),
+        encrypted=encrypted,
         software=SOFTWARE,
         hlc=meta.read_clock(tx)[:],
         tables=len(tables),
@@ -58,11 +78,6 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
         rows_more=any(view.rows_more for view in tables),
         events=event_counts.total(tx),
         held=sum(mesh.waiting.values()),
-        waiting=mesh.waiting,
-        unusable={view.table: view.unusable for view in tables if view.unusable},
-        mismatches=mismatches[:MISMATCHES_SHOWN],
-        mismatches_more=max(len(mismatches) - MISMATCHES_SHOWN, 0),
-        files=with_devices(mesh, file_views(tx, home.path, mesh.membership)),
         blobs=blobs_view(tx),
         open_invites=invite_store.open_count(tx, mesh.now_ms),
         expired_invites=invite_store.expired_count(tx, mesh.now_ms),
@@ -73,7 +88,7 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
         notices=row_queries.notice_views(tx),
         warnings=[
             *filter(None, [clock]),
-            *membership_warnings(home, mesh.membership, site),
+            *membership_warnings(home, mesh.membership, mesh.own),
             *whole_status.warnings(tx),
         ],
         clock_warning=clock,

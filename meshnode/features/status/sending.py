@@ -45,22 +45,32 @@ def _can_relay(mesh: MeshSnapshot, peer: PeerView) -> bool:
 
 
 async def send_last_save(runtime: Runtime, mesh: Mesh) -> None:
-    """Capture the files, and let the connected members acknowledge everything. Log what is left after `LAST_SAVE_S`."""
+    """Capture the files, and let the connected members acknowledge everything, for up to `LAST_SAVE_S`."""
 
     def is_acknowledged(snapshot: MeshSnapshot) -> bool:
         connected = (peer for peer in peer_views(snapshot) if peer.linked and not peer.stuck)
         return not any(_lacks_changes(peer) or peer.in_flight for peer in connected)
 
-    stale_files, unfinished = {}, "the adopted files could not be read in time"
-    with suppress(TimeoutError, MeshError):
+    with suppress(TimeoutError, MeshError):  # `log_unsent` says what is left
         async with asyncio.timeout(LAST_SAVE_S):
-            stale_files = await runtime.files.flush(_CAPTURE_S)
-            if await runtime.sync_whole_files(_CAPTURE_S):  # a round that adds a version gives that as a reason
-                stale_files |= await runtime.sync_whole_files(0)
+            await runtime.files.flush(_CAPTURE_S)
+            await runtime.sync_whole_files(_CAPTURE_S)
             await runtime.publish_states()
             runtime.peers.hurry()
-            unfinished = "a connected device has not acknowledged every change"
             await runtime.storage.changed.poll(lambda: mesh.read(is_acknowledged), bool, 2 * LAST_SAVE_S)
-            unfinished = ""
-    for reason in filter(None, [unfinished, *(f"{path}: {why}" for path, why in stale_files.items())]):
-        log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work="sending the last changes", reason=reason)
+
+
+async def log_unsent(runtime: Runtime, mesh: Mesh) -> None:
+    """Log what a stopping node leaves for its next start. That is normal while the other devices are off."""
+
+    def read(snapshot: MeshSnapshot) -> list[str]:
+        from meshnode.features.status.files import unfinished_work  # slow to load
+
+        result = sent_result(snapshot, mesh.config)
+        stale_files = unfinished_work(snapshot.tx, runtime.home.path, snapshot.membership) if result.members else {}
+        return [result.reason, *(f"{path}: {why}" for path, why in stale_files.items())]
+
+    if LOG.isEnabledFor(logging.INFO):
+        with suppress(MeshError):
+            for reason in filter(None, await mesh.read(read)):
+                log_event(LOG, logging.INFO, LogEvent.UNSENT, reason=reason)

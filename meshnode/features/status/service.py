@@ -26,9 +26,9 @@ from meshnode.features.conflicts.conflict_queries import stored_conflicts
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.status import database_states
 from meshnode.features.status.metrics import live_metrics, stored_metrics
-from meshnode.features.status.overview import read_status
-from meshnode.features.status.summary import in_brief, peers_with_states, with_states
-from meshnode.features.status.verdicts import Effect, verdicts
+from meshnode.features.status.overview import read_peers, read_status
+from meshnode.features.status.summary import in_brief, verdicts, with_states
+from meshnode.features.status.verdicts import Effect
 from meshnode.home.lock import unreachable_node
 from meshnode.model.transports import TRANSPORT_HYPERSWARM
 from meshnode.runtime.runtime import Runtime
@@ -56,18 +56,11 @@ class StatusService:
         return with_states(await self._counting_cards(await self._read_status()))
 
     async def peers(self) -> list[PeerView]:
-        return peers_with_states(await self._read_status())
+        return await self._mesh.read(partial(read_peers, home=self._runtime.home))
 
     async def compare_files(self, report: VerifyReport) -> VerifyReport:
         """Add the adopted files to a comparison of two stores."""
-        files = (await self._read_status()).files
-
-        def there(effect: Effect) -> list[str]:
-            return [each.text for each in verdicts(files, effect) if each.device.site == report.site]
-
-        here = [f"{file.database}: {why}" for file in files for why in (file.problem, *file.versions) if why]
-        differing, notes = here + there(Effect.DIFFERS), there(Effect.NOTE | Effect.CAVEAT)
-        return msgspec.structs.replace(report, equal=report.equal and not differing, files=differing, notes=notes)
+        return with_verdicts(report, await self.status())
 
     async def follow_status(self) -> AsyncIterator[SyncStatus]:
         runtime, last = self._runtime, None
@@ -135,6 +128,7 @@ class StatusService:
             iroh_relay=network.iroh_relay if network else None,
             skipped_interfaces=dict(network.finder.selection.skipped) if network else {},
             restart_required=list(config.pending),
+            disk_full=bool(runtime.storage.full_since_ms()),
             sync_folder=settings.config.sync_folder,
             folder_problem=self._mesh.folder_problem,
             folder_unread=sorted(self._mesh.folder_inbox.unread) if self._mesh.folder_inbox else [],
@@ -158,6 +152,15 @@ class StatusService:
             lambda tx: stored_metrics(self._mesh.snapshot(tx, states), path, running=True)
         )
         return [*stored, *live_metrics(storage, self._mesh.network)]
+
+
+def with_verdicts(report: VerifyReport, status: Status) -> VerifyReport:
+    def texts(effect: Effect) -> list[str]:
+        found = verdicts(status, effect)
+        return [str(each.problem) for each in found if each.device is None or each.device.site == report.site]
+
+    differing, notes = texts(Effect.UNEQUAL), texts(Effect.NOTE | Effect.CAVEAT)
+    return msgspec.structs.replace(report, equal=report.equal and not differing, files=differing, notes=notes)
 
 
 def mdns_off_reason(effective: EffectiveConfig) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import PurePath
-from typing import Final, NamedTuple
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -12,17 +12,13 @@ from meshnode.api import states
 from meshnode.api.views.common import AdoptedFileView, PeerView, Status
 from meshnode.api.views.replication import SyncStatus
 from meshnode.api.views.schema import MismatchView
-from meshnode.features.status.verdicts import Effect, verdicts
+from meshnode.features.status.verdicts import RULES, Effect, Verdict, on_other_devices
 from meshnode.home.config import DISABLED, ENABLE_HINT
 from meshnode.model.formatting import pluralize, span
+from meshnode.model.notice_kinds import DISK_FULL, DISK_FULL_TEXT
 from meshnode.model.problems import Problem, Remedy, as_problem
 
 _LABELS: Final = {"retired": "this device is retired", "not-a-member": "this device is not a member"}
-
-
-class _Work(NamedTuple):
-    text: str
-    reason: str = ""  # a file's own words, which may name a command
 
 
 def with_states(status: Status) -> Status:
@@ -31,13 +27,13 @@ def with_states(status: Status) -> Status:
     status = replace(status, files=[_with_advice(file, status) if file.whole else file for file in status.files])
     if problem := next(problems(status), None):
         return replace(status, state=states.NEEDS_ATTENTION, summary=f"{problem}.")
-    if work := next(_unfinished_work(status), None):
-        reason = f" ({work.reason})" if work.reason else ""
+    if work := _first(status, Effect.SYNCING):
+        reason = f" ({work.detail})" if work.detail else ""
         return replace(status, state=states.SYNCING, summary=f"Syncing: {work.text}{reason}.")
     # An unreachable node runs in an application without a control socket, so its connections are unknown.
     offline = [peer for peer in peers if peer.state == states.OFFLINE and status.reachable]
     caveat = f", apart from any new changes on {_names(offline)} (offline)" if offline else ""
-    caveat += "".join(f"; {each.text}" for each in verdicts(status.files, Effect.CAVEAT)[:1])
+    caveat += f"; {other.text}" if (other := _first(status, Effect.CAVEAT)) else ""
     return replace(status, state=states.UP_TO_DATE, summary=f"Up to date{caveat}.")
 
 
@@ -48,7 +44,7 @@ def in_brief(status: Status) -> SyncStatus:
         is_outdated = problem.code == "versions-differ" and any(file.needs_upgrade for file in status.files)
         label = "update this application" if is_outdated else label_of(problem)
         text = label[0].upper() + label[1:]
-    elif work := next(_unfinished_work(status), None):
+    elif work := _first(status, Effect.SYNCING):
         text = f"Syncing: {work.text}"
     else:
         text = status.summary.removesuffix(".") if peers else "Only on this device"
@@ -66,7 +62,8 @@ def in_brief(status: Status) -> SyncStatus:
 def peers_with_states(status: Status) -> list[PeerView]:
     """Fill in each peer's state. If this device is retired, nothing remains to be synced."""
     has_connection = any(peer.linked for peer in status.peers)
-    differing = {each.device.site: each.text for each in verdicts(status.files, Effect.DIFFERS)}
+    elsewhere = on_other_devices(status.files, Effect.SYNCING)
+    differing = {each.device.site: each.problem.text for each in elsewhere if each.device}
     described = []
     for peer in status.peers:
         problem = _table_problem(peer, status.unusable, status.waiting, status.mismatches)
@@ -78,14 +75,32 @@ def peers_with_states(status: Status) -> list[PeerView]:
     return described
 
 
+def verdicts(status: Status, wanted: Effect) -> list[Verdict]:
+    """Judge everything in a status that has any of the wanted effects, most urgent first."""
+
+    def judged(*conditions: Problem) -> list[Verdict]:
+        return [Verdict(each, RULES[each.code]) for each in conditions if RULES[each.code].effect & wanted]
+
+    here = judged(*_own_problems(status), *_work_in_progress(status))
+    return here + on_other_devices(status.files, wanted) + judged(*_waiting_work(status))
+
+
+def _first(status: Status, wanted: Effect) -> Problem | None:
+    return next((each.problem for each in verdicts(status, wanted)), None)
+
+
 def problems(status: Status) -> Iterator[Problem]:
     """Yield what the user of this device must attend to, most urgent first."""
+    return (each.problem for each in verdicts(status, Effect.ATTENTION))
+
+
+def _own_problems(status: Status) -> Iterator[Problem]:
     yield from _node_problems(status)
     for peer in status.peers:
         if peer.state == states.STALLED:
             name = _names([peer])
             text = f"Sync with {name} is stalled"
-            yield Problem("stalled", text, data={"device": name}, detail=peer.detail, is_severe=True)
+            yield Problem("stalled", text, data={"device": name, "site": peer.site}, detail=peer.detail, is_severe=True)
     for name in (who.name or who.short for who in status.asking):
         yield Problem("join-request", f"{name} is asking to join", data={"device": name})
     if status.clock_warning:
@@ -128,8 +143,8 @@ def _with_advice(file: AdoptedFileView, status: Status) -> AdoptedFileView:
         advice = "Do not open it here yet."
     elif not status.running:
         advice = "Start the node before you open it here: another device may have changed it."
-    elif in_use := verdicts([file], Effect.DO_NOT_OPEN):
-        advice = f"Do not open it here yet: {in_use[0].text}."
+    elif in_use := on_other_devices([file], Effect.DO_NOT_OPEN):
+        advice = f"Do not open it here yet: {in_use[0].problem.text}."
     elif sending:
         advice = f"Do not open it here yet: changes from {_names(sending)} have not arrived."
     else:
@@ -145,6 +160,8 @@ def _node_problems(status: Status) -> Iterator[Problem]:
         what = "retired" if status.retired else "not a member"
         text = f"This device is {what} and no longer syncs. Its rows are kept"
         yield Problem("retired" if status.retired else "not-a-member", text, is_severe=True)
+    if status.disk_full:
+        yield Problem(DISK_FULL, DISK_FULL_TEXT, is_severe=True)
     if status.moved:
         yield Problem("sending-paused", "Writing and sending are disabled", detail=status.moved, is_severe=True)
     elif not status.publishing:
@@ -208,31 +225,35 @@ def progress_lines(status: Status, most_gaps: int) -> Iterator[str]:
         yield f"And {pluralize(more, 'more gap')}: see `meshnode status --output json`."
 
 
-def _unfinished_work(status: Status) -> Iterator[_Work]:
-    """Yield each reason why the node is still syncing, most important first."""
+def _work_in_progress(status: Status) -> Iterator[Problem]:
+    """Yield what is on its way between the devices, the store and the files, most important first."""
     exchanging = (peer for peer in status.peers if peer.incoming or not states.is_delivered(peer))
     if syncing := [peer for peer in exchanging if peer.state == states.SYNCING]:
-        yield _Work(f"exchanging changes with {_names(syncing)}")
+        yield Problem("in-transit", f"exchanging changes with {_names(syncing)}")
     if unread := [peer for peer in status.peers if peer.site in status.folder_unread and not peer.linked]:
-        yield _Work(f"changes from {_names(unread)} are arriving through the sync folder")
+        yield Problem("in-transit", f"changes from {_names(unread)} are arriving through the sync folder")
     for file in status.files:
         name = PurePath(file.database).name
-        if file.state == states.VERSIONS_DIFFER:
-            yield _Work(f"{name} (changes wait until the application is upgraded on another device)")
-        elif status.role == "reader" and file.unsigned and not file.problem:
-            yield _Work(f"{name} (local changes stay on this device while it is a reader)")
+        for line in file.versions_elsewhere:
+            yield Problem("upgrade-elsewhere", f"{name} waits for an upgrade on another device", detail=line)
+        if file.problem and file.state not in (states.PAUSED, states.INCOMPLETE):
+            yield Problem("database-behind", name, detail=file.problem)
+        elif status.role == "reader" and file.unsigned:
+            yield Problem("in-transit", f"{name} (local changes stay on this device while it is a reader)")
         elif file.state != states.UP_TO_DATE:
-            yield _Work(name, file.problem or "changes are being signed or written")
-    yield from (_Work(each.text) for each in verdicts(status.files, Effect.DIFFERS))
+            yield Problem("in-transit", name, detail="changes are being signed or written")
+
+
+def _waiting_work(status: Status) -> Iterator[Problem]:
     if status.blobs.missing:
-        yield _Work(download_text(status))
+        yield Problem("in-transit", download_text(status))
     if away := [peer for peer in status.peers if peer.state == states.OFFLINE and not states.is_delivered(peer)]:
         if all(peer.in_folder for peer in away):
-            yield _Work(f"changes were {states.LEFT_IN_FOLDER} for {_names(away)}")
+            yield Problem("in-transit", f"changes were {states.LEFT_IN_FOLDER} for {_names(away)}")
         else:
-            yield _Work(f"waiting for {_names(away)}" + (" (offline)" if status.reachable else ""))
+            yield Problem("in-transit", f"waiting for {_names(away)}" + (" (offline)" if status.reachable else ""))
     if differing := [peer for peer in status.peers if peer.state == states.TABLES_DIFFER]:
-        yield _Work(f"some changes wait, because the tables here and on {_names(differing)} differ")
+        yield Problem("in-transit", f"some changes wait, because the tables here and on {_names(differing)} differ")
 
 
 def _table_problem(

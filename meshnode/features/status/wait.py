@@ -13,18 +13,18 @@ from typing import Final, TypeAlias
 from msgspec.structs import replace
 
 from meshnode.api.states import is_delivered, wait_reason, wait_text
-from meshnode.api.views.common import AdoptedFileView, BehindView, PeerView, WaitResult
+from meshnode.api.views.common import BehindView, PeerView, Status, WaitResult
 from meshnode.errors import BehindError
 from meshnode.features.adoption.status import reader_changes
 from meshnode.features.blobs.wanted import unfinished_reason
-from meshnode.features.mismatches.report import MISMATCHES_SHOWN, find_mismatches
 from meshnode.features.replication.handlers import RowComparison
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, peer_views
 from meshnode.features.status import files
-from meshnode.features.status.database_states import with_devices
 from meshnode.features.status.sending import sent_result
-from meshnode.features.status.verdicts import Effect, verdicts
+from meshnode.features.status.service import StatusService
+from meshnode.features.status.summary import verdicts
+from meshnode.features.status.verdicts import Effect, on_other_devices
 from meshnode.home.config import DISABLED
 from meshnode.limits import HANDSHAKE_S
 from meshnode.model.ancestry import Periods
@@ -54,21 +54,29 @@ _SeenChecksums: TypeAlias = tuple[set[Hashable], set[Hashable]]  # those of a ta
 
 
 class WaitService:
-    def __init__(self, runtime: Runtime, mesh: Mesh, update_definitions: Callable[[], Awaitable[None]]) -> None:
+    def __init__(
+        self, runtime: Runtime, mesh: Mesh, status: StatusService, update_definitions: Callable[[], Awaitable[None]]
+    ) -> None:
         self._runtime = runtime
         self._mesh = mesh
+        self._status = status.status
         self._update_definitions = update_definitions
         self._dialed_at = -_REDIAL_S
 
     async def wait(self, *, timeout_s: float, live_only: bool = False, sent: bool = False) -> WaitResult:
-        if self._runtime.running:
-            deadline = time.monotonic() + timeout_s
-            if sent:
-                return await self._finish(await self._until_sent(deadline))
+        deadline = time.monotonic() + timeout_s
+        if not self._runtime.running:
+            result = await self._mesh.read(partial(self._stored_result, live_only=live_only, sent=sent))
+            if not sent:
+                status = await self._status()
+                result = with_verdicts(result, status, status.peers)
+        elif sent:
+            result = await self._until_sent(deadline)
+        else:
             if timeout_s > 0 and not live_only:
                 await self._make_contact(deadline - timeout_s / 2)  # a short wait must have time left to sync
-            return await self._finish(await self._until_complete(deadline - time.monotonic(), live_only=live_only))
-        return await self._finish(await self._mesh.read(partial(self._stored_result, live_only=live_only, sent=sent)))
+            result = await self._until_complete(deadline - time.monotonic(), live_only=live_only)
+        return await self._finish(result)
 
     async def wait_synced(self, peer: str | None, timeout_s: float) -> WaitResult:
         only = None if peer is None else await self._mesh.read(lambda mesh: self._mesh.others(mesh.tx, peer)[0].site)
@@ -100,19 +108,7 @@ class WaitService:
             result = _with_files(await self._mesh.read(partial(sent_result, config=self._mesh.config)), stale_files)
             if result.complete or time.monotonic() >= deadline:
                 return result
-            await asyncio.sleep(_POLL_S / 4)
-
-    def _files(self, mesh: MeshSnapshot) -> list[AdoptedFileView]:
-        return with_devices(mesh, files.file_views(mesh.tx, self._runtime.home.path, mesh.membership))
-
-    def _with_other_files(self, mesh: MeshSnapshot, result: WaitResult, peers: Sequence[PeerView]) -> WaitResult:
-        """Add those of these members whose files are known to differ."""
-        differing, behind = verdicts(self._files(mesh), Effect.DIFFERS), {each.site: each for each in result.behind}
-        for peer in peers:
-            if reasons := [each.dated(mesh.now_ms) for each in differing if each.device.site == peer.site]:
-                earlier = [behind[peer.site].reason] if peer.site in behind else []
-                behind[peer.site] = _behind_view(peer, ", ".join(reasons + earlier))
-        return replace(result, complete=result.complete and not behind, behind=[*behind.values()])
+            await asyncio.sleep(_MAX_PAUSE_S)
 
     def _stored_result(self, mesh: MeshSnapshot, *, live_only: bool, sent: bool) -> WaitResult:
         """Answer from the database alone, because a stopped node has nothing to wait for."""
@@ -122,30 +118,17 @@ class WaitService:
         result = wait_result(peer_views(mesh), live_only=live_only)
         if not result.complete:
             return replace(result, reason=self._runtime.not_running_reason())
-        result = self._with_other_files(mesh, result, peer_views(mesh))
         return _with_files(_with_reasons(result, unfinished_reason(mesh.tx)), stale_files())
 
     async def _finish(self, result: WaitResult) -> WaitResult:
-        return result if self._runtime.closed else await self._mesh.read(lambda mesh: self._with_report(mesh, result))
+        return result if self._runtime.closed else await self._mesh.read(partial(self._with_reader_changes, result))
 
-    def _with_report(self, mesh: MeshSnapshot, result: WaitResult) -> WaitResult:
-        """Add the differences between the devices' tables and application versions.
-
-        Edits on a reader make the result incomplete. They are not waited for, because no time would be long enough.
-        """
+    def _with_reader_changes(self, result: WaitResult, mesh: MeshSnapshot) -> WaitResult:
+        """Make the result incomplete if a reader has edits. They are not waited for, since they are never sent."""
         home, member = self._runtime.home.path, mesh.membership.by_site.get(mesh.own)
         for is_edit, text in reader_changes(mesh.tx, home) if member and member.role == "reader" else ():
             result = _with_reasons(result, text) if is_edit else replace(result, warnings=[*result.warnings, text])
-        mismatches, views = find_mismatches(mesh), self._files(mesh)
-        return replace(
-            result,
-            mismatches=mismatches[:MISMATCHES_SHOWN],
-            mismatches_more=max(len(mismatches) - MISMATCHES_SHOWN, 0),
-            unreached=sorted(mesh.name_of(site) for site in mesh.active_others() if not mesh.state_of(site).linked),
-            notes=[each.dated(mesh.now_ms) for each in verdicts(views, Effect.NOTE | Effect.CAVEAT)],
-            versions=[f"{file.database}: {line}" for file in views for line in file.versions],
-            waits_for={file.database: file.waits_for for file in views if file.waits_for and not result.complete},
-        )
+        return result
 
     async def _deleted_rows_reason(self, views: Sequence[PeerView]) -> str:
         """Return a reason to keep waiting if a conflict needs a deleted row's values, or "".
@@ -193,16 +176,16 @@ class WaitService:
             if result.complete and not stale_files:  # for the events that arrived during the check
                 stale_files = await self._sync_files(min(deadline - loop.time(), FLUSH_S))
             result = await row_check.add_to(_with_files(result, stale_files), views)
-            rows_differ_for_good = row_check.is_final and not result.complete
-            awaited = [view for view in views if view.linked or not live_only]
-            if result.complete or loop.time() >= deadline:  # at the end, they explain why rows were not compared
-                result = await self._mesh.read(partial(self._with_other_files, result=result, peers=awaited))
+            is_last = (row_check.is_final and not result.complete) or loop.time() >= deadline
+            if result.complete or is_last:  # at the end, the verdicts explain why rows were not compared
+                awaited = [view for view in views if view.linked or not live_only]
+                result = with_verdicts(result, await self._status(), awaited)
             if result.complete and (merges_before is None or merges_before != await self._merge_count()):
                 result = _with_reasons(result, "concurrent edits are being merged")
             if result.complete and not live_only and (reason := await self._deleted_rows_reason(views)):
                 result = _with_reasons(result, reason)
             remaining_s = deadline - loop.time()
-            if result.complete or rows_differ_for_good or remaining_s <= 0 or self._runtime.closed:
+            if result.complete or is_last or self._runtime.closed:
                 return result if result.complete or self._mesh.config.enabled else replace(result, reason=DISABLED)
             if loop.time() >= hurry_at:
                 hurry_at = loop.time() + _POLL_S  # rate-limited, because hurrying wakes this loop
@@ -257,6 +240,33 @@ def wait_result(views: Sequence[PeerView], *, live_only: bool, unsure: Container
     ]
     reason = "no device is connected" if live_only and not awaited else ""
     return WaitResult(complete=not behind and not reason, members=len(members), behind=behind, reason=reason)
+
+
+def with_verdicts(result: WaitResult, status: Status, awaited: Sequence[PeerView]) -> WaitResult:
+    """Add to the result of the delivery what the status says of this device and of the awaited members."""
+    blocking, now_ms = verdicts(status, Effect.INCOMPLETE), wall_ms()
+    if result.complete:  # otherwise the delivery has a more exact reason
+        others = {peer.site for peer in status.peers} - {peer.site for peer in awaited}
+        own = [each.problem for each in blocking if not each.device and each.problem.data.get("site") not in others]
+        result = _with_reasons(result, *map(str, own))
+    behind = {each.site: each for each in result.behind}
+    for peer in awaited:
+        if reasons := [each.dated(now_ms) for each in blocking if each.device and each.device.site == peer.site]:
+            earlier = [behind[peer.site].reason] if peer.site in behind else []
+            behind[peer.site] = _behind_view(peer, ", ".join(reasons + earlier))
+    complete = result.complete and not behind
+    return replace(
+        result,
+        complete=complete,
+        behind=[*behind.values()],
+        mismatches=status.mismatches,
+        mismatches_more=status.mismatches_more,
+        unreached=sorted(peer.name or peer.short for peer in status.peers if not (peer.linked or peer.retired)),
+        notes=[each.dated(now_ms) for each in on_other_devices(status.files, Effect.NOTE | Effect.CAVEAT)],
+        problems=[each.problem for each in verdicts(status, Effect.NOTE) if not each.device],
+        versions=[f"{file.database}: {line}" for file in status.files for line in file.versions],
+        waits_for={file.database: file.waits_for for file in status.files if file.waits_for and not complete},
+    )
 
 
 def _behind_view(peer: PeerView, reason: str) -> BehindView:

@@ -289,7 +289,7 @@ def map_sqlite_error(path: Path, what: str, error: Exception) -> StoreError:
         return StoreError(f"{what}: {text}; the file was moved or replaced while it was open")
     code = extended & 0xFF
     # SQLite reports a full disk under other codes too, so the free space decides.
-    if any(code == each or (not code and words in text) for each, words in _PERHAPS_FULL) and _is_full(path):
+    if any(code == each or (not code and words in text) for each, words in _PERHAPS_FULL) and is_disk_full(path):
         code = _FULL
     for kind, advice, codes, words in _KINDS:
         if code in codes or (not code and any(word in text for word in words)):
@@ -297,7 +297,7 @@ def map_sqlite_error(path: Path, what: str, error: Exception) -> StoreError:
     return StoreError(f"{what}: {text}")
 
 
-def _is_full(path: Path) -> bool:
+def is_disk_full(path: Path) -> bool:
     from shutil import disk_usage  # imported lazily to keep startup fast
 
     try:

@@ -188,7 +188,7 @@ async def test_a_problem_is_reported_once_and_sync_resumes(two, folder, caplog, 
             for _ in range(3):
                 await node._folder.sync()
             assert (await node.status()).summary.startswith("Cannot use the sync folder")
-            assert "cannot use the sync folder" in str(await node.doctor(["links"]))
+            assert "Cannot use the sync folder" in str(await node.doctor(["links"]))
             assert sum("sync folder" in each for each in caplog.messages) == 1
             patch.undo()
             folder.mkdir(exist_ok=problem == "full")

@@ -13,6 +13,7 @@ from meshnode.features.status import database_states, wait
 from meshnode.features.whole_files import follower
 from meshnode.model.schema_records import STATES_TABLE
 from meshnode.store.log import schema_records
+from meshnode.store.sqlite import connection
 from meshnode.testing import LocalMesh
 
 pytestmark = pytest.mark.slow
@@ -43,6 +44,7 @@ async def indicators(node, timeout_s):
     waited, status = await node.wait(timeout_s=timeout_s), await node.status()
     async with aclosing(node.follow_status()) as stream:
         brief = await anext(stream)
+    findings = (await node.doctor(["adopted", "schema", "held", "streams", "conflicts"])).findings
     return {
         "wait": waited.complete,
         "status": status.summary.startswith("Up to date"),
@@ -50,7 +52,7 @@ async def indicators(node, timeout_s):
         "dashboard": state_of(status).kind == "good",
         "SyncStatus": brief.state == "up to date",
         "verify": (await node.verify("b")).equal,
-        "doctor": not any(each.verdict == "warn" for each in (await node.doctor(["adopted"])).findings),
+        "doctor": all(each.verdict == "pass" for each in findings),
     }
 
 
@@ -129,15 +131,17 @@ async def test_all_indicators_agree(mesh, tmp_path, monkeypatch, situation):
         if is_well:
             await mesh.wait_synced()
         said = await indicators(a.node, 30 if is_well else 0.3)
-        assert said == dict.fromkeys(said, is_well), (await a.node.status()).summary
+        assert said == dict.fromkeys(said, is_well), await a.node.doctor(["adopted", "schema", "held"])
         if whole_here and state in ("current", "open", "unsent changes"):
             assert (await a.file()).may_open == (state == "current")
 
 
-async def test_a_device_that_cannot_store_changes_is_not_up_to_date(mesh):
+async def test_a_device_that_cannot_store_changes_is_not_up_to_date(mesh, monkeypatch, caplog):
     a, b = mesh
     await a.add_table("notes", {"id": "INTEGER"}, {"body": "TEXT"})
     await mesh.wait_synced()
+    told = asyncio.ensure_future(anext(b.follow_notices(kind="disk-full")))
+    monkeypatch.setattr(connection, "FULL_BYTES", 2**62)
     await b.storage.transact(lambda _, tx: tx.execute("PRAGMA max_page_count = 1").fetchall())
     for key in range(20):
         await a.put("notes", {"id": key}, {"body": "x" * 20_000})
@@ -147,6 +151,10 @@ async def test_a_device_that_cannot_store_changes_is_not_up_to_date(mesh):
 
     await eventually(is_told)
     assert not (await b.wait(timeout_s=0)).complete
+    assert (await asyncio.wait_for(told, 30)).sample.startswith("The disk is full")
+    assert caplog.text.count("kind=disk-full") == 1
+    monkeypatch.setattr(connection, "FULL_BYTES", 0)
+    assert not (await b.status()).disk_full
 
 
 async def test_a_state_travels_through_a_relay_and_idle_nodes_sign_no_more(tmp_path):
@@ -215,6 +223,17 @@ async def test_a_clean_stop_sends_the_last_save(pair):
     a.add("saved on quitting")
     await a.node.close()
     await eventually(lambda: asyncio.to_thread(lambda: b.notes == ["saved on quitting"]))
+
+
+async def test_a_stop_without_a_connection_says_what_is_unsent(pair, mesh, caplog):
+    caplog.set_level("INFO", "meshnode.node")
+    a, b = pair
+    await mesh.wait_synced()
+    await b.node.close()
+    assert "unsent" not in [each.split()[0] for each in caplog.messages]
+    await a.write("for later")
+    await a.node.close()
+    assert 'unsent reason="some changes have not reached b"' in caplog.messages
 
 
 async def test_the_header_shows_changes_that_wait_for_an_absent_device(pair, mesh):

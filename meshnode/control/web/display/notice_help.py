@@ -27,6 +27,7 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     "conflict": NoticeHelp("Changes conflict", "Choose what to keep.", Remedy("conflicts")),
     "paused": NoticeHelp("A database has stopped syncing", "Look up what it needs.", Remedy("adopt")),
     "newer-version": NoticeHelp("A newer version waits for an application to close"),
+    "disk-full": NoticeHelp("The disk is full"),
     "skew": NoticeHelp(
         "A clock is far ahead", "Correct that device's clock. Its writes are accepted once their dates are reached."
     ),

@@ -16,7 +16,7 @@ from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import OVERVIEW, Context, Form, Fragment, Page, Query, Web, action_response
 from meshnode.control.web.pages.databases import databases
 from meshnode.features.status.summary import download_text, problems, progress_lines
-from meshnode.features.status.verdicts import Effect, verdicts
+from meshnode.features.status.verdicts import Effect, on_other_devices
 from meshnode.model.formatting import pluralize
 from meshnode.model.problems import Remedy
 
@@ -40,7 +40,7 @@ async def _overview(web: Web, query: Query) -> Context:
         **await databases(web, query),
         "status": status,
         "attention": attention,
-        "differing": {file.database for file in status.files if verdicts([file], Effect.DIFFERS)},
+        "differing": {file.database for file in status.files if on_other_devices([file], Effect.SYNCING)},
         "elsewhere": {file.database: file.devices for file in status.files},
         "tables": [(each, table_state(each, status)) for each in tables[:LINES]],
         "adopted": {each.table: table_state(each, status) for each in everything if each.table in adopted},
