@@ -5,7 +5,7 @@ import sqlite3
 from contextlib import asynccontextmanager, closing
 
 import pytest
-from support.nodes import PATIENCE_S, free_port, linked, loopback
+from support.nodes import PATIENCE_S, free_port, linked, loopback, until
 from support.verbs import call, done
 
 from meshnode import Node, join
@@ -34,7 +34,7 @@ async def synced(*nodes):
 
 
 @asynccontextmanager
-async def pair(folder, first, second):
+async def pair(folder, first, second, *, second_can_sync=True):
     """Yield two linked nodes and their adopted files, which these scripts have made."""
     port, files = free_port(), (folder / "a.db", folder / "b.db")
     async with Node(folder / "a", config=loopback(port=port, name="desk")) as a:
@@ -44,7 +44,8 @@ async def pair(folder, first, second):
             for node, file, script in zip((a, b), files, (first, second), strict=True):
                 do(file, script)
                 await node.adopt_file(file)
-                await synced(a)
+                if node is a or second_can_sync:
+                    await synced(a)
             yield a, b, *files
 
 
@@ -84,7 +85,12 @@ async def test_an_empty_file_gets_the_tables_with_their_constraints_and_later_on
 
 async def test_an_empty_file_waits_for_its_application_if_the_others_have_a_version(tmp_path):
     version = "PRAGMA user_version = 3;"
-    async with pair(tmp_path, SHOP + ROWS + version, "VACUUM") as (a, b, _, laptop):
+    async with pair(tmp_path, SHOP + ROWS + version, "VACUUM", second_can_sync=False) as (a, b, _, laptop):
+
+        async def desk_knows():
+            return "is paused on laptop" in str((await a.wait(timeout_s=0)).behind)
+
+        await until(a, desk_knows)
         assert "run the application once" in (await b.wait(timeout_s=0.5)).reason
         do(laptop, SHOP + version)
         await synced(b, a)
