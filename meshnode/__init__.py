@@ -163,6 +163,7 @@ if TYPE_CHECKING:  # `as` tells type checkers that a name is exported
     from meshnode.model.policy import TableClass as TableClass
     from meshnode.model.problems import Problem as Problem
     from meshnode.model.problems import Remedy as Remedy
+    from meshnode.model.problems import as_problem as as_problem
     from meshnode.node.blocking import BlockingNode as BlockingNode
     from meshnode.node.blocking_attached import BlockingAttached as BlockingAttached
     from meshnode.node.blocking_table import BlockingTable as BlockingTable
@@ -230,7 +231,7 @@ _MODULES = {
     "home.directory": "Home",
     "model.blobs": "Attachment",
     "model.policy": "TableClass",
-    "model.problems": "Problem Remedy",
+    "model.problems": "Problem Remedy as_problem",
     "node.blocking": "BlockingNode",
     "node.blocking_attached": "BlockingAttached",
     "node.blocking_table": "BlockingTable",

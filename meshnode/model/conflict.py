@@ -122,6 +122,7 @@ class Detail(msgspec.Struct, frozen=True):
     deleted_row: dict[str, Any] | None = None  # as the file last had it, if it was deleted while the conflict was open
     clashing: tuple[str, ...] = ()  # the unique columns in which the rival has the same values
     refusal: str = ""  # why the database refuses an invalid row
+    is_left_out: bool = False  # the row was hidden when a migration changed the primary key, and was not copied
 
     def __post_init__(self) -> None:
         if self.kind == Kind.INVALID and not self.refusal:  # earlier releases stored only "hidden: REFUSAL"

@@ -45,7 +45,7 @@ class Problem(Struct, frozen=True):
 
 
 def as_problem(reason: Problem | Exception | str) -> Problem:
-    """Return a problem, or the one that an error was raised with. Any other message gets the code "other"."""
+    """Return the problem that an error was raised with. A mere message gets the code "other", and is in `detail`."""
     found = reason.args[0] if isinstance(reason, Exception) and reason.args else reason
     return found if isinstance(found, Problem) else Problem("other", "", detail=str(reason))
 

@@ -10,6 +10,7 @@ import msgspec
 
 from meshnode.api.views.common import AcknowledgedView, NoticeView, Status
 from meshnode.api.views.doctor import DoctorView, FindingView, worst
+from meshnode.model.problems import Remedy
 from meshnode.runtime.storage import wall_ms
 from support.dashboard import MeshInMemory, peer
 
@@ -61,5 +62,8 @@ class CasesInMemory(MeshInMemory):
         for check in checks:
             verdict, found = self.told.get(check, ("pass", "as it should be"))
             todo = "" if verdict == "pass" else "see to `meshnode up`"
-            findings.append(FindingView(check=check, verdict=verdict, found=found, todo=todo))
+            remedy = Remedy("status") if todo and check == "links" else None
+            findings.append(
+                FindingView(check=check, verdict=verdict, found=found, todo=todo, advice=todo, remedy=remedy)
+            )
         return DoctorView(home="/home/x", running=True, verdict=worst(findings), findings=tuple(findings))

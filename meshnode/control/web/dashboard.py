@@ -196,8 +196,8 @@ def _theme(request: Request) -> str:
 async def _error_page(web: Web, request: Request, error: Exception) -> Response:
     text, status = INTERNAL, 500
     if isinstance(error, MeshError):
-        text, status = str(error), http_status(type(error))
-    elif isinstance(error, HTTPException):
+        return action_response(web, request, error, kind="bad", status=http_status(type(error)))
+    if isinstance(error, HTTPException):
         text, status = "Page not found." if error.status_code == 404 else error.detail, error.status_code
     return action_response(web, request, text, kind="bad", status=status)
 

@@ -183,9 +183,9 @@ def is_htmx_request(request: Request) -> bool:
 
 
 def action_response(
-    web: Web, request: Request, text: str, *, kind: str = "good", status: int = 200, back: str | None = None
+    web: Web, request: Request, text: object, *, kind: str = "good", status: int = 200, back: str | None = None
 ) -> Response:
-    """Return an action's result as a message for htmx, or else as a page with a Back link.
+    """Return an action's result or error as a message for htmx, or else as a page with a Back link.
 
     `kind` is good, bad or info. Good messages disappear after a while, so use info for results needed later.
     """

@@ -20,8 +20,6 @@ from meshnode.store.tables.pending_rows import RowId
 
 __all__ = ["VALUE", "Detail", "Version"]
 
-NOT_COPIED: Final = "hidden when a migration changed the primary key"
-
 _ACTIVE: Final = 1
 _AWAITS_REPAIR: Final = 2
 
@@ -59,7 +57,9 @@ def keep_hidden_rows(tx: Tx, table_no: int, successor_no: int, now_ms: int) -> N
     for each in conflict_store.select(tx, "table_no = ? AND active AND status = 'open'", table_no):
         if each.column is None:
             left_out = Version.local(meta.read_bytes(tx, meta.SITE), now_ms, None)
-            add(tx, (successor_no, each.key_bytes), Detail(VALUE, each.detail.first, left_out, text=NOT_COPIED), now_ms)
+            text = "hidden when a migration changed the primary key"
+            detail = Detail(VALUE, each.detail.first, left_out, text=text, is_left_out=True)
+            add(tx, (successor_no, each.key_bytes), detail, now_ms)
 
 
 def set_problem(

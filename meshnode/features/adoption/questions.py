@@ -52,10 +52,10 @@ def about_table_named_by_id(table: str, parent: str) -> QuestionError:
     """Ask the user to drop a run-time table that the application would no longer find after a merge."""
     text = (
         f"table {table!r} seems to be named after a row of {parent!r}, which a merge would give another id: export its "
-        "data, remove it with the application, and add it again after syncing, or run `meshnode adopt` again with "
-        f"{flags('--local', [table])}"
+        "data, remove it with the application, and add it again after syncing, or keep it local"
     )
-    return QuestionError(text, Question.NONE)
+    remedy = Remedy("adopt", after=f"again with {flags('--local', [table])}")
+    return QuestionError(Problem("table-named-by-id", text, remedy), Question.NONE)
 
 
 def about_renewed_table(table: str) -> QuestionError:

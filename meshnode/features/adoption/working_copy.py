@@ -47,7 +47,7 @@ from meshnode.features.adoption.file import (
 from meshnode.features.adoption.file.access import IN_USE, InUseError
 from meshnode.features.adoption.file.app_file import FileRow, Note, Stamp
 from meshnode.features.adoption.migrations import announce, blocks, follow_up, late_versions
-from meshnode.features.adoption.migrations.created_tables import TableWaits, waiting_text
+from meshnode.features.adoption.migrations.created_tables import TableWaits, waiting_problem
 from meshnode.features.adoption.migrations.migration import RECENT_MS, version_delay_s
 from meshnode.features.adoption.migrations.runtime_tables import RuntimeTables
 from meshnode.features.adoption.preparation import Preparation
@@ -252,7 +252,7 @@ class WorkingCopy:
             or session.has_deferred  # captured rows that cannot be signed yet
             or bool(session.state.recount)  # tables to check for rows that REPLACE removed without a note
         )
-        problem = waiting_text(plan.awaited) if plan.awaited else self._preparation.problem
+        problem = waiting_problem(plan.awaited) if plan.awaited else self._preparation.problem
         problem = runtime_tables.problem or problem or self._roots.problem
         return Step(
             more=plan.more,

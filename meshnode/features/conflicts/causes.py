@@ -276,7 +276,7 @@ class Causes:
                 text = self._cell_summary(entry)
             case Kind.DELETE if entry.is_suspected_delete:
                 text = f"{first}'s file lacked {self.phrase(row)}"
-            case Kind.DELETE if entry.detail.text == file_conflicts.NOT_COPIED:
+            case Kind.DELETE if entry.detail.is_left_out:
                 text = f"A migration changed the primary key while {self.phrase(row)} was hidden, and left it out"
             case Kind.DELETE:
                 # A side without an event ID is a row that a file still had, and not a write.

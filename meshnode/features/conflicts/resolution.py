@@ -140,7 +140,7 @@ def _check_restorable(values: DeletedValues, conflict: Conflict, state: RowState
     key, tombstone = conflict.key_bytes, state.tombstone
     if tombstone is not None and not values.are_known(key, tombstone, lacks_columns=lacks_columns):
         raise UsageError(
-            "this device may lack some of the deleted row's values: try again after `meshnode wait`, resolve the "
+            "this device may lack some of the deleted row's values: try again once it is up to date, resolve the "
             "conflict on the device that edited it or deleted it, or write the row directly"
         )
 

@@ -33,6 +33,7 @@ from meshnode.model.conflict import ID_BYTES, Kind, Side, Status, same_value
 from meshnode.model.event import Event
 from meshnode.model.formatting import quoted
 from meshnode.model.membership import Membership
+from meshnode.model.problems import Problem, Remedy
 from meshnode.model.site import short_text, site_text
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import NamedSite, find_site, named_sites
@@ -322,7 +323,8 @@ def _find_conflict(tx: Tx, text: str) -> Conflict:
     # Open conflicts between origins are not stored. Finding them scans tables, so they come last.
     found = found or [each for each in versions.open_conflicts(tx) if each.id.hex().startswith(wanted)]
     if not found:
-        raise NotFoundError(f"no conflict has the ID {wanted}: run `meshnode conflicts --all` to list them")
+        remedy = Remedy("conflicts --all", after="to list them")
+        raise NotFoundError(Problem("no-conflict", f"no conflict has the ID {wanted}", remedy))
     if len(found) > 1:
         raise UsageError(f"several conflicts have IDs that begin with {wanted}: give more digits")
     while found[-1].joined and (listed := conflict_store.get(tx, found[-1].joined)) and listed not in found:

@@ -10,9 +10,9 @@ from meshnode.api.views.discovery import DiscoverView
 from meshnode.api.views.doctor import FindingView
 from meshnode.api.views.members import MemberView, only_authority
 from meshnode.features.doctor.context import DiagnosticContext, failed, or_passed, passed, warned
-from meshnode.home.config import DISABLED, ENABLE_HINT
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, SKEW_MS
 from meshnode.model.formatting import date_text, first_names, pluralize, transport_text
+from meshnode.model.problems import Remedy
 
 FRESH_MS = 24 * 3_600_000  # older clock offsets are ignored
 
@@ -78,14 +78,10 @@ async def check_links(context: DiagnosticContext) -> list[FindingView]:
     status = await context.status()
     if not status.reachable:
         return passed("links", "not checked, because the node runs in an application without a control socket")
-    if not status.enabled:
-        return [warned("links", DISABLED, f"to sync, {ENABLE_HINT}")]
     if not context.running:
         peers = sum(not peer.retired for peer in status.peers)
         return passed("links", f"the node is not running; not connecting to {pluralize(peers, 'device')}")
-    if not status.online:
-        return [warned("links", "this device was set offline", "call `set_online(True)` or restart the node")]
-    return _link_findings(status, await context.discovery())
+    return _link_findings(status, await context.discovery()) if status.online else []  # the status says why not
 
 
 def _link_findings(status: Status, discovery: DiscoverView) -> list[FindingView]:
@@ -149,14 +145,11 @@ def _authorities(members: Sequence[MemberView]) -> Iterator[FindingView]:
         yield warned("membership", "no device can add or retire devices", todo)
     only = only_authority(members)
     if only is not None and only.own:
-        todo = "use `meshnode role DEVICE authority` to appoint a second authority in case this device is lost"
-        yield warned("membership", f"{only.name} is the only device that can add or retire devices", todo)
+        todo, remedy = "appoint a second authority in case this device is lost", Remedy("role DEVICE authority")
+        yield warned("membership", f"{only.name} is the only device that can add or retire devices", todo, remedy)
 
 
 def _invites(status: Status) -> Iterator[FindingView]:
     if status.expired_invites:
         found = f"{pluralize(status.expired_invites, 'invite')} expired unused"
-        yield warned("membership", found, "use `meshnode invite` to create a new one and remove the expired ones")
-    if asking := [each.short for each in status.asking]:
-        todo = f"run `meshnode invite approve {asking[0]}`, or refuse with `deny`"
-        yield warned("membership", f"waiting for approval to join: {first_names(asking)}", todo)
+        yield warned("membership", found, "create a new one, which removes the expired ones", Remedy("invite"))

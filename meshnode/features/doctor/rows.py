@@ -14,8 +14,10 @@ from meshnode.engine.members.membership import load_membership
 from meshnode.features.adoption.status import schema_gaps
 from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext, failed, or_passed, passed, warned
 from meshnode.features.status import files
+from meshnode.features.status.summary import unexpected_mismatches
 from meshnode.limits import SKEW_MS
 from meshnode.model.formatting import date_text, first_names, pluralize
+from meshnode.model.problems import Remedy
 from meshnode.model.verdict import UNRESOLVED_KEY, key_mismatch_message
 from meshnode.store.log.watermarks import HELD, REJECTED
 from meshnode.store.sqlite import meta, migrations
@@ -24,19 +26,14 @@ DRIFT = "schema-drift"  # notice kind: peers write columns that are missing loca
 
 
 async def check_schema(context: DiagnosticContext) -> list[FindingView]:
-    """Check that every table can be replicated with all of its columns, and that the members define it alike."""
+    """Check that every table syncs all of its columns, and that the members define it alike."""
     status, tables = await context.status(), await context.tables()
-    findings = [
-        failed("schema", f"table {each.table} cannot sync: {each.unusable}", "change the table as described")
-        for each in tables
-        if each.unusable
-    ]
     todo = "add the columns with ALTER TABLE; their values then appear"
     drift = (each for each in status.notices if each.kind == DRIFT)
-    findings += [warned("schema", f"table {each.table}: {each.sample}", todo) for each in drift]
+    findings = [warned("schema", f"table {each.table}: {each.sample}", todo) for each in drift]
     findings += [
-        warned("schema", each.message, f"run `meshnode doctor` on {each.name}" if each.fix_elsewhere else each.advice)
-        for each in status.mismatches
+        warned("schema", each.message, f"run doctor on {each.name}" if each.fix_elsewhere else each.advice)
+        for each in unexpected_mismatches(status)
     ]
     if status.mismatches_more:
         more = f"{status.mismatches_more} more differences between the devices' tables"
@@ -51,23 +48,17 @@ def _unresolved(each: NoticeView) -> FindingView:
 
 
 async def check_held(context: DiagnosticContext) -> list[FindingView]:
-    """Report events that are held, rejected or missing.
-
-    `waiting` counts the held ones by table, so they are skipped in `lagging`, which lists every author and table with
-    unapplied events.
-    """
-    status, tables = await context.status(), await context.tables()
-    unusable = {each.table for each in tables if each.unusable}
-    adoptable = {table for database in status.available for table in database.tables}
-    findings = [_held_finding(table, events, unusable, adoptable) for table, events in status.waiting.items()]
+    """Report events that are rejected or missing. The status judges the held ones, which a mere relay may have."""
+    status = await context.status()
     rejected = [each for each in status.lagging if each.reason == REJECTED]
-    findings += [_rejected_finding(each, context.now_ms) for each in rejected]
+    findings = [_rejected_finding(each, context.now_ms) for each in rejected]
     others = [each for each in status.lagging if each.reason not in (HELD, REJECTED)]
     if others:
         gaps = first_names([f"{each.table} from {each.name or each.site[:8]} ({lag_reason(each)})" for each in others])
-        todo = "run `meshnode request-sync` to request missing changes; `meshnode status` shows the progress"
-        findings.append(warned("held", f"some changes are not applied yet: {gaps}", todo))
-    return or_passed("held", findings, "no changes are waiting or known to be missing")
+        remedy = Remedy("request-sync", after="and see the progress with `meshnode status`")
+        findings.append(warned("held", f"some changes are not applied yet: {gaps}", "request them", remedy))
+    held = f"changes wait only for {first_names([*status.waiting])}, not in use here" if status.waiting else ""
+    return or_passed("held", findings, held or "no changes are waiting or known to be missing")
 
 
 def _rejected_finding(group: LaggingView, now_ms: int) -> FindingView:
@@ -81,16 +72,7 @@ def _rejected_finding(group: LaggingView, now_ms: int) -> FindingView:
             "`meshnode clock` on their author shows how to fix that sooner"
         )
         return warned("held", found, f"{todo}; if this device's clock is correct, wait until then")
-    return warned("held", found, "see `meshnode notices` for the limit they exceed; requesting them does not help")
-
-
-def _held_finding(table: str, events: int, unusable: set[str], adoptable: set[str]) -> FindingView:
-    found = f"{pluralize(events, 'change')} waiting for table {table}"
-    if table in unusable:
-        return warned("held", f"{found}, which cannot be used", "see the `schema` check")
-    if table in adoptable:
-        return warned("held", f"{found} of a database that does not sync here", "run `meshnode adopt FILE`")
-    return warned("held", f"{found}, which is missing", f"create it with `meshnode table add {table} …`")
+    return warned("held", found, "they exceed a limit, and requesting them does not help", Remedy("notices", "see"))
 
 
 async def check_withheld(context: DiagnosticContext) -> list[FindingView]:
@@ -112,7 +94,7 @@ async def check_conflicts(context: DiagnosticContext) -> list[FindingView]:
     if not counts.to_decide:
         return passed("conflicts", "no unresolved conflicts")
     found = f"{pluralize(counts.to_decide, 'unresolved conflict')}{counts.caveat}"
-    return [warned("conflicts", found, "see `meshnode conflicts`")]
+    return [warned("conflicts", found, "", Remedy("conflicts", "see"))]
 
 
 async def check_streams(context: DiagnosticContext) -> list[FindingView]:
@@ -147,7 +129,7 @@ async def check_notices(context: DiagnosticContext) -> list[FindingView]:
     if not kinds:
         return passed("notices", "none")
     found = first_names([f"{kind} ×{count}" for kind, count in kinds.most_common()])
-    return [warned("notices", found, "see `meshnode notices`")]
+    return [warned("notices", found, "", Remedy("notices", "see"))]
 
 
 def check_adopted(context: DiagnosticContext) -> list[FindingView]:
@@ -162,8 +144,8 @@ def check_adopted(context: DiagnosticContext) -> list[FindingView]:
         # A running node catches up by itself, so pending work is a problem only while it is stopped.
         problems = (files.lasting_problems if context.running else files.unfinished_work)(tx, home, membership)
         gaps = schema_gaps(tx, home)
-    todo = "see `meshnode status` if it persists" if context.running else "run `meshnode up`"
-    findings = [warned("adopted", f"{path} is not current: {why}", todo) for path, why in problems.items()]
+    remedy = Remedy("status", "see", "if it persists") if context.running else Remedy("up")
+    findings = [warned("adopted", f"{path} is not current: {why}", "", remedy) for path, why in problems.items()]
     findings += [warned("adopted", *gap) for gap in gaps]
     counts = ((sum(len(file.tables) for file in views), "table"), (sum(file.whole for file in views), "whole file"))
     watched = " and ".join(pluralize(count, noun) for count, noun in counts if count)

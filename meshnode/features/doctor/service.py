@@ -123,12 +123,11 @@ async def diagnose(
 
 def with_verdicts(check: str, own: list[FindingView], trouble: Sequence[Verdict], now_ms: int) -> list[FindingView]:
     """Add the status's verdicts to a check's own findings, unless those already explain them."""
-    has_passed = worst(own) == PASS
-    added = [
-        warned(check, each.dated(now_ms), each.rule.advice or "fix that, then run doctor again", each.problem.remedy)
-        for each in trouble
-        if each.rule.check == check and (each.rule.advice or has_passed)
-    ]
+    has_passed, added = worst(own) == PASS, []
+    for each in trouble:
+        if each.rule.check == check and (each.rule.advice or has_passed):
+            finding = failed if each.problem.is_severe else warned
+            added.append(finding(check, each.dated(now_ms), each.rule.advice or "fix that", each.problem.remedy))
     return added if added and has_passed else own + added
 
 

@@ -18,6 +18,7 @@ from meshnode.features.history.revert_plan import RevertPlan, RevertStep, UndoPl
 from meshnode.features.history.table_history import Cutoff, TableHistory, checked_time, usable_tables
 from meshnode.features.whole_files import history as whole_history
 from meshnode.model.formatting import pluralize
+from meshnode.model.problems import Problem, Remedy
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import find_site, named_sites
 from meshnode.store.sqlite import meta
@@ -120,7 +121,8 @@ def _tables_to_revert(tx: Tx, home: Path, request: RevertRequest) -> list[str]:
         return list(usable_tables(tx).values())
     file = adopted_files.find(tx, home, path_of(request.file, "file").absolute())
     if file is None:
-        raise NotFoundError(f"{request.file} is not adopted: `meshnode status` lists the adopted files")
+        remedy = Remedy("status", "", "lists the adopted files")
+        raise NotFoundError(Problem("not-adopted", f"{request.file} is not adopted", remedy))
     file_tables = tables_of(tx, file)
     return [name for no, name in usable_tables(tx).items() if no in file_tables]
 

@@ -21,6 +21,7 @@ from meshnode.model.changeset import mark_of
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.formatting import quoted
 from meshnode.model.hlc import LAST, Hlc, Rank, hlc_of_rank
+from meshnode.model.problems import Problem, Remedy
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import known_sites
@@ -99,7 +100,8 @@ def find(tx: Tx, transaction_id: str) -> LoggedTransaction:
         bounds = [id_prefix(bytes.fromhex(transaction_id.ljust(64, digit))) for digit in "0f"]
         for entry in _entries(tx, "id_prefix BETWEEN ? AND ? ORDER BY position DESC LIMIT 1", *bounds):
             return next(each for each in _split_at_pauses(_run_of(tx, entry)) if each.end >= entry.hlc)
-    raise NotFoundError(f"this device has no transaction {quoted(str(transaction_id))}: `meshnode history` lists them")
+    text = f"this device has no transaction {quoted(str(transaction_id))}"
+    raise NotFoundError(Problem("no-transaction", text, Remedy("history", "", "lists them")))
 
 
 def newest_first(tx: Tx, before: LoggedTransaction | None) -> Iterator[LoggedTransaction]:

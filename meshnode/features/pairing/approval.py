@@ -9,6 +9,7 @@ from meshnode.errors import CloseCode, NotFoundError, PairingError, UsageError
 from meshnode.features.pairing import invite_store
 from meshnode.features.pairing.invite_store import StoredInvite
 from meshnode.model.formatting import quoted
+from meshnode.model.problems import Problem, Remedy
 from meshnode.model.site import short_text, site_id_of, site_text
 from meshnode.store.sqlite.database import Tx
 
@@ -64,7 +65,6 @@ def _find_candidate(invites: list[StoredInvite], named: str) -> tuple[StoredInvi
     if len({who.site for _, who in found}) > 1:
         raise UsageError(f"several waiting devices are named {quoted(named)}: use the id instead")
     if not found:
-        raise NotFoundError(
-            f"no device named {quoted(named)} is waiting for approval: `meshnode status` lists those that are"
-        )
+        text = f"no device named {quoted(named)} is waiting for approval"
+        raise NotFoundError(Problem("no-join-request", text, Remedy("status", "", "lists those that are")))
     return found[0]

@@ -20,6 +20,7 @@ from meshnode.features.pairing.invite_store import StoredInvite
 from meshnode.features.pairing.proofs import Proof, inviter_mac
 from meshnode.model.authorization import RETIRED_HERE, authorities, site_label
 from meshnode.model.formatting import quoted
+from meshnode.model.problems import Problem, Remedy
 from meshnode.model.record import AUTHORITY, MEMBER, READER, ROLES
 from meshnode.model.site import short_text, site_id_of
 from meshnode.store.sqlite.database import Tx
@@ -82,13 +83,12 @@ def withdraw(context: Context, tx: Tx, invite_id: bytes) -> StoredInvite:
         return invite
     if invite is not None and invite.consumed_by is not None:
         joined = short_text(site_id_of(invite.consumed_by))
-        raise NotFoundError(
-            f"invite {invite_id.hex()} was already used by {joined}: "
-            f"to remove that device, run `meshnode retire {joined}`"
-        )
+        retire = Remedy(f"retire {joined}", "to remove that device, run")
+        raise NotFoundError(Problem("invite-used", f"invite {invite_id.hex()} was already used by {joined}", retire))
     if invite is not None and invite.withdrawn:
         raise NotFoundError(f"invite {invite_id.hex()} was already withdrawn")
-    raise NotFoundError(f"no open invite has the id {invite_id.hex()}: see `meshnode invite list`")
+    text = f"no open invite has the id {invite_id.hex()}"
+    raise NotFoundError(Problem("no-invite", text, Remedy("invite list", "see")))
 
 
 def invite_rejection_reason(context: Context, tx: Tx, invite_id: bytes, public_key: bytes) -> CloseCode | None:

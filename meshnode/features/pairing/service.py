@@ -18,6 +18,7 @@ from meshnode.limits import INVITE_TRIES, INVITE_TTL_MS, NEARBY_LONGEST_MS, NEAR
 from meshnode.model.formatting import quoted
 from meshnode.model.iroh_address import IrohAddress, iroh_id, open_iroh_record_untrusted
 from meshnode.model.membership import Membership
+from meshnode.model.problems import Problem, Remedy
 from meshnode.model.site import short_text, site_id_of, site_text
 from meshnode.model.transports import PUBLIC_RELAYS, TRANSPORT_IROH, TRANSPORT_QUIC
 from meshnode.runtime.runtime import NOT_RUNNING, Runtime
@@ -133,7 +134,7 @@ class PairingService:
     async def nearby_answer(self, code: str, *, yes: bool) -> NearbyView:
         self._runtime.check_running()
         if self._nearby is None:
-            raise NotFoundError("nearby pairing is not open: run `meshnode nearby --open`")
+            raise NotFoundError(Problem("pairing-closed", "nearby pairing is not open", Remedy("nearby --open")))
         return self._nearby.answer(code, yes)
 
     async def nearby_close(self) -> NearbyView:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import PurePath
 from typing import Final
 
@@ -66,7 +66,7 @@ def peers_with_states(status: Status) -> list[PeerView]:
     differing = {each.device.site: each.problem.text for each in elsewhere if each.device}
     described = []
     for peer in status.peers:
-        problem = _table_problem(peer, status.unusable, status.waiting, status.mismatches)
+        problem = _table_problem(peer, status)
         owed = replace(peer, behind=0, ahead=0, blobs_behind=0) if status.retired else peer
         state, detail = states.peer_state(owed, problem, has_connection=has_connection)
         if state == states.UP_TO_DATE and peer.site in differing:  # its node has everything, but its file does not
@@ -101,8 +101,9 @@ def _own_problems(status: Status) -> Iterator[Problem]:
             name = _names([peer])
             text = f"Sync with {name} is stalled"
             yield Problem("stalled", text, data={"device": name, "site": peer.site}, detail=peer.detail, is_severe=True)
-    for name in (who.name or who.short for who in status.asking):
-        yield Problem("join-request", f"{name} is asking to join", data={"device": name})
+    for who in status.asking:
+        name, approve = who.name or who.short, Remedy(f"invite approve {who.short}", after="or `deny`")
+        yield Problem("join-request", f"{name} is asking to join", approve, {"device": name})
     if status.clock_warning:
         yield Problem("clock-problem", "Check the clock", detail=status.clock_warning)
     if status.folder_problem:
@@ -186,23 +187,32 @@ def _data_problems(status: Status) -> Iterator[Problem]:
                 "versions-differ", f"Versions of {name} differ", data={"database": file.database}, detail=line
             )
     for table, why in status.unusable.items():
-        yield Problem("table-cannot-sync", f"Table {table} cannot sync", data={"table": table}, detail=why)
-    # `available` lists other members' databases that the user has not adopted here, so their tables are no problem.
-    not_adopted = {table for database in status.available for table in database.tables}
+        yield Problem("table-cannot-sync", f"Table {table} cannot sync", None, {"table": table}, why, is_severe=True)
     for table, held in status.waiting.items():
-        if table not in status.unusable and table not in not_adopted:
+        if table not in status.unusable and table not in _not_adopted(status):
             text = f"{pluralize(held, 'change')} waiting for missing table {table}"
-            yield Problem("table-missing", text, data={"table": table, "count": held})
-    released_on = {each.site for file in status.files for each in file.devices if each.state == "released"}
-    for mismatch in status.mismatches:
-        is_expected = mismatch.table in not_adopted or (mismatch.kind == "table" and mismatch.site in released_on)
-        if not (mismatch.fix_elsewhere or is_expected):
+            yield Problem("table-missing", text, Remedy(f"table add {table} …"), {"table": table, "count": held})
+    for mismatch in unexpected_mismatches(status):
+        if not mismatch.fix_elsewhere:
             yield Problem("tables-differ", f"Mismatch in {mismatch.message}", data={"table": mismatch.table})
     for name in sorted({group.name or group.site[:8] for group in status.lagging if group.reason == "rejected"}):
         text = f"Changes from {name} were rejected"
         yield Problem("changes-rejected", text, Remedy("doctor", "see"), {"device": name})
     if status.blobs.missing and status.blobs.problem:
         yield Problem("download-stalled", download_text(status), detail=status.blobs.problem)
+
+
+def _not_adopted(status: Status) -> set[str]:
+    """Return the tables of the databases that this device only relays."""
+    return {table for database in status.available for table in database.tables}
+
+
+def unexpected_mismatches(status: Status) -> Iterator[MismatchView]:
+    """Yield the mismatches, except those that come from not adding a database, or from releasing it."""
+    released_on = {each.site for file in status.files for each in file.devices if each.state == "released"}
+    for each in status.mismatches:
+        if not (each.table in _not_adopted(status) or (each.kind == "table" and each.site in released_on)):
+            yield each
 
 
 def download_text(status: Status) -> str:
@@ -256,13 +266,12 @@ def _waiting_work(status: Status) -> Iterator[Problem]:
         yield Problem("in-transit", f"some changes wait, because the tables here and on {_names(differing)} differ")
 
 
-def _table_problem(
-    peer: PeerView, unusable: Mapping[str, str], held: Mapping[str, int], mismatches: Sequence[MismatchView]
-) -> str:
+def _table_problem(peer: PeerView, status: Status) -> str:
     """Return why delivered events cannot be applied, or "" if no cause is known.
 
     In a group where the peer is "ahead", this device has yet to apply events. Where it is "behind", the peer has.
     """
+    unusable, held = status.unusable, status.waiting
     for group in peer.groups:
         if group.side == "ahead" and group.table in unusable:
             return f"table {group.table} cannot sync: {unusable[group.table]}"
@@ -270,7 +279,7 @@ def _table_problem(
             return f"{pluralize(held[group.table], 'change')} waiting for table {group.table}, which is missing here"
         # The peer has received everything and still has not applied it, so its table may be missing or differ.
         if group.side == "behind" and not peer.behind and not peer.unconfirmed:
-            for mismatch in mismatches:
+            for mismatch in status.mismatches:
                 if (mismatch.site, mismatch.table) == (peer.site, group.table) and mismatch.kind in ("table", "key"):
                     return mismatch.message
     return ""

@@ -92,7 +92,7 @@ def test_doctor_runs_once_for_all_pages_and_shows_progress(browser: Browser) -> 
         assert node.looked_at == [[name] for name in NAMES]
         expect(page.locator(".check h3").first).to_have_text("links")
         expect(page.locator(".check h3").nth(1)).to_have_text("mdns")
-        expect(page.get_by_role("link", name="See Overview")).to_be_visible()
+        expect(page.get_by_role("link", name="Open Overview")).to_be_visible()
         node.told["mdns"] = ("pass", "heard")
         again = page.get_by_role("button", name="Run the check mdns again")
         again.press("Enter")

@@ -54,3 +54,10 @@ def test_a_question_leads_to_its_form():
     assert (problem.code, problem.text) == ("question-missing", "table 'a: b' was rebuilt without 2 of its 3 rows")
     assert 'href="/databases"' in format_remedy(problem.remedy)
     assert "3 rows: run `meshnode adopt` again with `--missing delete`" in str(problem)
+
+
+def test_an_error_gets_a_button_instead_of_its_command():
+    html = format_message(questions.about_missing_rows("<b>", 2, 3), 400)
+    assert html.startswith("table &#39;&lt;b&gt;&#39; was rebuilt without 2 of its 3 rows. <a ")
+    assert html.endswith('href="/databases">Open Databases</a>')
+    assert 'href="/members"' in format_remedy(Remedy("invite approve 1234"))

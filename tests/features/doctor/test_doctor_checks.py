@@ -17,6 +17,7 @@ from msgspec.structs import replace as changed
 
 from meshnode.api.views.common import (
     AvailableDatabaseView,
+    BlobsView,
     ConflictCounts,
     LaggingView,
     NoticeView,
@@ -27,9 +28,10 @@ from meshnode.api.views.doctor import FindingView, worst
 from meshnode.api.views.members import MemberView
 from meshnode.api.views.replication import SyncStateView
 from meshnode.errors import LockedError, NoRoomError, NotAllowedError, StoreError
-from meshnode.features.doctor import database, home, mesh, network, ports, rows, software
+from meshnode.features.doctor import database, home, mesh, network, ports, rows, service, software
 from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.network import InterfaceFacts, evaluate_interfaces
+from meshnode.features.status.summary import verdicts
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, SKEW_MS
@@ -78,6 +80,16 @@ class Scene:
     files: Sequence = ()
     available: Sequence = ()
     conflicts: ConflictCounts = field(default_factory=ConflictCounts)
+    role = "member"
+    publishing = True
+    disk_full = False
+    moved = clock_warning = ""
+    restart_required = folder_unread = ()
+    blobs = BlobsView()
+
+    @property
+    def unusable(self):
+        return {each.table: each.unusable for each in self.tables if each.unusable}
 
 
 def run(check) -> Judge:
@@ -87,7 +99,8 @@ def run(check) -> Judge:
         node = Stub(**{name: AsyncMock(return_value=each) for name, each in {**answers, "discover": dialed}.items()})
         place = Home("/nowhere", scene.config)
         context = DiagnosticContext(place, NOW, scene.config, node, running=scene.running, unanswered=scene.unanswered)
-        return asyncio.run(check(context))
+        name = next(each.name for each in service.CHECKS if each.run is check)
+        return service.with_verdicts(name, asyncio.run(check(context)), verdicts(scene, service.TROUBLE), NOW)
 
     return judge
 
@@ -189,6 +202,14 @@ GOOD: dict[str, tuple[Judge, Any]] = {
     "a mesh of one": (run(mesh.check_membership), Scene(members=(OWN,))),
     "schema": (run(rows.check_schema), TABLES),
     "held": (run(rows.check_held), TABLES),
+    "held by a relay": (
+        run(rows.check_held),
+        replace(TABLES, waiting={"tasks": 4}, available=[AvailableDatabaseView(tables=["tasks"], devices=["nas"])]),
+    ),
+    "held for a table that fails the schema check": (
+        run(rows.check_held),
+        Scene(tables=(changed(TABLE, unusable="UNIQUE"),), waiting={"notes": 4}),
+    ),
     "withheld": (run(rows.check_withheld), TABLES),
     "conflicts": (run(rows.check_conflicts), Scene(conflicts=ConflictCounts())),
     "streams": (run(rows.check_streams), Scene(streams=[STREAM])),
@@ -376,7 +397,7 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # facts, verdict and expected t
     "an expired invite": (run(mesh.check_membership), replace(MEMBERS, expired_invites=2), "warn", "2 invites expired"),
     "somebody at the door": (
         run(mesh.check_membership),
-        replace(MEMBERS, asking=(Stub(short="cccccccc"),)),
+        replace(MEMBERS, asking=(Stub(name="new", short="cccccccc"),)),
         "warn",
         "approve cccccccc",
     ),
@@ -406,18 +427,6 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # facts, verdict and expected t
         "meshnode rehydrate notes",
     ),
     "held events": (run(rows.check_held), replace(TABLES, waiting={"tasks": 4}), "warn", "meshnode table add tasks"),
-    "held for a database that is not adopted here": (
-        run(rows.check_held),
-        replace(TABLES, waiting={"tasks": 4}, available=[AvailableDatabaseView(tables=["tasks"], devices=["nas"])]),
-        "warn",
-        "meshnode adopt FILE",
-    ),
-    "held for an unusable table": (
-        run(rows.check_held),
-        Scene(tables=(changed(TABLE, unusable="UNIQUE"),), waiting={"notes": 4}),
-        "warn",
-        "`schema`",
-    ),
     "a hole": (run(rows.check_held), replace(TABLES, lagging=(LAGGING,)), "warn", "notes from nas (later changes"),
     "conflicts": (
         run(rows.check_conflicts),

@@ -46,7 +46,7 @@ SITUATIONS = [
     ({}, GOOD, "passes", "passes", ""),
     ({"retired": True}, BAD, "fails", "passes", "membership"),
     ({"role": "none"}, BAD, "fails", "passes", "membership"),
-    ({"asking": [Stub(name="new")]}, BAD, "passes", "passes", "membership"),
+    ({"asking": [Stub(name="new", short="2")]}, BAD, "passes", "passes", "membership"),
     ({"disk_full": True}, BAD, "fails", "passes", "disk"),
     ({"publishing": False}, BAD, "names it", "names it", "identity"),
     ({"enabled": False}, BAD, "names it", "names it", "links"),

@@ -8,7 +8,7 @@ from typing import Final
 from markupsafe import Markup
 
 from meshnode.control.web.display import texts
-from meshnode.model.problems import Remedy, addressed
+from meshnode.model.problems import Remedy, addressed, as_problem
 
 _PAGES: Final = {  # the title and URL of the page that replaces each command
     "conflicts": ("Conflicts", "/conflicts"),
@@ -19,19 +19,30 @@ _PAGES: Final = {  # the title and URL of the page that replaces each command
     "config show": ("All settings", "/settings/all"),
 }
 # In a mere sentence these stay commands, since it may go on to name more flags, or another device.
-_BUTTONS: Final = (
-    _PAGES | dict.fromkeys(("adopt", "release"), ("Databases", "/databases")) | {"doctor": ("Doctor", "/doctor")}
-)
+_BUTTONS: Final = _PAGES | {
+    **dict.fromkeys(("adopt", "release"), ("Databases", "/databases")),
+    **dict.fromkeys(("retire", "invite approve", "nearby --open"), _PAGES["members"]),
+    **dict.fromkeys(("status", "wait"), ("Overview", "/")),
+    "request-sync": ("Connections", "/connections"),
+    "revert": _PAGES["history"],
+    "doctor": ("Doctor", "/doctor"),
+}
 
 
 def format_remedy(remedy: Remedy | None, *, home: str = "") -> Markup:
-    if remedy and remedy.command in _BUTTONS:
-        return Markup(' <a class="button remedy" href="{1}">Open {0}</a>').format(*_BUTTONS[remedy.command])
+    # The last word may be an argument, such as a device, which the page lets the user choose.
+    if remedy and (page := _BUTTONS.get(remedy.command) or _BUTTONS.get(remedy.command.rpartition(" ")[0])):
+        return Markup(' <a class="button remedy" href="{1}">Open {0}</a>').format(*page)
     return format_message(f" {texts.sentence(str(remedy))}" if remedy else "", 1000, home=home)
 
 
 def format_message(text: object, most: int = texts.SHOWN, *, home: str = "") -> Markup:
-    """Format a message as one truncated line, with backquoted text as code. `home` is empty for the default home."""
+    """Format a message or error as one truncated line, with backquoted text as code.
+
+    `home` is empty for the default home.
+    """
+    if isinstance(text, Exception) and (problem := as_problem(text)).remedy:
+        return format_message(f"{problem.description}.", most, home=home) + format_remedy(problem.remedy, home=home)
     html, rest = Markup(), texts.shown(text, most)
     while rest.count("`") > 1:
         words, code, rest = rest.split("`", 2)

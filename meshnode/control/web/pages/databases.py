@@ -74,12 +74,12 @@ def _add_url(database: AvailableDatabaseView) -> str:
 
 async def _preview(web: Web, query: Query) -> Context:
     """Return the variables of the adoption form, with the result of a dry run once a file is entered."""
-    preview, problem = None, ""
+    preview, problem = None, None
     if query.get("file"):
         try:
             preview = await web.operations.adopt_file(_database_path(query["file"]), **_options(query), dry_run=True)
         except MeshError as error:  # shown beside the form, so that the user can correct it
-            problem = str(error)
+            problem = error
     return {
         "chosen": {name: query.get(name, "") for name in _CHOICES},
         "preview": preview,

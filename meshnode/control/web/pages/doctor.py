@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -15,13 +14,6 @@ from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import ADVANCED, Context, Form, Fragment, Page, Query, Web, action_response
 from meshnode.model.formatting import pluralize
 
-_SEE: Final[Mapping[str, tuple[str, str]]] = {  # the related page for each check
-    **dict.fromkeys(("node", "links", "streams", "clock"), ("Overview", "/")),
-    **dict.fromkeys(("schema", "held", "withheld"), ("Tables", "/tables")),
-    "membership": ("Devices", "/members"),
-    "conflicts": ("Conflicts", "/conflicts"),
-    "notices": ("Notices", "/notices"),
-}
 _SYNC: Final = frozenset({"links", "streams", "held"})  # checks that offer a "Request sync" button
 _BADGES: Final = {PASS: "good", WARN: "warn", FAIL: "bad"}
 
@@ -39,18 +31,9 @@ class CheckRow:
         return ("idle", "pending") if self.result is None else (_BADGES[self.result.verdict], self.result.verdict)
 
     @property
-    def see(self) -> tuple[str, str] | None:
-        """The related page, if the check found a problem."""
-        return None if self._fine else _SEE.get(self.name)
-
-    @property
     def sync(self) -> bool:
         """Whether requesting a full sync may help."""
-        return not self._fine and self.name in _SYNC
-
-    @property
-    def _fine(self) -> bool:
-        return self.result is None or self.result.verdict == PASS
+        return self.name in _SYNC and self.result is not None and self.result.verdict != PASS
 
 
 async def _checks(web: Web, _query: Query) -> Context:

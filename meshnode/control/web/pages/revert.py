@@ -35,13 +35,13 @@ async def _undo_preview(web: Web, query: Query) -> Context:
 async def _preview(web: Web, query: Query) -> Context:
     """Return the variables of the revert form, with a preview once the URL names a time or a transaction."""
     chosen, status = {name: query.get(name, "") for name in (*_SCOPE, "to")}, await web.reads.status()
-    scope, report, problem = _scope(query), None, ""
+    scope, report, problem = _scope(query), None, None
     if chosen["to"] or chosen["transaction"]:
         try:
             to_ms = parse_local_time(chosen["to"], web.now_ms()) if chosen["to"] else None
             report = await web.operations.preview_revert(**scope, to_ms=to_ms)
         except (UsageError, BusyError) as error:
-            problem = str(error)
+            problem = error
     return {
         "chosen": chosen,
         "back": _back(query),

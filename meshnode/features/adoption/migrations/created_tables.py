@@ -23,18 +23,21 @@ from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.collations import fold_case
+from meshnode.model.problems import Problem, Remedy
 from meshnode.store.tables.adopted_files import Existing, FileOptions, FileState
 from meshnode.store.tables.pending_rows import RowId
 
 
-def waiting_text(tables: Collection[str]) -> str:
+def waiting_problem(tables: Collection[str]) -> Problem:
     """Say why rows wait, and how to end that."""
     names, is_one = ", ".join(map(repr, sorted(tables))), len(tables) == 1
-    return (
+    text = (
         f"some rows wait until this file has the {'table' if is_one else 'tables'} {names}, which the application "
         f"created on another device: replace this file with a copy of that one, or create {'it' if is_one else 'them'} "
-        f"in the same way. To get the rows anyway, run `meshnode adopt` again with {flags('--local', sorted(tables))}"
+        "in the same way"
     )
+    remedy = Remedy("adopt", "to get the rows anyway, run", f"again with {flags('--local', sorted(tables))}")
+    return Problem("awaits-table", text, remedy)
 
 
 class TableWaits:

@@ -42,6 +42,7 @@ from meshnode.features.adoption.sync.bindings import BoundTable, Scan
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.collations import fold_case
 from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.problems import Problem, Remedy
 from meshnode.model.profiles import match
 from meshnode.model.record import READER
 from meshnode.model.schema_records import MAX_ORIGINS, MAX_SQL_BYTES, ORIGIN_BYTES, Creation, SchemaObject
@@ -67,7 +68,7 @@ class RuntimeTables:
     """The run-time tables of one file. A round calls `identify`, `follow` and `drop_emptied` in this order."""
 
     def __init__(self, session: Session) -> None:
-        self.problem = ""  # why a member's table is not in the file
+        self.problem: Problem | str = ""  # why a member's table is not in the file
         self._session = session
         self._objects: dict[str, tuple[SchemaObject, ...]] = {}  # of the tables that the file has
         self._of_members: dict[str, _MemberTables] = {}
@@ -213,7 +214,7 @@ class RuntimeTables:
             session.update(partial(self._record_drops, dropped))
         wanted = {name: source for name in sorted(self._of_members) if (source := self._missing_objects(name))}
         unaccepted = [name for name in wanted if not peer_sql.matches(session.options.accepted, name)]
-        self.problem = _acceptance_text(unaccepted) if unaccepted else ""
+        self.problem = _unaccepted(unaccepted) if unaccepted else ""
         if recreated := [table for table in self._dropped_elsewhere() if self._of_members[table.app.name].sources]:
             self._drop_recreated(db, recreated)
         if accepted := {name: source for name, source in wanted.items() if name not in unaccepted}:
@@ -400,11 +401,10 @@ class RuntimeTables:
                 publish(context, tx, replace(own, file=replace(own.file, creation=creation)))
 
 
-def _acceptance_text(tables: list[str]) -> str:
-    return (
-        f"another device has created {', '.join(map(repr, tables))}, and doing that here runs its SQL: run "
-        "`meshnode adopt FILE` to accept the patterns in the profile's `create`"
-    )
+def _unaccepted(tables: list[str]) -> Problem:
+    text = f"another device has created {', '.join(map(repr, tables))}, and doing that here runs its SQL"
+    remedy = Remedy("adopt FILE", after="to accept the patterns in the profile's `create`")
+    return Problem("unaccepted-table", text, remedy)
 
 
 def _as_dropped(table: RuntimeTable) -> RuntimeTable:

@@ -560,6 +560,6 @@ def restore_row(
         )
     if LargeValue in map(type, values.values()):
         raise MissingValuesError(
-            f"a large value of this row of table {table.app.name!r} has not arrived: try again after `meshnode wait`"
+            f"a large value of this row of table {table.app.name!r} has not arrived: try again after syncing"
         )
     return create_row(workspace, table, stored, stored.values, moves.cells_of(table, values))
