@@ -324,7 +324,7 @@ class FrameStager:
         catch_up = self._catch_up
         if not catch_up.sends_state:
             self._log_scan_pending = catch_up.awaits_state_ack  # holds back the later steps
-        elif not catch_up.scan_state():
+        elif self._offers_in_flight or not catch_up.scan_state():  # the state builds on what the peer wants of those
             self._log_scan_pending = True
         else:
             batch = catch_up.take_state(self._allowed, self._batch)

@@ -110,6 +110,21 @@ def test_a_catch_up_has_the_writes_that_replaced_part_of_a_transaction(tmp_path,
     assert {tuple(shed.rows()) for _ in steps(rng, Wire(lap, shed))} == {(), ("a", "b")}
 
 
+@pytest.mark.parametrize("seed", range(3))
+def test_a_catch_up_follows_the_events_of_an_unanswered_offer(tmp_path, monkeypatch, seed):
+    rng, (desk, lap, shed) = random.Random(seed), mesh(tmp_path, 3)
+    take_turns(rng, desk, lap, lambda _, number: commit(desk, a=number), 1)
+    wire = Wire(lap, shed)
+    with patch.object(staging, "pack", wraps=staging.pack) as offered:
+        next(None for _ in steps(rng, wire) if offered.called)
+    wire.cut()
+    for number in range(12):
+        commit(lap, b=number)
+    monkeypatch.setattr(catch_up, "CATCH_UP_BACKLOG", 8)
+    assert ("b",) not in {tuple(shed.rows()) for _ in steps(rng, Wire(lap, shed))}
+    assert shed.rows() == lap.rows()
+
+
 @pytest.mark.parametrize(("kept_bytes", "parsed_again"), [(parsed_events.KEPT_BYTES, 0), (3000, 4), (0, 6)])
 def test_a_catch_up_parses_again_only_what_does_not_fit_in_memory(tmp_path, monkeypatch, kept_bytes, parsed_again):
     monkeypatch.setattr(catch_up, "CATCH_UP_BACKLOG", 8)
