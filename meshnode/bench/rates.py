@@ -29,7 +29,7 @@ from meshnode.runtime.bootstrap import SEED_BYTES
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.meter import Meter
 from meshnode.runtime.storage import environment, wall_ms
-from meshnode.runtime.verifier_pool import VerificationContext, VerifierPool
+from meshnode.runtime.verifier_pool import VerifierPool
 
 TURN_EVENTS = 20 * BATCH_EVENTS  # events per alternation
 
@@ -108,9 +108,7 @@ def _children_cpu_s() -> float:
 def _apply(engine: Engine, author: bytes, data: Sequence[bytes], pool: VerifierPool) -> None:
     """Commit events batch by batch, while the pool verifies the next window of batches."""
     context, snapshot = engine.context, engine.context.snapshot
-    assert snapshot is not None
-    verification = VerificationContext(snapshot.mesh_id, snapshot.membership, snapshot.generation)
-    submissions = (pool.verify(data[at : at + BATCH_EVENTS], verification) for at in range(0, len(data), BATCH_EVENTS))
+    submissions = (pool.verify(data[at : at + BATCH_EVENTS], snapshot) for at in range(0, len(data), BATCH_EVENTS))
     in_flight = deque(islice(submissions, WINDOW_FRAMES - 1))
     while in_flight:
         in_flight.extend(islice(submissions, 1))

@@ -100,10 +100,7 @@ class Engine:
 
     def verify(self, events: Sequence[bytes]) -> list[VerificationResult]:
         """Verify the signatures of untrusted events. Thread-safe."""
-        snapshot = self.context.snapshot
-        return verify_untrusted(
-            events, mesh_id=snapshot.mesh_id, keyring=snapshot.membership, generation=snapshot.generation
-        )
+        return verify_untrusted(events, self.context.snapshot)
 
     def write(self, changes: Sequence[LocalChange]) -> list[Event]:
         """Sign and apply local changes. They are durable when this returns."""

@@ -36,8 +36,9 @@ from meshnode.util.tasks import ChangeNotifier
 if TYPE_CHECKING:
     from meshnode.engine.core.context import Context
     from meshnode.engine.core.signature_verification import VerificationResult
+    from meshnode.engine.core.writer_state import Snapshot
     from meshnode.runtime.engine import Engine
-    from meshnode.runtime.verifier_pool import VerificationContext, VerifierPool
+    from meshnode.runtime.verifier_pool import VerifierPool
 
 T = TypeVar("T")
 
@@ -178,12 +179,10 @@ class Storage:
 
         return await asyncio.to_thread(run)
 
-    def verify(
-        self, events: Sequence[bytes], verification: VerificationContext
-    ) -> Future[Sequence[VerificationResult]]:
+    def verify(self, events: Sequence[bytes], snapshot: Snapshot) -> Future[Sequence[VerificationResult]]:
         verifiers = self._verifiers
         assert verifiers is not None
-        return _submitted(lambda: verifiers.verify(events, verification))
+        return _submitted(lambda: verifiers.verify(events, snapshot))
 
     def expect_events(self, count: int) -> None:
         """Prepare to verify a backlog that a peer has announced."""

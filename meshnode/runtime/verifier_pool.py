@@ -22,12 +22,8 @@ from typing import Final
 import msgspec
 
 import meshnode
-from meshnode.engine.core.signature_verification import (
-    Keyring,
-    VerificationResult,
-    accept_worker_results,
-    verify_untrusted,
-)
+from meshnode.engine.core.signature_verification import VerificationResult, accept_worker_results, verify_untrusted
+from meshnode.engine.core.writer_state import Snapshot
 from meshnode.limits import BATCH_EVENTS
 from meshnode.model.event import Event, signers_untrusted
 from meshnode.runtime.verifier_worker import HEAD_BYTES, VerifyRequest, decode_results, encode
@@ -50,12 +46,6 @@ POLL_S: Final = 1.0  # how often both timeouts are checked
 _RESPONSE_FACTOR: Final = 4  # limits response size by request size: keys appear twice, floats at full width
 _START: Final = "import sys; sys.path[:] = sys.argv[1:]; from meshnode.runtime.verifier_worker import main; main()"
 _INHERITED_ENV: Final = ("LD_LIBRARY_PATH", "DYLD_LIBRARY_PATH", "SYSTEMROOT")  # Python may need these to start
-
-
-class VerificationContext(msgspec.Struct, frozen=True):
-    mesh_id: bytes
-    keyring: Keyring
-    generation: int  # the version of the membership that `keyring` comes from
 
 
 def start() -> VerifierProcess | None:
@@ -100,14 +90,14 @@ class VerifierPool:
     def pids(self) -> list[int]:
         return [process.pid for slot in self._slots if (process := slot.running) is not None]
 
-    def verify(self, events: Sequence[bytes], context: VerificationContext) -> Future[Sequence[VerificationResult]]:
+    def verify(self, events: Sequence[bytes], snapshot: Snapshot) -> Future[Sequence[VerificationResult]]:
         """Start verifying a batch. Raises RuntimeError after `close`."""
         if len(events) <= FEW_EVENTS and sum(map(len, events)) <= FEW_BYTES:
-            return finished(_verify_locally(events, context))  # faster than a handoff to a thread
+            return finished(verify_untrusted(events, snapshot))  # faster than a handoff to a thread
         if self._now() - self._burst_start > BURST_S:
             self._burst, self._burst_start = 0, self._now()
         self._burst += len(events)  # many events within BURST_S start a worker
-        return self._threads.submit(self._verify, events, context)
+        return self._threads.submit(self._verify, events, snapshot)
 
     def expect(self, events: int) -> None:
         """Start the workers for a backlog that a peer has announced, so that they load while it prepares to send."""
@@ -121,13 +111,13 @@ class VerifierPool:
             if slot.process is not None:
                 slot.process.close()
 
-    def _verify(self, events: Sequence[bytes], context: VerificationContext) -> Sequence[VerificationResult]:
+    def _verify(self, events: Sequence[bytes], snapshot: Snapshot) -> Sequence[VerificationResult]:
         """Verify a batch in a running worker, or else on this thread. A burst starts a worker for later batches."""
         slot = self._free.get()
         try:
             process = slot.running
             if process is not None and len(events) >= SOME_EVENTS:  # a smaller batch is not worth the round trip
-                return _verify_in_worker(process, events, context)
+                return _verify_in_worker(process, events, snapshot)
             if self._burst >= MANY_EVENTS:
                 self._start_worker(slot)  # the current batch does not wait for the worker
         except OSError as error:
@@ -135,7 +125,7 @@ class VerifierPool:
         finally:
             self._free.put(slot)
         with self._local_lock:
-            return _verify_locally(events, context)
+            return verify_untrusted(events, snapshot)
 
     def _start_all(self) -> None:
         """Start the workers of all free slots. Taking the slots keeps other threads from using them meanwhile."""
@@ -167,18 +157,12 @@ class VerifierPool:
 
 
 def _verify_in_worker(
-    process: VerifierProcess, events: Sequence[bytes], context: VerificationContext
+    process: VerifierProcess, events: Sequence[bytes], snapshot: Snapshot
 ) -> Sequence[VerificationResult]:
     """Verify a batch in a worker, which is sent the keys of the known signers. Raises OSError if the worker fails."""
-    keys = [(site, key) for site in signers_untrusted(events) if (key := context.keyring.key_of(site)) is not None]
-    verified = process.verify(VerifyRequest(context.mesh_id, keys, list(events)))
-    return accept_worker_results(
-        events, verified, mesh_id=context.mesh_id, keyring=context.keyring, generation=context.generation
-    )
-
-
-def _verify_locally(events: Sequence[bytes], context: VerificationContext) -> Sequence[VerificationResult]:
-    return verify_untrusted(events, mesh_id=context.mesh_id, keyring=context.keyring, generation=context.generation)
+    keys = [(site, key) for site in signers_untrusted(events) if (key := snapshot.membership.key_of(site)) is not None]
+    verified = process.verify(VerifyRequest(snapshot.mesh_id, keys, list(events)))
+    return accept_worker_results(events, verified, snapshot)
 
 
 def finished(checked: Sequence[VerificationResult]) -> Future[Sequence[VerificationResult]]:

@@ -17,13 +17,13 @@ from support.engines import members
 from support.records import MESH_ID, site_key
 
 from meshnode.engine.core.signature_verification import VerificationResult, VerifiedEvent, verify_untrusted
+from meshnode.engine.core.writer_state import Snapshot
 from meshnode.model.event import author_event
 from meshnode.model.hlc import Hlc
 from meshnode.runtime import verifier_pool
 from meshnode.runtime.verifier_pool import (
     MANY_EVENTS,
     SOME_EVENTS,
-    VerificationContext,
     VerifierPool,
     VerifierProcess,
     command,
@@ -31,7 +31,7 @@ from meshnode.runtime.verifier_pool import (
 from meshnode.runtime.verifier_worker import VerifyRequest, encode
 
 AUTHOR, STRANGER = site_key(1), site_key(9)
-DOOR = VerificationContext(MESH_ID, members([AUTHOR.public_key]), 7)
+DOOR = Snapshot(MESH_ID, members([AUTHOR.public_key]), 7)
 ONE_REFUSED = repr(encode([None]))
 
 
@@ -59,7 +59,7 @@ def all_sorts() -> list[bytes]:
 
 def here(events: Sequence[bytes]) -> list[VerificationResult]:
     """Verify the events in-process."""
-    return verify_untrusted(events, mesh_id=MESH_ID, keyring=DOOR.keyring, generation=DOOR.generation)
+    return verify_untrusted(events, DOOR)
 
 
 def ordinary() -> VerifierProcess:

@@ -159,12 +159,7 @@ class End:
             snapshot = self.process.context.snapshot
             assert snapshot is not None
             checked = {
-                frame.no: verify_untrusted(
-                    frame.content.events,
-                    mesh_id=snapshot.mesh_id,
-                    keyring=snapshot.membership,
-                    generation=snapshot.generation,
-                )
+                frame.no: verify_untrusted(frame.content.events, snapshot)
                 for frame in job.frames
                 if isinstance(frame.content, BatchFrame | Live)
             }

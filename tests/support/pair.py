@@ -191,12 +191,7 @@ class Node:
         def work(tx: Tx) -> list[ValidationResult]:
             self.context.clock = tick(self.context.clock, self.time.now_ms)
             event[:] = [self.event(row, title, table=table, hlc=self.context.clock)]
-            checked = verify_untrusted(
-                [event[0].data],
-                mesh_id=MESH_ID,
-                keyring=self.context.membership,
-                generation=self.context.generation,
-            )
+            checked = verify_untrusted([event[0].data], self.context.snapshot)
             return commit_events(self.context, tx, checked, author_stream=True, scope=Scope())
 
         self.context.transact(work)

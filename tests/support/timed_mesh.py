@@ -22,7 +22,7 @@ from meshnode.model.verdict import ValidationResult
 from meshnode.store.sqlite.database import Tx
 from meshnode.sync.effects import SendControl, SendEvents
 from meshnode.wire.frames import FEATURES
-from support.pair import MESH_ID, End, Node, Wire, mesh, settle
+from support.pair import End, Node, Wire, mesh, settle
 
 _HEAD = 4  # size of the length prefix
 _GREETINGS = ("hello", "introduce", "open")
@@ -118,9 +118,8 @@ def write_batch(node: Node, rows: Sequence[str], title: Callable[[str], str]) ->
         for row in rows:
             node.context.clock = tick(node.context.clock, node.time.now_ms)
             events.append(node.event(row, title(row), hlc=node.context.clock))
-        keyring, generation = node.context.membership, node.context.generation
         data = [event.data for event in events]
-        checked = verify_untrusted(data, mesh_id=MESH_ID, keyring=keyring, generation=generation)
+        checked = verify_untrusted(data, node.context.snapshot)
         return commit_events(node.context, tx, checked, author_stream=True, scope=Scope())
 
     node.context.transact(work)

@@ -131,9 +131,7 @@ class IngestBatch:
         if all(each.generation == generation for each in checked):
             return checked
         data = [each.data if isinstance(each, InvalidEvent) else each.event.data for each in checked]
-        return verify_untrusted(
-            data, mesh_id=self._context.mesh_id, keyring=self._context.membership, generation=generation
-        )
+        return verify_untrusted(data, self._context.snapshot)
 
     def _drop(self, refused: InvalidEvent) -> ValidationResult:
         """Attribute an invalid event to its sender, because the author that it claims may be forged (SSP/1 §4)."""

@@ -193,9 +193,7 @@ def _commit_batches(
     for frame, batch in zip(frames, batches, strict=True):
         verified = job.checked.get(frame.no)
         if verified is None:  # not verified ahead of this transaction
-            verified = verify_untrusted(
-                batch.events, mesh_id=context.mesh_id, keyring=context.membership, generation=context.generation
-            )
+            verified = verify_untrusted(batch.events, context.snapshot)
         checked.extend(verified)
     first_position = context.next_position
     results = commit_events(

@@ -234,15 +234,9 @@ def commit_schema_records(context: Context, tx: Tx, *, peer: bytes, records: Seq
 
 def verify_frame(context: Context, frame: ReceivedFrame) -> Sequence[VerificationResult]:
     """Verify the signatures of a frame's events. Safe on any thread."""
-    snapshot = context.snapshot
     if not isinstance(frame.content, BatchFrame):
         return ()
-    return verify_untrusted(
-        frame.content.events,
-        mesh_id=snapshot.mesh_id,
-        keyring=snapshot.membership,
-        generation=snapshot.generation,
-    )
+    return verify_untrusted(frame.content.events, context.snapshot)
 
 
 def apply_watermarks_untrusted(context: Context, peer: bytes, reported: Sequence[WatermarkEntry]) -> bool:

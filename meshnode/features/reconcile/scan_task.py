@@ -64,7 +64,6 @@ async def answer_request(storage: Storage, driver: SessionDriver, side: LocalSid
     if not query.of and query.what != comparison.TABLES:  # only the peer was asked anything in this step
         return ()
     snapshot = storage.engine.context.snapshot
-    assert snapshot is not None
     return await storage.read_isolated(lambda tx: side.answer_untrusted(tx, query.what, query.of, snapshot.membership))
 
 

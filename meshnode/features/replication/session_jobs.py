@@ -20,7 +20,6 @@ from meshnode.engine.delivery import inbox, outbox
 from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.errors import CorruptStateError
 from meshnode.runtime.storage import Storage
-from meshnode.runtime.verifier_pool import VerificationContext
 from meshnode.sync.effects import Advance, Answer, Commit, Effect, NewEpoch, Resend
 from meshnode.sync.session import SyncSession
 from meshnode.wire.frames import BatchFrame, Live
@@ -69,11 +68,8 @@ def stream_failed(error: CorruptStateError) -> Reply:
 
 def verify_frame(storage: Storage, frame: ReceivedFrame) -> PendingResults:
     """Start verifying a frame's events, off the event loop and the writer thread."""
-    snapshot = storage.engine.context.snapshot
-    assert snapshot is not None
     assert isinstance(frame.content, BatchFrame | Live)
-    context = VerificationContext(snapshot.mesh_id, snapshot.membership, snapshot.generation)
-    return storage.verify(frame.content.events, context)
+    return storage.verify(frame.content.events, storage.engine.context.snapshot)
 
 
 class VerifyAhead:

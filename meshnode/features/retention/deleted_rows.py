@@ -104,9 +104,7 @@ class DeletedRows:
         """Log a member's events of a row, and record what it says about them. Return what is left to ask it for."""
         if (table := self._table(row)) is None:
             return None  # the table or the row's last delete has changed since the request
-        checked = verify_untrusted(
-            answer.events, mesh_id=context.mesh_id, keyring=context.membership, generation=context.generation
-        )
+        checked = verify_untrusted(answer.events, context.snapshot)
         events = {
             each.event.rank: each for each in checked if isinstance(each, VerifiedEvent) and _was_requested(row, each)
         }

@@ -62,9 +62,7 @@ def write_many(node: Node, count: int) -> list[bytes]:
         for number in range(count):
             node.context.clock = tick(node.context.clock, node.time.now_ms)
             data.append(node.event(f"row {number % 3}", f"value {number}", hlc=node.context.clock).data)
-        checked = verify_untrusted(
-            data, mesh_id=MESH_ID, keyring=node.context.membership, generation=node.context.generation
-        )
+        checked = verify_untrusted(data, node.context.snapshot)
         commit_events(node.context, tx, checked, author_stream=True, scope=Scope())
 
     node.context.transact(work)

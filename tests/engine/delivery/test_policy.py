@@ -62,9 +62,7 @@ def put(node: Node, row: str, columns: dict[str, Any] | None) -> None:
         event = author_event(
             node.key, MESH_ID, schema="main", table="notes", row_key={"id": row}, columns=columns, hlc=context.clock
         )
-        checked = verify_untrusted(
-            [event.data], mesh_id=MESH_ID, keyring=context.membership, generation=context.generation
-        )
+        checked = verify_untrusted([event.data], context.snapshot)
         commit_events(context, tx, checked, author_stream=True, scope=Scope())
 
     context.transact(work)
