@@ -95,6 +95,15 @@ def byte_strings(value: Any) -> list[bytes]:
     return value
 
 
+def byte_string_array(most: int = U64_MAX) -> FieldReader:
+    def read(value: Any) -> tuple[bytes, ...]:
+        if len(byte_strings(value)) > most:
+            raise ProtocolError(f"more than {most} entries", CloseCode.LIMIT)
+        return tuple(value)
+
+    return read
+
+
 def struct(kind: type[Any], reads: Mapping[str, FieldReader], *, open_ended: bool = False) -> FieldReader:
     """Return a reader that turns a map with these keys into `kind`. If `open_ended`, it ignores extra keys."""
 

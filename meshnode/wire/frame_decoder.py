@@ -17,7 +17,6 @@ from meshnode.codec.digest import DIGEST_BYTES
 from meshnode.codec.ed25519 import PUBLIC_KEY_BYTES, SIGNATURE_BYTES
 from meshnode.codec.framing import FrameReader
 from meshnode.errors import CloseCode, CodecError, ProtocolError
-from meshnode.model.hlc import U64_MAX
 from meshnode.model.progress_report import ID_BYTES, ReportVersion
 from meshnode.model.site import SITE_BYTES
 from meshnode.wire import frames, pairing_code
@@ -28,6 +27,7 @@ from meshnode.wire.field_decoder import (
     array,
     boolean,
     byte_string,
+    byte_string_array,
     byte_strings,
     hlc,
     mapping,
@@ -129,12 +129,10 @@ def _if_key(key: str, read_with: FieldReader, read_without: FieldReader) -> Fiel
 
 
 def _ascending(read_item: FieldReader, most: int) -> FieldReader:
-    read_array = array(read_item)
+    read_array = array(read_item, most)
 
     def read(value: Any) -> tuple[Any, ...]:
         items: tuple[Any, ...] = read_array(value)
-        if len(items) > most:
-            raise ProtocolError(f"more than {most} entries", CloseCode.LIMIT)
         if any(after <= before for before, after in pairwise(items)):
             raise ProtocolError("entries are not in ascending order")
         return items
@@ -182,19 +180,10 @@ def _report_version(value: Any) -> ReportVersion:
     return ReportVersion(u64(value[0]), byte_string(0, ID_BYTES)(value[1]))
 
 
-def _byte_strings(most: int = U64_MAX) -> FieldReader:
-    def read(value: Any) -> tuple[bytes, ...]:
-        if len(byte_strings(value)) > most:
-            raise ProtocolError(f"more than {most} entries", CloseCode.LIMIT)
-        return tuple(value)
-
-    return read
-
-
-_RECORDS: Final = _byte_strings()
+_RECORDS: Final = byte_string_array()
 _PROGRESS: Final = struct(
     frames.Progress,
-    {"have": mapping(_SITE, _report_version, limits.REPORT_SITES), "reports": _byte_strings(limits.REPORT_SITES)},
+    {"have": mapping(_SITE, _report_version, limits.REPORT_SITES), "reports": byte_string_array(limits.REPORT_SITES)},
 )
 _CONTROL: Final[Mapping[str, FieldReader]] = {
     "introduce": struct(frames.Introduce, {"records": _RECORDS}),
@@ -216,7 +205,7 @@ _CONTROL_BY_FEATURE: Final[Mapping[str, Mapping[str, FieldReader]]] = {
     frames.FEATURE_DELETED: DELETED_FRAMES,
     frames.FEATURE_PROGRESS: {"progress": _PROGRESS},
     frames.FEATURE_BACKLOG: {"backlog": struct(frames.Pending, {"events": unsigned(0, limits.COUNTER_MAX)})},
-    frames.FEATURE_IROH: {"iroh": struct(frames.IrohRecords, {"records": _byte_strings(limits.IROH_RECORDS)})},
+    frames.FEATURE_IROH: {"iroh": struct(frames.IrohRecords, {"records": byte_string_array(limits.IROH_RECORDS)})},
 }
 _EVENTS: Final[Mapping[str, FieldReader]] = {
     "open": struct(frames.Open, {"epoch": _EPOCH, "next": _NUMBER}),

@@ -91,15 +91,6 @@ _EPOCH: Final = field_decoder.byte_string(frames.EPOCH_BYTES)
 _LABEL: Final = field_decoder.text(limits.LABEL_BYTES)
 
 
-def _bounded(read_array: FieldReader, most: int) -> FieldReader:
-    def read(value: Any) -> Any:
-        if type(value) is list and len(value) > most:
-            raise ProtocolError(f"more than {most} entries", CloseCode.LIMIT)
-        return read_array(value)
-
-    return read
-
-
 def _stream_position(value: Any) -> tuple[bytes, int]:
     if type(value) is not list or len(value) != 2:
         raise ProtocolError("expected an epoch and a frame number")
@@ -125,7 +116,7 @@ _READS: Final[Mapping[str, FieldReader]] = {
             "name": _LABEL,
             "software": _LABEL,
             "scope": field_decoder.array(field_decoder.text(limits.HELLO_BYTES)),
-            "after": field_decoder.optional(_bounded(field_decoder.array(_stream_position), limits.BUNDLE_CURSORS)),
+            "after": field_decoder.optional(field_decoder.array(_stream_position, limits.BUNDLE_CURSORS)),
             "holds": field_decoder.mapping(_SITE, _INBOUND, limits.FRONTIER_SITES),
         },
     ),
@@ -133,7 +124,7 @@ _READS: Final[Mapping[str, FieldReader]] = {
         BundleRequests,
         {
             "site": _SITE,
-            "requests": _bounded(lambda value: tuple(field_decoder.byte_strings(value)), limits.REQUESTS_PER_PEER),
+            "requests": field_decoder.byte_string_array(limits.REQUESTS_PER_PEER),
         },
     ),
     "seal": field_decoder.struct(Seal, {"record": lambda value: field_decoder.byte_strings([value])[0]}),
