@@ -35,13 +35,13 @@ def take(node: Node, path: Path) -> IntakeView:
     reader = BundleReader(path)
     try:
         context = node.context
-        sealed = reader.check(context.mesh_id)
-        ingest.check_head_untrusted(sealed.head, context.mesh_id, context.site)
-        intake = BundleImporter(context, reader, sealed)
+        head = reader.check(context.mesh_id)
+        ingest.check_head_untrusted(head, context.site)
+        intake = BundleImporter(context, reader, head)
         shown, asks, opened = intake.preamble()
         intake.epoch = opened.epoch
-        intake.begun = ingest.begin_untrusted(context, sealed.head, shown, asks, opened)
-        peer = sealed.head.site
+        intake.begun = ingest.begin_untrusted(context, head, shown, asks, opened)
+        peer = head.site
         while (read := intake.read()) is not None:
             part, frame, checked = read
             if frame is None:

@@ -12,10 +12,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final, Protocol
 
-import msgspec
-
 from meshnode.codec.digest import Digest, blake3_256
-from meshnode.codec.framing import FrameReader
+from meshnode.codec.framing import PREFIX_BYTES, FrameReader
 from meshnode.errors import BundleError, CloseCode, ProtocolError
 from meshnode.features.bundles.bundle_format import MAGIC, Bundle, check_seal_untrusted, decode_head_untrusted
 from meshnode.home.database_file import open_input
@@ -24,14 +22,7 @@ from meshnode.limits import FRAME_BYTES, KIB
 from meshnode.model.site import mesh_tag
 
 _CHUNK_BYTES: Final = 256 * KIB
-_PREFIX_BYTES: Final = 4
 _SEAL: Final = b"\xa2atdseal"  # the CBOR prefix of a seal
-
-
-class VerifiedBundle(msgspec.Struct, frozen=True):
-    head: Bundle
-    frames: int  # excluding header and seal
-    digest: bytes
 
 
 class Input(Protocol):
@@ -53,28 +44,28 @@ class BundleReader:
         self._file: Input = file or open_input(path)
         self.size = os.fstat(self._file.fileno()).st_size if size is None else size
 
-    def check(self, mesh_id: bytes) -> VerifiedBundle:
-        """Read the whole file and verify its seal. Raises BundleError if it is damaged or from another mesh."""
+    def check(self, mesh_id: bytes) -> Bundle:
+        """Verify the whole file and return its header. Raises BundleError if it is damaged or from another mesh."""
         digest = Digest()
         digest.update(MAGIC)
         head: Bundle | None = None
-        last, frames = b"", 0
+        last = b""
         try:
             for data in self._read_frames(self._chunk_digests.append):
                 if head is None:
                     head = decode_head_untrusted(data)
                     if head.tag != mesh_tag(mesh_id):
                         raise self.fault(f"it belongs to another mesh ({head.tag.hex()})")
-                if frames:  # hash one frame behind, because the last frame is the seal itself
-                    digest.update(len(last).to_bytes(_PREFIX_BYTES, "big"))
+                else:  # hash one frame behind, because the last frame is the seal itself
+                    digest.update(len(last).to_bytes(PREFIX_BYTES, "big"))
                     digest.update(last)
-                last, frames = data, frames + 1
+                last = data
             if head is None or not last.startswith(_SEAL):
                 raise self.fault("it is truncated or has trailing data; export it again")
             check_seal_untrusted(last, head, mesh_id, digest.value())
         except ProtocolError as error:
             raise self.damaged(error) from error
-        return VerifiedBundle(head, frames - 2, digest.value())  # not counting the head and the seal
+        return head
 
     def parts(self) -> Iterator[bytes]:
         """Yield the CBOR of each frame between header and seal. Call `check` first."""

@@ -17,7 +17,7 @@ from meshnode.features.blobs import parts
 from meshnode.features.blobs.upload import write_part_untrusted
 from meshnode.features.blobs.wanted import wanted_blobs
 from meshnode.features.bundles import content
-from meshnode.features.bundles.bundle_file import BundleReader, VerifiedBundle
+from meshnode.features.bundles.bundle_file import BundleReader
 from meshnode.features.bundles.bundle_format import SCHEMA_SITE, Bundle, BundleRequests, Part, decode_part_untrusted
 from meshnode.features.bundles.ingest import ImportStart, IngestOutcome, verify_frame
 from meshnode.limits import BUNDLE_SCHEMA_BYTES, FRONTIER_SITES
@@ -37,7 +37,7 @@ class BundleImporter:
 
     context: Context
     reader: BundleReader
-    sealed: VerifiedBundle
+    head: Bundle  # as `reader.check` verified it
     total: IngestOutcome = field(default_factory=IngestOutcome)
     begun: ImportStart = field(default_factory=lambda: ImportStart(1, gap=False, membership_changed=False))
     epoch: bytes = b""
@@ -52,10 +52,6 @@ class BundleImporter:
 
     def __post_init__(self) -> None:
         self._parts = self.reader.parts()
-
-    @property
-    def head(self) -> Bundle:
-        return self.sealed.head
 
     def preamble(self) -> tuple[Sequence[bytes], list[BundleRequests], Open]:
         """Read the frames before the numbered ones. Return the writer's membership records, requests and epoch."""

@@ -40,7 +40,7 @@ from meshnode.model.authorization import RETIRED_HERE
 from meshnode.model.formatting import pluralize
 from meshnode.model.hlc import Hlc, beyond_skew
 from meshnode.model.scope import parse_scope_untrusted
-from meshnode.model.site import mesh_tag, short_text
+from meshnode.model.site import short_text
 from meshnode.model.verdict import Verdict
 from meshnode.store.delivery import frontier, inbound, peer_watermarks, peers
 from meshnode.store.delivery.outbound_stream import Stream
@@ -79,9 +79,7 @@ class IngestOutcome(msgspec.Struct):
         self.settled = self.settled and other.settled
 
 
-def check_head_untrusted(head: Bundle, mesh_id: bytes, own: bytes) -> None:
-    if head.tag != mesh_tag(mesh_id):
-        raise BundleError(f"this bundle belongs to another mesh ({head.tag.hex()}); nothing was imported")
+def check_head_untrusted(head: Bundle, own: bytes) -> None:
     if head.site == own:
         raise BundleError("this bundle was exported by this device; import it on another one")
     if head.to not in (None, own):

@@ -105,9 +105,9 @@ class BundleService:
     async def read(self, reader: BundleReader) -> AsyncGenerator[IntakeView]:
         """Verify and import a bundle. The caller closes the reader."""
         context = self._runtime.storage.engine.context
-        sealed = await asyncio.to_thread(reader.check, context.mesh_id)
-        ingest.check_head_untrusted(sealed.head, context.mesh_id, context.site)
-        importer, throttle = BundleImporter(context, reader, sealed), _Throttle()
+        head = await asyncio.to_thread(reader.check, context.mesh_id)
+        ingest.check_head_untrusted(head, context.site)
+        importer, throttle = BundleImporter(context, reader, head), _Throttle()
         await self._begin_import(importer)
         async with _Prefetcher(importer) as ahead:
             while (read := await ahead.next()) is not None:

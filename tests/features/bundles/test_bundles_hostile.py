@@ -204,7 +204,8 @@ def test_a_file_that_changes_between_reads_is_detected(nodes: tuple[Node, Node],
     written(other, left.key, [head(left.key), Open(EPOCH, 1), BatchFrame(EPOCH, 1, {}, events[:1])])
     written(file, left.key, [head(left.key), Open(EPOCH, 1), BatchFrame(EPOCH, 1, {}, events)])
     with closing(BundleReader(file)) as reader:
-        assert reader.check(MESH_ID).frames == 2
+        reader.check(MESH_ID)
+        assert len(list(reader.parts())) == 2
         file.write_bytes(other.read_bytes())
         with pytest.raises(BundleError, match="changed while being read"):
             list(reader.parts())
