@@ -37,6 +37,14 @@ async def racing(one: Awaitable[T], other: Awaitable[U]) -> AsyncIterator[tuple[
         await cancel_and_wait(*futures)
 
 
+def start_tracked(work: Coroutine[Any, Any, T], running: set[asyncio.Task[T]]) -> asyncio.Task[T]:
+    """Start a task and keep it in `running` until it ends, because the event loop holds only a weak reference."""
+    task = asyncio.create_task(work)
+    running.add(task)
+    task.add_done_callback(running.discard)
+    return task
+
+
 class BackgroundTasks:
     def __init__(self) -> None:
         self.stopped = False
@@ -46,9 +54,7 @@ class BackgroundTasks:
         if self.stopped:
             work.close()  # the store may be closed by now
             return
-        task = asyncio.get_running_loop().create_task(_logged(work))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        task = start_tracked(_logged(work), self._tasks)
         task.add_done_callback(lambda _: work.close())  # avoids a "never awaited" warning if cancelled early
 
     async def stop(self) -> None:

@@ -35,7 +35,7 @@ from meshnode.net.transport.config import Admission
 from meshnode.net.transport.link import Link
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.tasks import cancel_and_wait, shielded
+from meshnode.util.tasks import cancel_and_wait, shielded, start_tracked
 from meshnode.wire.pairing_code import NO_MESH, NONCE_BYTES, NearbyParties, Party
 
 logger = logging.getLogger("meshnode.nearby")
@@ -110,14 +110,8 @@ class PairingMode:
             lambda: self._claim_comparison(link),
         )
         handshake = run_host(link, parties, self._jobs, hosting, lambda comparison: self._ask(link, comparison))
-        task = self._spawn(self._finish_handshake(handshake))
+        task = start_tracked(self._finish_handshake(handshake), self._handshakes)
         task.add_done_callback(lambda _: handshake.close())  # it may never have started
-
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = asyncio.get_running_loop().create_task(work)
-        self._handshakes.add(task)
-        task.add_done_callback(self._handshakes.discard)
-        return task
 
     def _claim_comparison(self, link: Link) -> bool:
         """Claim the one code comparison for this guest. Return False if another has it, or pairing has closed."""
@@ -154,7 +148,7 @@ class PairingMode:
     def _expire(self) -> None:
         """Close at the end of the TTL. A comparison in progress has its own timeout."""
         if self.view.state == "open":
-            self._spawn(self._close_expired())
+            start_tracked(self._close_expired(), self._handshakes)
 
     async def _close_expired(self) -> None:
         await self._cancel_handshakes()

@@ -42,7 +42,7 @@ from meshnode.store.tables import adopted_files, queries, row_checksums, whole_f
 from meshnode.store.tables.adopted_files import AdoptedFile
 from meshnode.store.tables.definition import Column, ReplicatedTable
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.tasks import BackgroundTasks, cancel_and_wait
+from meshnode.util.tasks import BackgroundTasks, cancel_and_wait, start_tracked
 from meshnode.wire.comparison import ID_BYTES, Checksum, TableChecksums, shape_digest
 from meshnode.wire.frames import FEATURE_BLOBS, FEATURE_CHECKSUMS, ChecksumsRequest, ChecksumsResponse
 from meshnode.wire.stream_state import PATH
@@ -87,9 +87,7 @@ class ChecksumExchange:
         if peer.round is not None and not peer.round.done():  # it began too early to cover the caller's writes
             await asyncio.wait([peer.round])
         if peer.round is None or peer.round.done():  # another caller may have started one during the wait
-            peer.round = asyncio.create_task(self._run_round(driver, peer))
-            self._rounds.add(peer.round)
-            peer.round.add_done_callback(self._rounds.discard)
+            peer.round = start_tracked(self._run_round(driver, peer), self._rounds)
         running = peer.round
         await asyncio.wait([running])
         return RowComparison(pending="the node went offline") if running.cancelled() else running.result()

@@ -30,6 +30,7 @@ from meshnode.model.site import short_text
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import Storage
 from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.tasks import start_tracked
 from meshnode.wire import comparison
 from meshnode.wire.comparison import CANNOT_READ, NONCE_BYTES, agree, match_tables
 from meshnode.wire.frames import (
@@ -135,10 +136,7 @@ class ComparisonCoordinator:
             return
         scan_task = ScanTask(self._storage, self._scan_lock, lambda _items: None)
         responder = self._responders[driver.peer] = ComparisonResponder(self._storage, driver, frame, scan_task)
-        task = asyncio.get_running_loop().create_task(self._serve(responder))
-        responder.task = task
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        responder.task = start_tracked(self._serve(responder), self._tasks)
 
     async def _serve(self, responder: ComparisonResponder) -> None:
         peer, loop = responder.driver.peer, asyncio.get_running_loop()

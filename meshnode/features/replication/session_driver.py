@@ -58,7 +58,7 @@ from meshnode.sync.effects import (
 from meshnode.sync.link_reports import BacklogReports
 from meshnode.sync.session import SyncSession
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.tasks import ChangeNotifier, EarliestTimer
+from meshnode.util.tasks import ChangeNotifier, EarliestTimer, start_tracked
 from meshnode.wire.frames import FEATURE_BACKLOG, CompareFrame, IrohRecords, Progress
 from meshnode.wire.stream_state import PATH, CommitResult, GroupName, PeerWatermark
 
@@ -451,10 +451,8 @@ class SessionDriver:
         self._execute(self.session.timer(self._now_ms()))
 
     def _spawn(self, work: Coroutine[None, None, None]) -> None:
-        task = asyncio.get_running_loop().create_task(self._guarded(work))
+        start_tracked(self._guarded(work), self._tasks)
         self._unstarted_tasks += 1
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
 
     async def _guarded(self, work: Coroutine[None, None, None]) -> None:
         """Run a job. An exception closes only this link."""

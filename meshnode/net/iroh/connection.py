@@ -16,7 +16,7 @@ from meshnode.net.iroh.streams import CHUNK_BYTES, IrohSideStream, SendQueue
 from meshnode.net.transport.config import EndpointConfig
 from meshnode.net.transport.interface import CloseInfo, Route, SideStream, Sink, closed_error
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.tasks import ChangeNotifier, cancel_and_wait
+from meshnode.util.tasks import ChangeNotifier, cancel_and_wait, start_tracked
 
 _TICK_S = 1.0  # interval of liveness and path checks
 _FLUSH_S = 1.0  # how long a close waits for the peer to acknowledge queued data
@@ -269,9 +269,7 @@ class IrohConnection:
         self._end(ending)
 
     def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
-        task = self._loop.create_task(self._run_guarded(work))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        task = start_tracked(self._run_guarded(work), self._tasks)
         task.add_done_callback(lambda _: work.close())  # avoids a "never awaited" warning if cancelled early
         return task
 

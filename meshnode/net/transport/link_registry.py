@@ -11,9 +11,8 @@ The node sees a replaced link end immediately, but its connection stays open bri
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from enum import Enum
-from typing import Any
 
 from meshnode.errors import CloseCode
 from meshnode.net.transport.config import EndpointConfig
@@ -21,7 +20,7 @@ from meshnode.net.transport.interface import TOO_MANY_PEERS, CloseInfo, Connecti
 from meshnode.net.transport.link import Link
 from meshnode.net.transport.notice_throttle import NoticeThrottle
 from meshnode.net.transport.topology import excess_links, link_to_evict
-from meshnode.util.tasks import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier, start_tracked
 
 _REPLACED = "replaced by another connection to the same device"
 _TWIN = "another process uses this device's identity"
@@ -104,7 +103,7 @@ class LinkRegistry:
             self._replace(older, link)
             return
         self._standby.setdefault(link.site, []).append(link)
-        self._spawn(self._resolve_duplicate(older, link, keep))
+        start_tracked(self._resolve_duplicate(older, link, keep), self._tasks)
 
     def boot_known(self, link: Link) -> None:
         event = self._boot_waiters.get(link)
@@ -217,7 +216,7 @@ class LinkRegistry:
             connection.close(CloseCode.DUPLICATE, _REPLACED)
         else:
             self._replaced[older.site] = connection
-            self._spawn(self._look_for_twin(connection, older.boot, newer))
+            start_tracked(self._look_for_twin(connection, older.boot, newer), self._tasks)
         self._make_live(newer)
         self._reconsider_standby(newer.site)
 
@@ -244,8 +243,3 @@ class LinkRegistry:
         connection.close(code, _REPLACED if code is CloseCode.DUPLICATE else _TWIN)
         if self._replaced.get(newer.site) is connection:
             del self._replaced[newer.site]
-
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.get_running_loop().create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
