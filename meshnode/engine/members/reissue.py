@@ -12,7 +12,7 @@ from heapq import merge
 from typing import Any, NamedTuple
 
 from meshnode.engine.apply.commit import commit_events
-from meshnode.engine.apply.rebuild import ROWS_LOOKED_AT, key_values
+from meshnode.engine.apply.rebuild import key_values
 from meshnode.engine.apply.rematerialize import Rematerializer
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerifiedEvent
@@ -61,24 +61,21 @@ def _evicted_writes_of(context: Context, tx: Tx, table: TableEntry, limit: Hlc) 
         return
     rows = Rematerializer(context, tx, table, destination)
     site_no = context.sites.number(tx, context.site)
-    after = b""
-    while page := row_states.page(tx, destination.no, after, ROWS_LOOKED_AT):
-        after = page[-1][0]
-        for key_bytes, state, _ in page:
-            if (values := key_values(destination, key_bytes)) is None:
-                continue  # the row belongs to a former primary key
-            key = {column.name: value for column, value in zip(destination.key, values, strict=True)}
-            for rank in filter(None, {state.tombstone, state.upsert, *state.columns.values()}):
-                hlc = hlc_of_rank(rank)
-                is_own_above_limit = rank[SITE_OF_RANK] == context.site and hlc > limit
-                if not is_own_above_limit or event_log.contains(tx, site_no, hlc, rank[EVENT_ID_OF_RANK]):
-                    continue
-                if rank == state.tombstone:
-                    yield OwnWrite(hlc, table, key, None)
-                elif (shown := rows.shown(values)) is not None:
-                    # Without the event, only the SQL row still has the values.
-                    cells = {name: value for name, (value, _) in shown.items() if state.columns.get(name) == rank}
-                    yield OwnWrite(hlc, table, key, cells)
+    for key_bytes, state, _ in row_states.scan(tx, destination.no):
+        if (values := key_values(destination, key_bytes)) is None:
+            continue  # the row belongs to a former primary key
+        key = {column.name: value for column, value in zip(destination.key, values, strict=True)}
+        for rank in filter(None, {state.tombstone, state.upsert, *state.columns.values()}):
+            hlc = hlc_of_rank(rank)
+            is_own_above_limit = rank[SITE_OF_RANK] == context.site and hlc > limit
+            if not is_own_above_limit or event_log.contains(tx, site_no, hlc, rank[EVENT_ID_OF_RANK]):
+                continue
+            if rank == state.tombstone:
+                yield OwnWrite(hlc, table, key, None)
+            elif (shown := rows.shown(values)) is not None:
+                # Without the event, only the SQL row still has the values.
+                cells = {name: value for name, (value, _) in shown.items() if state.columns.get(name) == rank}
+                yield OwnWrite(hlc, table, key, cells)
 
 
 def reissue_voided(context: Context, tx: Tx, before: Membership) -> None:

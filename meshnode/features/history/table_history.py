@@ -115,7 +115,8 @@ class TableHistory:
 
     def states(self, after: bytes = b"") -> Iterator[tuple[bytes, RowState]]:
         """Yield the encoded key and state of every live, deleted or waiting row after a key."""
-        stored = (each for each in self._stored_states(after) if each[0] not in self.waiting)
+        rows = row_states.scan(self.tx, self.table.no, after)
+        stored = ((key, state) for key, state, _ in rows if key not in self.waiting)
         waiting = ((key, self.state(key)) for key in sorted(self.waiting) if key > after)
         return merge(stored, waiting, key=itemgetter(0))
 
@@ -146,11 +147,6 @@ class TableHistory:
         found = token_keys.rows_with_key(self.tx, self.table.no, visible_key)
         keys.update(cbor.encode({**visible_key, token: value}) for value, _ in found)
         return [(each, self.state(each)) for each in sorted(keys, key=lambda each: queries.key_of(each)[token])]
-
-    def _stored_states(self, after: bytes) -> Iterator[tuple[bytes, RowState]]:
-        while page := row_states.page(self.tx, self.table.no, after, 1000):
-            yield from ((key, state) for key, state, _ in page)
-            after = page[-1][0]
 
     def state(self, key: bytes) -> RowState:
         """Return a row's merge state, with its waiting events."""

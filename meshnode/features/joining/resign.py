@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from meshnode.codec import cbor
-from meshnode.engine.apply.rebuild import ROWS_LOOKED_AT, key_values
+from meshnode.engine.apply.rebuild import key_values
 from meshnode.engine.apply.rematerialize import Rematerializer
 from meshnode.engine.core.context import Context
 from meshnode.errors import MembershipError
@@ -111,11 +111,8 @@ def _logged_events(tx: Tx, site: bytes, advance: Callable[[int], None]) -> Itera
 
 def _state_ranks(tx: Tx, table_no: int) -> Iterator[tuple[int, bytes, Rank, int]]:
     """Yield the ranks in a table's row states, which also name the winning events that were evicted from the log."""
-    after = b""
-    while page := row_states.page(tx, table_no, after, ROWS_LOOKED_AT):
-        after = page[-1][0]
-        for key_bytes, state, _ in page:
-            yield from ((table_no, key_bytes, rank, event_log.APPLIED) for rank in state.ranks())
+    for key_bytes, state, _ in row_states.scan(tx, table_no):
+        yield from ((table_no, key_bytes, rank, event_log.APPLIED) for rank in state.ranks())
 
 
 class _TableWinners:

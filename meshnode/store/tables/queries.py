@@ -135,10 +135,8 @@ class Table:
 
     def every(self, after: bytes = b"", at_once: int = _PAGE) -> Iterator[StoredRow]:
         """Yield all rows, live or not, in encoded key order, starting after `after`."""
-        while page := row_states.page(self._tx, self.destination.no, after, at_once):
-            for key_bytes, state, reason in page:
-                yield self._stored(key_bytes, state, reason)
-            after = page[-1][0]
+        for key_bytes, state, reason in row_states.scan(self._tx, self.destination.no, after, at_once):
+            yield self._stored(key_bytes, state, reason)
 
     def recalled(self, state: RowState) -> dict[str, Any]:
         """Read from the log the values of a row that the table refuses, except those whose event or content is gone."""

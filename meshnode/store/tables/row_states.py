@@ -111,6 +111,15 @@ def page(tx: Tx, table_no: int, after: bytes, limit: int) -> list[tuple[bytes, R
     return [(key, unpack_state(state), reason) for key, state, reason in found]
 
 
+def scan(
+    tx: Tx, table_no: int, after: bytes = b"", at_once: int = 1024
+) -> Iterator[tuple[bytes, RowState, str | None]]:
+    """Yield the rows of each `page` in turn. No cursor stays open, so the caller may write in between."""
+    while found := page(tx, table_no, after, at_once):
+        yield from found
+        after = found[-1][0]
+
+
 def page_of_all(tx: Tx, after: tuple[int, bytes], limit: int) -> list[tuple[int, bytes, bytes]]:
     """Return `(table, key, packed state)` for the rows of all tables that follow a table number and key."""
     found = tx.execute(
