@@ -12,7 +12,6 @@ import cbor2
 from meshnode.errors import CodecError
 from meshnode.limits import CBOR_DEPTH
 
-Scalar: TypeAlias = "bool | int | float | str | bytes | None"
 # A list or dict of values; Any stands for the recursion, which type checkers cannot follow through `list`.
 Value: TypeAlias = "bool | int | float | str | bytes | list[Any] | dict[Any, Any] | None"
 

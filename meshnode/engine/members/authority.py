@@ -5,7 +5,7 @@ A `signer` key is the mesh's recovery key, and defaults to this device's own.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from meshnode.codec.digest import blake3_256
@@ -90,20 +90,19 @@ def issue_retirement(
     site: bytes,
     *,
     cutoff: Hlc | None = None,
-    honours: Iterable[bytes] | None = None,
     signer: SiteKey | None = None,
     alone: bool = False,
     store: bool = True,
 ) -> bytes:
     """Retire `site` at `cutoff` (default: now) and return the record. Without `store`, only check and sign it.
 
-    The site's records listed in `honours` stay valid; `honoured` gives the default. With `alone`, raises
-    MembershipError if other devices would lose their membership, and so their writes, too.
+    The site's records that `honoured` selects stay valid. With `alone`, raises MembershipError if other devices
+    would lose their membership, and so their writes, too.
     """
 
     def body_at(issued: Hlc) -> Retirement:
         end = issued if cutoff is None else cutoff
-        kept = honoured(context, tx, site, end) if honours is None else honours
+        kept = honoured(context, tx, site, end)
         return Retirement(site, end, tuple(sorted(kept)), issued)
 
     return _issue(context, tx, signer, site, body_at, alone=alone, store=store)

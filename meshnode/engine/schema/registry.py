@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -192,27 +193,22 @@ def _shape(columns: Iterable[tuple[str, str]]) -> set[tuple[str, str]]:
     return {(name, declared.upper()) for name, declared in columns}
 
 
-def adopt_rows(context: Context, schema: str, name: str) -> int:
-    """Sign every row that has no events, one batch per transaction. Return the number of events written.
+def adopt_rows(context: Context, schema: str, name: str) -> None:
+    """Sign every row that has no events, one batch per transaction.
 
     Safe to call again after an interruption. Does nothing if this device may not write.
     """
-    adopted = 0
-    # The key of the last row read. A batch returns None for it when there is no more to do.
-    after: tuple[Any, ...] | None = None
-    while True:
-        count, after = context.transact(lambda tx, after=after: _adopt_batch(context, tx, schema, name, after))  # type: ignore[misc]
-        adopted += count
-        if after is None:
-            return adopted
+    after: tuple[Any, ...] | None = None  # the key of the last row read
+    while after := context.transact(partial(_adopt_batch, context, schema=schema, name=name, after=after)):
+        pass
 
 
 def _adopt_batch(
     context: Context, tx: Tx, schema: str, name: str, after: tuple[Any, ...] | None
-) -> tuple[int, tuple[Any, ...] | None]:
-    """Sign the next page of rows. Return the event count and the last key read, which is None at the end."""
+) -> tuple[Any, ...] | None:
+    """Sign the next page of rows. Return the last key read, which is None at the end."""
     if context.key is None or context.membership.judge(context.site, context.next_hlc(context.env.wall_ms())):
-        return 0, None  # this device may not write
+        return None  # this device may not write
     entry, destination = require_table(context, tx, schema, name)
     page = read_page(tx, destination, after, BATCH_EVENTS)
     # Skip rows whose key cannot be put in an event, such as a null or a float.
@@ -229,7 +225,7 @@ def _adopt_batch(
     if changes:
         write_changes(context, tx, changes)
     is_last_page = len(page) < BATCH_EVENTS
-    return len(changes), None if is_last_page else tuple(page[-1][: len(destination.key)])
+    return None if is_last_page else tuple(page[-1][: len(destination.key)])
 
 
 def read_page(tx: Tx, destination: ReplicatedTable, after: Sequence[Any] | None, limit: int) -> list[Sequence[Any]]:

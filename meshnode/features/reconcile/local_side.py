@@ -165,7 +165,8 @@ class ItemLookup:
             site, event_id = self._sites.site_of(self._tx, site_no), blake3_256(data)
             clock = (from_sql(physical), from_sql(logical))
             return EventName(comparison.EVENTS, location.table, site, *clock, event_id, b"", None, comparison.DAMAGED)
-        state = 0 if self._delivery.has(location.position, site_no, table_no) else comparison.PENDING
+        is_delivered = self._delivery.has(location.position, site_no, table_no)
+        state = comparison.DELIVERED if is_delivered else comparison.PENDING
         columns = None if event.columns is None else tuple(event.columns)
         key = event.key_bytes
         return EventName(comparison.EVENTS, location.table, event.site, *event.hlc, event.event_id, key, columns, state)

@@ -118,7 +118,6 @@ class SessionDriver:
         self.link = link
         self.session = session
         self.offered = PeerFilter()  # the tables and features that the peer wants; set by its hello
-        self.clock_offset_ms = 0
         self._bye_reason = ""
         self._local_error = ""  # a local error, shown to the user but never sent to the peer
         self._storage = storage
@@ -291,7 +290,6 @@ class SessionDriver:
 
     def _on_hello(self, effect: PeerHello) -> None:
         self.offered = PeerFilter.of(effect.hello, effect.scope, effect.features)
-        self.clock_offset_ms = effect.clock_offset_ms
         # Discovery compares this boot id with the announced one, to notice that the peer has restarted.
         self.link.boot = effect.hello.boot
         self._spawn(

@@ -12,11 +12,10 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from functools import partial
 from threading import RLock
-from typing import Any, Final, Generic, ParamSpec, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
-P = ParamSpec("P")
 T = TypeVar("T")
 J = TypeVar("J")
 
