@@ -9,6 +9,8 @@ from __future__ import annotations
 import struct
 from array import array
 from collections.abc import Iterable, Sequence
+from functools import reduce
+from operator import xor
 from typing import Final
 
 from meshnode.wire.comparison import ITEM_BYTES, Range, Total
@@ -32,7 +34,7 @@ class RangeTree:
         while len(sum_levels[-1]) > 1:
             child_sums, child_counts = sum_levels[-1], count_levels[-1]
             starts = range(0, len(child_sums), FANOUT)
-            sum_levels.append([_xor(child_sums[at : at + FANOUT]) for at in starts])
+            sum_levels.append([reduce(xor, child_sums[at : at + FANOUT]) for at in starts])
             count_levels.append(array("Q", [sum(child_counts[at : at + FANOUT]) for at in starts]))
         # Indexed by depth, so the root comes first. The sums are packed to save memory.
         self._sums = [b"".join(each.to_bytes(ITEM_BYTES, "big") for each in level) for level in reversed(sum_levels)]
@@ -84,10 +86,3 @@ def pack_total(total: Total) -> bytes:
 
 def unpack_totals(packed: bytes) -> list[Total]:
     return [Total(*each) for each in _TOTAL.iter_unpack(packed)]
-
-
-def _xor(values: Sequence[int]) -> int:
-    result = 0
-    for value in values:
-        result ^= value
-    return result

@@ -7,7 +7,7 @@ import shutil
 import sys
 import tempfile
 from collections import deque
-from contextlib import closing, suppress
+from contextlib import closing
 from itertools import chain
 from pathlib import Path
 
@@ -26,7 +26,7 @@ from meshnode.home.passphrase import normalize_passphrase
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.site import short_text, site_text
 from meshnode.runtime.storage import wall_ms
-from meshnode.util.paths import path_of
+from meshnode.util.paths import file_size, path_of
 from meshnode.util.private_files import open_file
 
 
@@ -123,10 +123,8 @@ def _snapshot_folder(home: Home) -> Path:
 
     The backup's own medium is not used, because it must not see unencrypted data.
     """
-    needed = 0
-    for path in chain.from_iterable(map(database_files, [home.database_path, *adopted_paths(home)])):
-        with suppress(OSError):
-            needed += path.stat().st_size
+    paths = chain.from_iterable(map(database_files, [home.database_path, *adopted_paths(home)]))
+    needed = sum(map(file_size, paths))
     usable = os.access(home.path, os.W_OK) and shutil.disk_usage(home.path).free > needed
     return home.path if usable else Path(tempfile.gettempdir())
 

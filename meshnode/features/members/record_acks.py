@@ -28,11 +28,8 @@ def _accepted(tx: Tx, stream: outbound_stream.Stream, position: int) -> bool:
     if outbound is None or outbound.record_cursor < position:
         return False
     # The cursor also passes a rejected record, which is then either in the resend queue or in flight again.
-    queued = tx.execute(
-        "SELECT 1 FROM meshnode_reoffers WHERE site_no = ? AND path = ? AND kind = ? AND position = ?",
-        (*stream.key, resend_queue.RECORD, position),
-    ).fetchone()
-    return queued is None and not any(
+    is_queued = resend_queue.contains(tx, stream, position, resend_queue.RECORD)
+    return not is_queued and not any(
         frame.items.kind == outbound_stream.RECORDS_RESENT and position in frame.items.positions
         for frame in outbound_stream.read_staged(tx, stream, outbound)
     )
