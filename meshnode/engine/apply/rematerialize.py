@@ -83,8 +83,7 @@ class Rematerializer:
         columns = list(destination.columns.values())
         # Each column needs two result columns, and SQLite's column limit applies to results too.
         self._parts = [columns[at : at + _COLUMNS_AT_ONCE] for at in range(0, max(len(columns), 1), _COLUMNS_AT_ONCE)]
-        where = " AND ".join(f"{quote(column.name)} = ?" for column in destination.key)
-        self._from = f"FROM {destination.quoted} WHERE {where}"
+        self._from = f"FROM {destination.quoted} WHERE {destination.key_condition}"
         self._selects = [
             self._select([(column, self._can_evaluate_default(column)) for column in part]) for part in self._parts
         ]

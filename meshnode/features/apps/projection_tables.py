@@ -172,8 +172,7 @@ class Rows:
         # Avoid REPLACE: the app's triggers and foreign keys must see an update, not a delete and an insert.
         conflict = f"({', '.join(map(quote, self._keys))}) DO {f'UPDATE SET {updates}' if updates else 'NOTHING'}"
         self._upsert = f"INSERT INTO {destination.quoted} ({names}) VALUES ({marks}) ON CONFLICT {conflict}"  # noqa: S608
-        where = " AND ".join(f"{quote(each)} = ?" for each in self._keys)
-        self._delete = f"DELETE FROM {destination.quoted} WHERE {where}"  # noqa: S608
+        self._delete = f"DELETE FROM {destination.quoted} WHERE {destination.key_condition}"  # noqa: S608
 
     @property
     def number(self) -> int:

@@ -30,7 +30,7 @@ from meshnode.store.log import gaps, held, removed_ranges
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import adopted_files, queries, shapes
-from meshnode.store.tables.definition import ReplicatedTable, quote
+from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.row_states import unpack_state
 
 _UNLOGGED_ROWS_ADVICE: Final = ": write them with `meshnode import`, or delete them"
@@ -304,9 +304,7 @@ class ShadowTable:
         self._connection.execute(f"CREATE TABLE shadow ({types}){' STRICT' if destination.strict else ''}")
         self._connection.execute("INSERT INTO shadow DEFAULT VALUES")
         self._update = f"UPDATE shadow SET {', '.join(f'c{at} = ?' for at in range(len(self._names)))}"  # noqa: S608
-        where = " AND ".join(f"{quote(name)} = ?" for name in self._key)
-        named = ", ".join(map(quote, self._names)) or "1"
-        self._select = f"SELECT {named} FROM {destination.quoted} WHERE {where}"  # noqa: S608
+        self._select = destination.select_by_key
 
     def find(self, tx: Tx, key: Mapping[str, Any]) -> tuple[Any, ...] | None:
         found: tuple[Any, ...] | None = tx.execute(self._select, [key[name] for name in self._key]).fetchone()

@@ -49,7 +49,7 @@ class _Layout:
         self._cells = [f"meshnode_{index}" for index in range(len(self.columns))]
         self._state = self.state(lambda name: self._cells[self.columns.index(name)])
         self.has_text_key = [column.affinity for column in definition.key] == [Affinity.TEXT]
-        by_key = " AND ".join(f"{quote(column.name)} = ?" for column in definition.key)
+        by_key = definition.key_condition
         self.by_key = self.select(list(map(quote, self.columns)), f"FROM {definition.quoted} WHERE {by_key}")
 
     def state(self, column: Callable[[str], str]) -> str:

@@ -50,6 +50,17 @@ class ReplicatedTable(msgspec.Struct, frozen=True):
         """Whether each row can be written only by the site that its key names (profile §5.11)."""
         return ORIGIN in self.key_names
 
+    @property
+    def key_condition(self) -> str:
+        """The SQL condition that finds a row. Its parameters are the key's values."""
+        return " AND ".join(f"{quote(column.name)} = ?" for column in self.key)
+
+    @property
+    def select_by_key(self) -> str:
+        """The query for a row's `columns`, by `key_condition`."""
+        names = ", ".join(map(quote, self.columns)) or "1"  # a table may have only key columns
+        return f"SELECT {names} FROM {self.quoted} WHERE {self.key_condition}"  # noqa: S608
+
     def current_name(self, name: str) -> str:
         """Return the name that a column has now, given any of its names."""
         return self.aliases.get(name, name)

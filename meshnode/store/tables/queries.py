@@ -94,9 +94,7 @@ class Table:
         self.entry = entry
         self.destination: ReplicatedTable = destination
         self._whole_rows = WholeRows(tx, entry, destination)
-        where = " AND ".join(f"{quote(column.name)} = ?" for column in destination.key)
-        names = ", ".join(map(quote, destination.columns)) or "1"  # a table may have only key columns
-        self._select = f"SELECT {names} FROM {destination.quoted} WHERE {where}"  # noqa: S608
+        self._select = destination.select_by_key
 
     def in_snapshot(self, tx: Tx) -> Table:
         """Return the view of another snapshot, in which the table's definition is the same."""
@@ -365,8 +363,6 @@ def visible_rows(tx: Tx, destination: ReplicatedTable, keys: Iterable[Sequence[A
 
     Keys are looked up one by one. A join would scan the whole table if ANALYZE last ran while it was small.
     """
-    names = ", ".join(map(quote, destination.columns)) or "1"
-    where = " AND ".join(f"{quote(column.name)} = ?" for column in destination.key)
-    select = f"SELECT {names} FROM {destination.quoted} WHERE {where}"  # noqa: S608
+    select = destination.select_by_key
     for key in keys:
         yield tx.execute(select, key).fetchone() or ()

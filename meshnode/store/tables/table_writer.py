@@ -95,7 +95,7 @@ class TableWriter:
         self._table = destination
         self._sites = sites
         self._barred = barred
-        self._where = " AND ".join(f"{quote(column.name)} = ?" for column in destination.key)
+        self._where = destination.key_condition
 
     def write(self, writes: Sequence[MergedRow]) -> None:
         """Apply the deletes, updates and inserts. Raises only if the database fails or the transaction is lost."""
