@@ -30,7 +30,6 @@ from meshnode.store.log import held
 from meshnode.store.log.changes import EPOCH_BYTES, begin_epoch
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Database, Tx
-from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.sqlite.writer import Job
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.eligibility import table_exists
@@ -143,12 +142,6 @@ class Engine:
         if not more and context.pending.waiting_rows:  # what they wait for may have arrived
             more = context.transact(lambda tx: deferred_merges.step(context, tx))
         return more
-
-    def tables(self) -> list[tuple[TableEntry, ReplicatedTable | None]]:
-        """Return every registered table with its definition, which is None if the table is unusable."""
-        context = self.context
-        with context.transaction() as tx:
-            return [(entry, context.destination(tx, entry)) for entry in context.tables.registered(tx)]
 
     def set_horizon(self, schema_name: str, table: str, horizon: Hlc) -> None:
         """Make a table ignore further events that are older than `horizon` (profile §5.5)."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 from array import array
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from functools import reduce
 from operator import xor
 from typing import Final
@@ -48,15 +48,6 @@ class RangeTree:
         tree._sums = [bytes(ITEM_BYTES * size) for size in sizes]
         tree._counts = [array("Q", bytes(8 * size)) for size in sizes]
         return tree
-
-    @classmethod
-    def of(cls, items: Iterable[bytes]) -> RangeTree:
-        sums, counts = [0] * LEAVES, [0] * LEAVES
-        for item in items:
-            leaf = leaf_of(item)
-            sums[leaf] ^= int.from_bytes(item, "big")
-            counts[leaf] += 1
-        return cls(sums, counts)
 
     def total(self, wanted: Range) -> Total:
         at = wanted.prefix * ITEM_BYTES

@@ -22,10 +22,10 @@ import pytest
 from support.command import TIMEOUT_S, meshnode
 from support.working_copies import listed, sync, with_profile
 
-from meshnode.cli.completion.scripts import ASKED, CommandCompletion, entries, script
+from meshnode.cli.completion.scripts import CommandCompletion, entries, script
 from meshnode.cli.completion.words import completion_words
 from meshnode.cli.help.command_tree import build_command_tree
-from meshnode.store.tables.completion_names import list_names
+from meshnode.store.tables.completion_names import QUERIES, list_names
 
 SHELLS = ("bash", "zsh", "fish")
 INSTALLED_SHELLS = [pytest.param(shell, marks=pytest.mark.needs(shell)) for shell in SHELLS]
@@ -238,7 +238,7 @@ async def test_words_option_prints_the_candidates(home: Path) -> None:
     assert (shown.code, shown.out, shown.err) == (0, f"{HOSTILE}\nnotes\n", "")
 
 
-@pytest.mark.parametrize("kind", [*ASKED, "nonsense"])
+@pytest.mark.parametrize("kind", [*QUERIES, "nonsense"])
 @pytest.mark.parametrize("content", [None, b"", b"SQLite format 3\x00" + b"x" * 5000, b"\x91" * 5000], ids=range(4))
 def test_unreadable_database_gives_no_candidates(tmp_path: Path, kind: str, content: bytes | None) -> None:
     if content is not None:

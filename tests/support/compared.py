@@ -24,7 +24,7 @@ from meshnode.wire.comparison import (
 )
 from meshnode.wire.frame_decoder import decode_control_untrusted
 from meshnode.wire.frames import CompareRequest, CompareResponse, encode_frame
-from meshnode.wire.range_tree import RangeTree, leaf_of, leaves_of
+from meshnode.wire.range_tree import LEAVES, RangeTree, leaf_of, leaves_of
 from meshnode.wire.stream_state import PATH
 from support.engines import Bench
 
@@ -37,7 +37,7 @@ class SetSide:
 
     def __init__(self, items: Iterable[bytes]) -> None:
         self.items = sorted(items)
-        self.tree = RangeTree.of(self.items)
+        self.tree = tree_of(self.items)
 
     def answer(self, ask: Query) -> tuple[Any, ...]:
         match ask.what:
@@ -56,6 +56,15 @@ class SetSide:
     def _listed(self, wanted: Range) -> bytes:
         leaves = leaves_of(wanted)
         return b"".join(item for item in self.items if leaf_of(item) in leaves)
+
+
+def tree_of(items: Iterable[bytes]) -> RangeTree:
+    sums, counts = [0] * LEAVES, [0] * LEAVES
+    for item in items:
+        leaf = leaf_of(item)
+        sums[leaf] ^= int.from_bytes(item, "big")
+        counts[leaf] += 1
+    return RangeTree(sums, counts)
 
 
 def _name(item: bytes) -> EventName:

@@ -22,8 +22,10 @@ from meshnode.model.verdict import ValidationResult
 from meshnode.runtime.engine import Engine
 from meshnode.store.log.notices import StoredNotice, latest
 from meshnode.store.sqlite.database import Database, Fault, Timing, Tx, no_fault
+from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.sqlite.query_cache import QueryCache
 from meshnode.store.sqlite.reader import Reader
+from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.queries import FeedEntry, Row, Table, changes_since
 from meshnode.util.file_guard import FileGuard
 from support.mesh_context import TestTime
@@ -76,6 +78,12 @@ class Bench:
         self.fault = fault
         self.membership = membership or members(site_key(number).public_key for number in (1, 2, 3))
         self.engine = self._begin()
+
+    def tables(self) -> list[tuple[TableEntry, ReplicatedTable | None]]:
+        """Return every registered table with its definition, which is None if the table is unusable."""
+        context = self.engine.context
+        with context.transaction() as tx:
+            return [(entry, context.destination(tx, entry)) for entry in context.tables.registered(tx)]
 
     def _begin(self) -> Engine:
         return Engine.create(

@@ -16,8 +16,7 @@ from meshnode.home.config import POLICY, SETTINGS
 from meshnode.model.policy import TableClass
 
 FILES, FOLDERS, ANYTHING = "files", "folders", "anything"
-ASKED = ("tables", "members", "conflicts", "notices")
-"""Kinds for which the script calls `meshnode completion --words KIND`."""
+# For the kinds in `completion_names.QUERIES`, the script calls `meshnode completion --words KIND`.
 _BY_METAVAR = {
     "FILE": FILES,
     "DIR": FOLDERS,

@@ -42,7 +42,7 @@ def test_refused(sql: str, message: str, tmp_path: Path) -> None:
     bench.sql(sql)
     with pytest.raises(RegistrationError, match=message):
         bench.engine.register_table(T)
-    assert bench.engine.tables() == []
+    assert bench.tables() == []
     assert bench.deliver([bench.event(2, 1, {"id": "x"}, {})]) == ["held"]
 
 
@@ -87,7 +87,7 @@ def test_adding_again_is_idempotent_and_a_different_schema_is_refused(tmp_path: 
     bench.engine.register_table(PLAIN)
     with pytest.raises(RegistrationError, match="exists with other columns"):
         bench.engine.register_table(TableSpec("main", "t", {"other": ""}, {"a": ""}))
-    assert [entry.text for entry, _ in bench.engine.tables()] == ["t"]
+    assert [entry.text for entry, _ in bench.tables()] == ["t"]
 
 
 def test_checked_again_when_the_schema_changes(tmp_path: Path) -> None:
@@ -109,7 +109,7 @@ def test_checked_again_at_start(tmp_path: Path) -> None:
     bench.engine.close()
     bench.sql("DROP TABLE t")
     bench.reopen()
-    assert bench.engine.tables()[0][1] is None
+    assert bench.tables()[0][1] is None
     assert bench.deliver([bench.event(2, 1, {"id": 1}, {"a": 1})]) == ["held"]
     bench.sql("CREATE TABLE t (id PRIMARY KEY, a, b)")
     bench.engine.write([])

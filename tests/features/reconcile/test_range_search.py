@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from support.compared import SetSide, narrowed
+from support.compared import SetSide, narrowed, tree_of
 
 from meshnode.errors import ProtocolError
 from meshnode.features.reconcile.range_search import RangeSearch
@@ -66,7 +66,7 @@ def test_differences_beyond_the_limit_are_counted() -> None:
 
 
 def test_the_empty_tree_equals_a_tree_built_from_no_items() -> None:
-    one, other = RangeTree.empty(), RangeTree.of([])
+    one, other = RangeTree.empty(), tree_of([])
     ranges = [Range(0, 0, 0), *subranges(Range(0, 0, 0)), Range(0, DEPTH, FANOUT**DEPTH - 1)]
     assert [one.total(each) for each in ranges] == [other.total(each) for each in ranges]
     assert unpack_totals(one.children(Range(0, 0, 0))) == [Total(0, bytes(ITEM_BYTES))] * FANOUT

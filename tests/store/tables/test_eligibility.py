@@ -218,7 +218,7 @@ def test_registration_names_table_column_and_reason(kind: str, tmp_path: Path) -
         bench.sql(statement)
     with pytest.raises(RegistrationError, match=re.escape(refusal.named)) as caught:
         bench.engine.register_table(T)
-    assert bench.engine.tables() == []
+    assert bench.tables() == []
     assert_explains(str(caught.value), refusal)
 
 
