@@ -51,9 +51,6 @@ class Scope:
                 return includes
         return False
 
-    def text(self) -> str:
-        return " ".join(self.patterns or _EVERYTHING)
-
     def names(self) -> tuple[set[str], set[str]]:
         """Return the schema names and table names in the patterns. Both sets include the wildcard."""
         return {rule[0] for rule in self._rules} | {WILDCARD}, {rule[1] for rule in self._rules} | {WILDCARD}

@@ -90,8 +90,6 @@ def test_added_patterns_are_minimal() -> None:
     assert added_patterns(narrow, many) == [("*", "*")], "beyond a bound it is not looked at"
 
 
-def test_text_and_equality() -> None:
-    assert Scope().text() == Scope(("*.*",)).text() == "*.*"
-    assert Scope(("main.*", "!main.x")).text() == "main.* !main.x"
+def test_equality() -> None:
     assert parse_scope_untrusted(["a.b"]) == Scope(("a.b",))
     assert Scope(("a.b",)) != Scope(("a.c",))

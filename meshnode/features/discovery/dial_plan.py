@@ -389,13 +389,8 @@ class DialPlan:
         occupancy = self._occupancy()
         return {name: self._explain(name, now, occupancy) for name in self._targets}
 
-    def explain(self, name: bytes | DialAddress, now: float) -> DialReason:
-        return self._explain(name, now, self._occupancy())
-
     def _explain(self, name: bytes | DialAddress, now: float, occupancy: _Occupancy) -> DialReason:
-        target = self._targets.get(name)
-        if target is None:
-            return DialReason(DialState.LINKED if name in self._linked else DialState.NO_TARGET)
+        target = self._targets[name]
         return DialReason(
             self._state(name, target, now, occupancy),
             max(0.0, target.due - now),

@@ -36,16 +36,14 @@ class Address(msgspec.Struct, frozen=True):
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
-def parse_address(text: str, default_port: int | None = None) -> Address:
+def parse_address(text: str) -> Address:
     """Parse `host:port` or `[v6%scope]:port`. Raises UsageError naming the invalid part."""
     trimmed = text.strip()
     if len(trimmed) > ADDRESS_CHARS:
         raise UsageError(f"an address must have at most {ADDRESS_CHARS} characters, got {len(trimmed)}")
     host, port_text = _split(trimmed)
     if port_text is None:
-        if default_port is None:
-            raise UsageError(f"no port in {trimmed!r}: write host:port or [v6 address]:port")
-        return Address(_host(host, trimmed), default_port)
+        raise UsageError(f"no port in {trimmed!r}: write host:port or [v6 address]:port")
     if not (port_text.isascii() and port_text.isdigit() and len(port_text) <= 5 and 0 < int(port_text) < 65536):
         raise UsageError(f"invalid port {port_text!r} in {trimmed!r}: use a number from 1 to 65535")
     return Address(_host(host, trimmed), int(port_text))

@@ -430,7 +430,7 @@ def test_offline_members_do_not_delay_announced_ones(sign: str) -> None:
         plan.mark_unresponsive(LARGE, 2.0)
     assert plan.next_due() == 2.0
     assert [attempt.addresses for attempt in plan.due(2.0)] == [(HERE,)]
-    assert plan.explain(away[-1], 2.0).state is DialState.QUEUED
+    assert plan.reasons(2.0)[away[-1]].state is DialState.QUEUED
 
 
 def test_scheduling_a_full_mesh_takes_few_steps() -> None:

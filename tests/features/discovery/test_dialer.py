@@ -152,12 +152,12 @@ async def test_a_wrong_identity_is_skipped_and_reported_without_long_backoff() -
         rig.see(DEAD, SLOW)
         _, text = await rig.failed.get()
         assert "another site" in text
-        told = rig.plan.explain(PEER, rig.now())
+        told = rig.plan.reasons(rig.now())[PEER]
         assert (told.elsewhere, told.failures) == (((DEAD, other),), 1)
         assert told.in_s < 1.0
         rig.see(DEAD, LIVE)
         assert await rig.worked.get() == (PEER, LIVE)
-        assert rig.plan.explain(PEER, rig.now()).elsewhere == ((DEAD, other),)
+        assert rig.plan.reasons(rig.now())[PEER].elsewhere == ((DEAD, other),)
 
 
 async def test_all_sixteen_addresses_are_tried_and_the_last_one_wins_over_fifteen_silent_ones() -> None:

@@ -65,17 +65,11 @@ def test_an_invalid_address_raises_a_usage_error(text: str) -> None:
         parse_address(text)
 
 
-def test_a_default_port_fills_in_for_a_missing_one() -> None:
-    assert parse_address("box", 4747) == Address("box", 4747)
-    assert parse_address("[::1]", 4747) == Address("::1", 4747)
-    assert parse_address("box:1", 4747) == Address("box", 1)
-
-
 @pytest.mark.slow
-@given(st.text(max_size=60))
-def test_parsing_never_raises_anything_else(text: str) -> None:
+@given(st.text(max_size=60), st.sampled_from(["", ":1"]))
+def test_parsing_never_raises_anything_else(text: str, port: str) -> None:
     try:
-        address = parse_address(text, 1)
+        address = parse_address(text + port)
     except UsageError:
         return
     assert parse_address(address.text()) == address
