@@ -28,11 +28,9 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import INVITE_ID_BYTES
 
 if TYPE_CHECKING:  # keeps read-only commands fast
-    from meshnode.engine.core.context import Context
     from meshnode.features.pairing.nearby_host import PairingMode
     from meshnode.runtime.engine import Engine
 
-T = TypeVar("T")
 V = TypeVar("V", InvitedView, NearbyView)
 
 EXPIRY_POLL_S = 1.0  # an invite expires without a change notification
@@ -54,7 +52,7 @@ class PairingService:
         addresses = self._mesh.addresses() if TRANSPORT_QUIC in self._mesh.config.transports else []
         iroh = await self._iroh_address()
         create = partial(create_invite, addrs=addresses, ttl_ms=ttl_ms, confirm=confirm, role=role)
-        invite = await self._transact(create)
+        invite = await self._runtime.transact(create)
         if self._mesh.network is not None:
             # The network accepts pairing connections only until the last invite expires.
             self._mesh.network.invite_opened(invite.expires_ms)
@@ -66,9 +64,6 @@ class PairingService:
             confirm=confirm,
             role=role,
         )
-
-    async def _transact(self, job: Callable[[Context, Tx], T]) -> T:
-        return await self._runtime.write(lambda engine: engine.context.transact(partial(job, engine.context)))
 
     async def _iroh_address(self) -> IrohAddress | None:
         """Return the iroh address for an invite: the live one, the stored one if offline, or None without iroh."""
@@ -99,7 +94,7 @@ class PairingService:
     async def withdraw_invite(self, invite_id: str) -> OpenInviteView:
         from meshnode.features.pairing.invite_validation import withdraw  # loads the engine
 
-        return _open_view(await self._transact(lambda context, tx: withdraw(context, tx, _id_bytes(invite_id))))
+        return _open_view(await self._runtime.transact(lambda context, tx: withdraw(context, tx, _id_bytes(invite_id))))
 
     async def decide(self, named: str, *, approve: bool) -> CandidateView:
         write = self._runtime.write_membership if approve else self._runtime.write  # a denial adds no record
