@@ -163,7 +163,7 @@ class WaitService:
         """
         loop = asyncio.get_running_loop()
         deadline, hurry_at = loop.time() + timeout_s, 0.0
-        row_check = RowCheck(self._mesh, deadline)
+        row_check, is_repeated = RowCheck(self._mesh, deadline), False
         while True:
             stale_files = await self._sync_files(min(deadline - loop.time(), FLUSH_S))
             with suppress(TimeoutError):
@@ -175,7 +175,11 @@ class WaitService:
             result, views = await self._check_delivery(live_only=live_only, only=only, require_contact=require_contact)
             if result.complete and not stale_files:  # for the events that arrived during the check
                 stale_files = await self._sync_files(min(deadline - loop.time(), FLUSH_S))
-            result = await row_check.add_to(_with_files(result, stale_files), views)
+            delivered, last_change = _with_files(result, stale_files), self._runtime.storage.last_change()
+            result = await row_check.add_to(delivered, views)
+            # A comparison makes a member send its last save, which those that were compared first may lack.
+            if result.complete and not is_repeated and last_change != self._runtime.storage.last_change():
+                result, is_repeated = await row_check.add_to(delivered, views), True
             is_last = (row_check.is_final and not result.complete) or loop.time() >= deadline
             if result.complete or is_last:  # at the end, the verdicts explain why rows were not compared
                 awaited = [view for view in views if view.linked or not live_only]
