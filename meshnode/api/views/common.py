@@ -174,6 +174,7 @@ class DeviceStateView(View, frozen=True):
     linked: bool
     state: str
     reported_ms: int | None = None  # when that device published it, by its own clock
+    is_open: bool = False  # a program has it open there, which can be why it is "behind"
 
 
 class AdoptedFileView(View, frozen=True, kw_only=True):

@@ -102,13 +102,14 @@ class _Database:
         self._added_on = {site for site, _ in tables.keys() - self._unrelated}.union(self._versions.devices.values())
 
     def on_device(self, site: bytes) -> DeviceStateView:
-        mesh, record = self._mesh, self._record_of(site)
+        mesh, record, is_open = self._mesh, self._record_of(site), False
         state = DatabaseState.UNKNOWN if record is None and site in self._added_on else DatabaseState.NOT_ADDED
         for each in record.databases if record and record.databases else ():
             if each.schema == self._tag and (site, each.file) not in self._unrelated:
-                state = self._interpret(each)
+                state, is_open = self._interpret(each), each.state == DatabaseState.OPEN
         at_ms = min(record.issued.physical, mesh.now_ms) if record else None
-        return DeviceStateView(site_text(site), mesh.name_of(site), mesh.state_of(site).linked, state.value, at_ms)
+        linked = mesh.state_of(site).linked
+        return DeviceStateView(site_text(site), mesh.name_of(site), linked, state.value, at_ms, is_open)
 
     def _record_of(self, site: bytes) -> HistoryCut | None:
         """Return a member's record, unless the member now runs another release, which may never replace it."""

@@ -22,8 +22,7 @@ _LABELS: Final = {"retired": "this device is retired", "not-a-member": "this dev
 
 
 def with_states(status: Status) -> Status:
-    peers = peers_with_states(status)
-    status = replace(status, peers=peers, available=[] if status.retired else status.available)
+    status = replace(status, peers=peers_with_states(status), available=[] if status.retired else status.available)
     status = replace(status, files=[_with_advice(file, status) if file.whole else file for file in status.files])
     if problem := next(problems(status), None):
         return replace(status, state=states.NEEDS_ATTENTION, summary=f"{problem}.")
@@ -31,7 +30,7 @@ def with_states(status: Status) -> Status:
         reason = f" ({work.detail})" if work.detail else ""
         return replace(status, state=states.SYNCING, summary=f"Syncing: {work.text}{reason}.")
     # An unreachable node runs in an application without a control socket, so its connections are unknown.
-    offline = [peer for peer in peers if peer.state == states.OFFLINE and status.reachable]
+    offline = [peer for peer in status.peers if peer.state == states.OFFLINE and status.reachable]
     caveat = f", apart from any new changes on {_names(offline)} (offline)" if offline else ""
     caveat += f"; {other.text}" if (other := _first(status, Effect.CAVEAT)) else ""
     return replace(status, state=states.UP_TO_DATE, summary=f"Up to date{caveat}.")

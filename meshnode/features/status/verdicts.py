@@ -106,6 +106,8 @@ def on_other_devices(files: Iterable[AdoptedFileView], wanted: Effect) -> list[V
     for file in files:
         for device in file.devices:
             state = (_STATES if file.whole else _STATES_BY_ROWS)[DatabaseState(device.state)]
+            if device.is_open and device.state == DatabaseState.BEHIND:
+                state = _StateRule("must be closed to get its newer version", _CHANGED, _IN_USE)
             effect = state.connected if device.linked else state.disconnected
             if effect & wanted:
                 problem = Problem("other-device", f"{PurePath(file.database).name} {state.text} on {device.name}")

@@ -122,3 +122,10 @@ def test_every_rule_and_state_has_a_situation():
 def test_a_stalled_device_fails_only_a_wait_that_includes_it():
     status = status_of(peer(stuck=True))
     assert wait.with_verdicts(wait.wait_result([], live_only=False), status, []).complete
+
+
+@pytest.mark.parametrize("is_open", [False, True])
+def test_a_file_that_is_behind_and_open_elsewhere_may_not_be_opened(is_open):
+    lap = DeviceStateView("1", "lap", True, "behind", is_open=is_open)
+    (view,) = status_of(file(whole=True, may_open=True, devices=[lap])).files
+    assert (view.may_open, "must be closed" in view.advice) == (not is_open, is_open)
