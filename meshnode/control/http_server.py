@@ -47,18 +47,12 @@ async def serve_http(app: ASGIApp, listener: socket.socket, stopping: asyncio.Ev
         proxy_headers=False,
     )
     server = _Server(config)
-    task = asyncio.create_task(server.serve(sockets=[listener]))
-    started = asyncio.ensure_future(server.ready.wait())
-    await asyncio.wait({task, started}, return_when=asyncio.FIRST_COMPLETED)
-    if not started.done():
-        started.cancel()
-        await task  # raises the startup error
-        raise ConfigError("the HTTP server exited during startup")
+    await server.start(listener)
+    task = asyncio.create_task(server.serve_until(stopping, listener))
     try:
         yield
     finally:
         stopping.set()
-        server.request_shutdown()
         await task
 
 
@@ -89,32 +83,23 @@ class _Config(uvicorn.Config):
 
 
 class _Server(uvicorn.Server):
-    """A uvicorn server that reports readiness and leaves signals and logging to the application.
+    """A uvicorn server that leaves signals and logging to the application.
 
     It waits on an event to stop. Uvicorn's polling, ten times a second, would be a third of an idle node's work.
     """
 
-    def __init__(self, config: uvicorn.Config) -> None:
-        super().__init__(config)
-        self.ready = asyncio.Event()
-        self._shutdown_requested = asyncio.Event()
-
-    def request_shutdown(self) -> None:
-        self.should_exit = True
-        self._shutdown_requested.set()
-
-    async def main_loop(self) -> None:
-        while not await self.on_tick(0):  # a counter of 0 refreshes the `Date` header
-            await ChangeNotifier.wait(self._shutdown_requested, TICK_S)
-
-    async def serve(self, sockets: list[socket.socket] | None = None) -> None:
-        """Run the server like uvicorn's `serve`, but without installing signal handlers."""
+    async def start(self, listener: socket.socket) -> None:
+        """Begin to accept connections. Unlike uvicorn's `serve`, this installs no signal handlers."""
         self.config.load()
         self.lifespan = self.config.lifespan_class(self.config)
-        await self.startup(sockets)
-        self.ready.set()
-        await self.main_loop()
-        await self.shutdown(sockets)
+        await self.startup([listener])
+
+    async def serve_until(self, stopping: asyncio.Event, listener: socket.socket) -> None:
+        """Shut down once `stopping` is set."""
+        while not stopping.is_set():
+            await self.on_tick(0)  # a counter of 0 refreshes the `Date` header
+            await ChangeNotifier.wait(stopping, TICK_S)
+        await self.shutdown([listener])
 
     async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
         """Give active requests SHUTDOWN_S to finish, then close their connections.
