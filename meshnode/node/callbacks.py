@@ -15,6 +15,7 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar
 from meshnode.errors import ClosedError, MeshError, UsageError
 from meshnode.model.formatting import quoted
 from meshnode.util.log_events import LogEvent, has_handler, log_event
+from meshnode.util.tasks import start_tracked
 
 T = TypeVar("T")
 
@@ -145,9 +146,7 @@ def subscribe_on_loop(
 ) -> Subscription[T]:
     """Call `callback` for each item, on the running event loop."""
     subscription = Subscription(lambda call: call(), callback, failed)
-    task = asyncio.create_task(subscription.run(items), name="meshnode-subscription")
-    _RUNNING.add(task)
-    task.add_done_callback(_RUNNING.discard)
+    start_tracked(subscription.run(items), _RUNNING).set_name("meshnode-subscription")
     return subscription
 
 

@@ -128,6 +128,12 @@ class ChangeNotifier:
             finally:
                 del self._conditions[waiter]
 
+    async def until_or_timeout(self, condition: Callable[[], bool], seconds: float | None) -> None:
+        """Wait like `until`, but for at most `seconds`."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self.until(condition)
+
     async def poll(
         self, read: Callable[[], Awaitable[T]], is_done: Callable[[T], object], timeout_s: float, every_s: float = inf
     ) -> T:

@@ -44,7 +44,7 @@ from meshnode.runtime import row_queries
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
-from meshnode.util.tasks import ChangeNotifier
+from meshnode.util.tasks import ChangeNotifier, cancel_and_wait
 
 TIMEOUT_S: Final = 10.0  # how long to wait for a node that is down or restarting
 
@@ -91,9 +91,7 @@ class Attached(TableAccess):
     async def close(self) -> None:
         """Detach from the node, which keeps running. Idempotent."""
         self._entered = self._detached = True  # a closed app cannot be entered later
-        if self._following is not None:
-            self._following.cancel()
-            await asyncio.gather(self._following, return_exceptions=True)
+        await cancel_and_wait(self._following)
         if self._storage is not None:
             self._storage.changed.notify()  # wake the waiting calls, so that they see it is detached
             await self._storage.close()

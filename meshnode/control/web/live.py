@@ -190,10 +190,8 @@ class LiveResponse(Response):
             try:
                 await asyncio.wait({disconnect, stop, streaming}, return_when=asyncio.FIRST_COMPLETED)
             finally:
-                for each in (disconnect, stop, streaming):
-                    each.cancel()
-                wait_error, *_ = await asyncio.gather(disconnect, stop, streaming, return_exceptions=True)
-            if wait_error is not None:  # the wait for a disconnect was cancelled, so the client is still there
+                await cancel_and_wait(disconnect, stop, streaming)
+            if disconnect.cancelled() or disconnect.exception():  # no disconnect was seen
                 with suppress(TimeoutError):
                     await _send(send, "", more=False)
 

@@ -104,9 +104,7 @@ class BlobExchange:
                 log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work="transferring blobs", reason=str(error))
                 unfinished, retry_s = True, LONGEST_RETRY_S
             await asyncio.sleep(FIRST_RETRY_S)  # lets changes accumulate
-            with suppress(TimeoutError):
-                async with asyncio.timeout(retry_s if unfinished else None):
-                    await self._wait_for_change(version)
+            await self._changed.until_or_timeout(partial(self._differs_from, version), retry_s if unfinished else None)
             retry_s = min(retry_s * _RETRY_GROWTH, LONGEST_RETRY_S) if version == self._version() else FIRST_RETRY_S
 
     def _version(self) -> tuple[int, int]:
@@ -116,9 +114,6 @@ class BlobExchange:
 
     def _differs_from(self, version: tuple[int, int]) -> bool:
         return self._version() != version
-
-    async def _wait_for_change(self, version: tuple[int, int]) -> None:
-        await self._changed.until(partial(self._differs_from, version))
 
     async def _watch(self) -> None:
         """Notify the blob tasks of blob changes only, so that other writes do not wake a task per link."""
@@ -170,7 +165,7 @@ class BlobExchange:
             version = self._version()
             if await self._storage.read(lambda tx: unconfirmed(tx, None, offered, wall_ms())):
                 break
-            await self._wait_for_change(version)
+            await self._changed.until(partial(self._differs_from, version))
         text = (
             "this device runs a release without large values and attachments, so it shows an earlier value or NULL "
             "in their place: upgrade it, and they will arrive"

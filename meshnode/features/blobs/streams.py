@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import Final
 
 from meshnode.codec.framing import PREFIX_BYTES
@@ -119,8 +118,6 @@ class Pacer:
         begun = now()
         if begun < self._runs_until:
             return
-        with suppress(TimeoutError):
-            async with asyncio.timeout(LONGEST_PAUSE_S):
-                await self._changed.until(self._rows_delivered)
+        await self._changed.until_or_timeout(self._rows_delivered, LONGEST_PAUSE_S)
         turn_s = min(now() - begun, LONGEST_PAUSE_S) * RUN_PER_PAUSE
         self._runs_until = max(self._runs_until, now() + turn_s)  # sending and receiving may both have paused

@@ -84,10 +84,9 @@ class WriteBacks:
             except MeshError as error:
                 log_deferred("merging concurrent edits", error)
                 is_empty = False
-            with suppress(TimeoutError):
-                # Rows that were postponed or failed stay queued, and need a timer to be tried again.
-                async with asyncio.timeout(None if is_empty else RETRY_MS / 1000):
-                    await storage.changed.until(partial(self._has_queued_since, seen))
+            # Rows that were postponed or failed stay queued, and need a timer to be tried again.
+            timeout_s = None if is_empty else RETRY_MS / 1000
+            await storage.changed.until_or_timeout(partial(self._has_queued_since, seen), timeout_s)
 
     def _has_queued_since(self, seen: int) -> bool:
         return self._runtime.storage.engine.context.pending.merges != seen

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from contextlib import suppress
 
 from aioquic.quic.packet import QuicErrorCode, QuicFrameType
 
@@ -145,9 +144,7 @@ class Keepalive:
 
     async def ping(self, seconds: float) -> bool:
         number = self._send_ping()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self._changed.until(lambda: self._stopped or self._last_answered >= number)
+        await self._changed.until_or_timeout(lambda: self._stopped or self._last_answered >= number, seconds)
         return self._last_answered >= number
 
     def _send_ping(self) -> int:
