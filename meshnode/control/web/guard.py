@@ -11,7 +11,7 @@ import secrets
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from starlette.datastructures import Headers, MutableHeaders
 from starlette.responses import HTMLResponse
@@ -66,32 +66,30 @@ class SessionStore:
 
     def redeem(self, ticket: str) -> str | None:
         """Consume a ticket and return a new session, or None if the ticket is invalid."""
-        digest = self._find_digest(self._tickets, ticket)
-        if digest is None:
+        if not self._take(self._tickets, ticket):
             return None
-        del self._tickets[digest]
         session = self._secret()
         _store(self._sessions, _digest(session), self._now() + SESSION_IDLE_S, SESSIONS)
         return session
 
     def renew(self, session: str) -> bool:
-        digest = self._find_digest(self._sessions, session)
-        if digest is None:
+        if not self._take(self._sessions, session):
             return False
-        del self._sessions[digest]  # storing it again makes it the most recently used
-        _store(self._sessions, digest, self._now() + SESSION_IDLE_S, SESSIONS)
+        # Storing it again makes it the most recently used.
+        _store(self._sessions, _digest(session), self._now() + SESSION_IDLE_S, SESSIONS)
         return True
 
-    def _find_digest(self, expiries: dict[bytes, float], text: str) -> bytes | None:
-        """Drop the expired entries, and return the digest of the secret `text` if it is among the rest."""
+    def _take(self, expiries: dict[bytes, float], text: str) -> bool:
+        """Remove the expired entries and that of this secret. Return whether it had a valid one."""
         now = self._now()
         for digest in [digest for digest, ends in expiries.items() if ends <= now]:
             del expiries[digest]
-        given, found = _digest(text), None
-        for digest in expiries:  # no early exit, so that timing reveals nothing
-            if hmac.compare_digest(digest, given):
-                found = digest
-        return found
+        given = _digest(text)
+        # There is no early exit, so that timing reveals nothing.
+        matches = [digest for digest in expiries if hmac.compare_digest(digest, given)]
+        if matches:
+            del expiries[given]
+        return bool(matches)
 
 
 def _store(expiries: dict[bytes, float], digest: bytes, ends: float, most: int) -> None:
@@ -223,9 +221,8 @@ def new_secret() -> str:
 def _with_headers(send: Send) -> Send:
     async def sending(message: Message) -> None:
         if message["type"] == "http.response.start":
-            headers: Any = MutableHeaders(scope=message)
-            for name, value in HEADERS.items():
-                headers[name] = value
+            headers = MutableHeaders(scope=message)
+            headers.update(HEADERS)
             headers.setdefault("Cache-Control", "no-store")
         await send(message)
 
