@@ -116,14 +116,6 @@ class NodeProcess:
         assert self._process is not None, "the node was not started"
         return self._process.pid
 
-    @property
-    def begun(self) -> bool:
-        return self._process is not None
-
-    @property
-    def runs(self) -> bool:
-        return self._process is not None and self._process.returncode is None
-
     async def start(self) -> None:
         """Start the node and wait until it answers. Raises StoreError if it exits or times out."""
         where = ("--no-mdns", "--listen", LOOPBACK, "--port", str(self.port), "--log-level", "error")

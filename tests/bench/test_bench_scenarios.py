@@ -110,12 +110,12 @@ async def test_an_attachment(tmp_path: Path) -> None:
 async def test_cancelled_startup_stops_the_node(tmp_path: Path) -> None:
     node = NodeProcess(await create_founder_home(tmp_path / "a"), free_port())
     starting = asyncio.create_task(node.__aenter__())
-    while not node.begun:  # noqa: ASYNC110  # nothing tells of it
+    while node._process is None:  # noqa: ASYNC110  # nothing tells of it
         await asyncio.sleep(0.01)
     starting.cancel()
     with pytest.raises(asyncio.CancelledError):
         await starting
-    assert not node.runs
+    assert node._process.returncode is not None
 
 
 async def test_unknown_scenario_fails_before_anything_runs(tmp_path: Path) -> None:

@@ -163,9 +163,9 @@ class TableHistory:
         """Yield a row's events up to a clock, newest first, without the revoked and forged ones."""
         return (event for _, event in self._logged(key, up_to))
 
-    def events_from(self, key: bytes, oldest: Rank, up_to: Hlc = LAST) -> Iterator[Event]:
+    def events_from(self, key: bytes, oldest: Rank) -> Iterator[Event]:
         """Yield `events` down to a rank, inclusive."""
-        return takewhile(lambda event: event.rank >= oldest, self.events(key, up_to))
+        return takewhile(lambda event: event.rank >= oldest, self.events(key))
 
     def events_in(self, key: bytes, transaction: LoggedTransaction) -> list[Event]:
         """Return a row's events that belong to a transaction, oldest first."""
