@@ -110,6 +110,13 @@ class RowMerge:
         self.cleared = _NO_COLUMNS
         """The columns that a merged delete cleared."""
 
+    def apply(self, rank: Rank, columns: Mapping[str, Cell] | None) -> None:
+        """Merge an upsert of `columns`, or a delete if that is None."""
+        if columns is None:
+            self.delete(rank)
+        else:
+            self.upsert(rank, columns)
+
     def upsert(self, rank: Rank, columns: Mapping[str, Cell]) -> None:
         """Apply each column whose current rank is lower. The table must accept all of `columns`."""
         state = self.state
@@ -160,8 +167,5 @@ def merge_events(state: RowState | None, events: Iterable[tuple[Rank, Mapping[st
     """Merge `(rank, columns or None for a delete)` in any order."""
     result = RowMerge(state)
     for rank, columns in events:
-        if columns is None:
-            result.delete(rank)
-        else:
-            result.upsert(rank, columns)
+        result.apply(rank, columns)
     return result

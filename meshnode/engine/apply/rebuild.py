@@ -248,10 +248,7 @@ def partial_state(state: RowState, keep: Callable[[Rank], bool]) -> RowState:
 
 
 def _merge_event(merge: RowMerge, destination: ReplicatedTable, event: Event) -> None:
-    if event.columns is None:
-        merge.delete(event.rank)
-    else:
-        merge.upsert(event.rank, destination.accepted(event.columns))
+    merge.apply(event.rank, None if event.columns is None else destination.accepted(event.columns))
 
 
 def key_values(destination: ReplicatedTable, key_bytes: bytes) -> tuple[Any, ...] | None:

@@ -104,10 +104,7 @@ class RowConflicts:
             self._detect(rank, columns)
         for pair in open_before:
             self._update(pair, rank, columns)
-        if columns is None:
-            self._merge.delete(rank)
-        else:
-            self._merge.upsert(rank, columns)
+        self._merge.apply(rank, columns)
 
     # --- New conflicts
 

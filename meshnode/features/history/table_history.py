@@ -188,10 +188,7 @@ class TableHistory:
 
     def replay(self, row: RowMerge, events: Iterable[Event]) -> RowMerge:
         for event in events:
-            if (cells := self.cells(event)) is None:
-                row.delete(event.rank)
-            else:
-                row.upsert(event.rank, cells)
+            row.apply(event.rank, self.cells(event))
         return row
 
     def cells(self, event: Event) -> Mapping[str, Any] | None:

@@ -188,10 +188,7 @@ class _TableChecker:
         for event in self._events(key_bytes):
             rank = event.rank
             absent.discard(rank)
-            if event.columns is None:
-                replayed.delete(rank)
-            else:
-                replayed.upsert(rank, self._table.accepted(event.columns))
+            replayed.apply(rank, None if event.columns is None else self._table.accepted(event.columns))
         return replayed, absent
 
     def _check_row(self, key_bytes: bytes, packed: bytes, withheld_reason: str | None) -> None:
