@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from meshnode.engine.apply.local_changes import UNSEEN, LocalChange, View
 from meshnode.engine.conflicts.conflict_store import Conflict
-from meshnode.engine.core.ancestry_periods import derives_conflict_with, periods
+from meshnode.engine.core.ancestry_periods import derives_conflict_with
 from meshnode.errors import UsageError
 from meshnode.features.adoption.file.tables import Values, same_value
 from meshnode.features.adoption.resolution import write_version
@@ -31,7 +31,6 @@ from meshnode.model.tokens import without_internal
 from meshnode.store.blobs import large_values
 from meshnode.store.tables import queries, row_states
 from meshnode.store.tables.pending_rows import RowId
-from meshnode.store.tables.row_heads import HeadReader
 from meshnode.store.tables.value_lookup import lookup_values
 
 
@@ -40,10 +39,9 @@ def find(workspace: Workspace, causes: Causes, entries: Sequence[Conflict]) -> M
     context, tx, row = workspace.context, workspace.tx, entries[0].row
     if row[0] not in workspace.tables or not all(map(_is_signed_edit, entries)):
         return None
-    state, replicated = row_states.get(tx, *row), context.destination(tx, context.tables.numbered(tx, row[0]))
-    if state is None or replicated is None:
+    state = row_states.get(tx, *row)
+    if state is None or (heads := workspace.heads(row, state)) is None:
         return None
-    heads = HeadReader(tx, context.sites, replicated, periods(context, tx)).of_history(row[1], state)
     if (found := _last_move(workspace, row, heads)) is None:
         return None
     move, key = found

@@ -8,10 +8,9 @@ from __future__ import annotations
 from typing import Any, Final, cast
 
 from meshnode.engine.apply.local_changes import LocalChange
-from meshnode.engine.apply.local_writes import may_write, write_captured
+from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
-from meshnode.engine.core.ancestry_periods import periods
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Values
 from meshnode.features.adoption.file_conflicts import Version
@@ -30,7 +29,6 @@ from meshnode.model.schema_records import MergeRule
 from meshnode.store.tables import pending_rows, whole_rows
 from meshnode.store.tables.adopted_files import FileState, Queue
 from meshnode.store.tables.pending_rows import RowId
-from meshnode.store.tables.row_heads import HeadReader
 
 _PAGE: Final = 1024
 _REASON: Final = "one of the values came from a migration"
@@ -70,8 +68,7 @@ def restore_edits(workspace: Workspace, state: FileState) -> None:
     while page := conflict_store.changed_after(tx, state.seen_conflict, _PAGE):
         state.seen_conflict = page[-1].change
         conflicts = (each for each in page if each.table_no in workspace.tables and each.status is Status.OPEN)
-        if changes := [change for each in conflicts for change in _restore_edit(workspace, each)]:
-            write_captured(workspace.context, tx, ((workspace.now_ms, each) for each in changes))
+        workspace.sign([change for each in conflicts for change in _restore_edit(workspace, each)])
 
 
 def _restore_edit(workspace: Workspace, conflict: Conflict) -> list[LocalChange]:
@@ -125,13 +122,13 @@ def _is_expendable(workspace: Workspace, conflict: Conflict, stored: StoreRow, s
     """Return whether a side has only fillers, or results of a declared migration that its rival makes needless."""
     if _is_filler(workspace, conflict, stored, side, rival):
         return True
-    results, context, tx = Results(workspace, conflict.row), workspace.context, workspace.tx
+    results = Results(workspace, conflict.row)
     if column := conflict.column:
         return all(results.is_arbitrary(column, each.value, results.migrated_ms(each.rank)) for each in (side, rival))
-    replicated = context.destination(tx, context.tables.numbered(tx, conflict.table_no))
-    if not (replicated and side.cells and side.kept) or any(map(results.may_be_moved, side.cells.values())):
+    if not (side.cells and side.kept) or any(map(results.may_be_moved, side.cells.values())):
         return False
-    heads = HeadReader(tx, context.sites, replicated, periods(context, tx)).of_history(conflict.key_bytes, stored.state)
+    if (heads := workspace.heads(conflict.row, stored.state)) is None:
+        return False
     delete = next((each for each in heads.writes if each.rank == rival.rank), None)
     return delete is not None and all(
         results.has_seen_input(rank, lambda name, edit: edit in delete.included(name)) for rank in side.cells.values()

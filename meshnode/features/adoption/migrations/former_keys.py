@@ -12,7 +12,7 @@ from typing import Any
 
 from meshnode.codec import cbor
 from meshnode.engine.apply.local_changes import LocalChange
-from meshnode.engine.apply.local_writes import is_writer, may_write, write_captured
+from meshnode.engine.apply.local_writes import is_writer, may_write
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.features.adoption.file.tables import Values, differing, same_value
@@ -63,8 +63,7 @@ def correct_copies(workspace: Workspace, rows: Iterable[RowId]) -> None:
                 # A write would end all the conflicts of its cell, and a delete those of its row.
                 if len(conflicts) == 1 or (None not in columns and columns.count(conflict.column) == 1):
                     changes += _settle(workspace, former, conflict, stored)
-    if changes:
-        write_captured(workspace.context, tx, ((workspace.now_ms, each) for each in changes))
+    workspace.sign(changes)
 
 
 def _repeat_delete(workspace: Workspace, former: FormerKey, row: RowId, stored: StoreRow) -> list[LocalChange]:

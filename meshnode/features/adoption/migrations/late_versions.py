@@ -11,7 +11,6 @@ from itertools import pairwise
 from typing import Final
 
 from meshnode.engine.apply.local_changes import LocalChange
-from meshnode.engine.apply.local_writes import write_captured
 from meshnode.features.adoption.file.tables import same_value
 from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.migrations.migration import RECENT_MS
@@ -42,14 +41,13 @@ def keep_first_results(workspace: Workspace) -> None:
         if workspace.now_ms - own.change.until_ms > LATE_MS:  # only this file's recent upgrades are examined
             continue
         for (table_no, column), ranks in _overwritten(workspace, site, other, own).items():
-            table, changes = workspace.tables[table_no], []
+            table = workspace.tables[table_no]
             updated = {
                 key: rank for key, rank in ranks.items() if _updated_in_turn(workspace, table, key, column, rank)
             }
             if _is_bulk_update(workspace, table, column, updated):
                 changes = [each for key, rank in updated.items() for each in _keep(workspace, table, key, column, rank)]
-            if changes:
-                write_captured(workspace.context, workspace.tx, ((workspace.now_ms, each) for each in changes))
+                workspace.sign(changes)
 
 
 def _overwritten(

@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
+from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.apply.local_writes import write_captured
+from meshnode.engine.core.ancestry_periods import periods
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.writer_state import Cache
 from meshnode.features.adoption.file.tables import Reference, Values
@@ -14,12 +17,15 @@ from meshnode.features.adoption.migrations.versions import AppVersion
 from meshnode.features.adoption.sync import base_rows, limits
 from meshnode.features.adoption.sync.base_rows import BaseRow
 from meshnode.features.adoption.sync.bindings import Binding, BoundTable
+from meshnode.merge.heads import RowHeads
+from meshnode.merge.rows import RowState
 from meshnode.model.schema_records import HistoryCut, MergeRule
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.adopted_files import Queue
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.row_family import KeySpellings
+from meshnode.store.tables.row_heads import HeadReader
 
 
 class _MeshCache(Cache):
@@ -131,6 +137,18 @@ class Workspace:
     def latest_columns(self, table: BoundTable) -> set[str]:
         """Return the columns whose writes never conflict, with each other or with a delete."""
         return {name for name, rule in self.merge_rules(table).items() if rule is MergeRule.LATEST}
+
+    def heads(self, row: RowId, state: RowState) -> RowHeads | None:
+        """Return a row's heads with its whole history, or None while the store's table is not usable."""
+        context, tx = self.context, self.tx
+        if (replicated := context.destination(tx, context.tables.numbered(tx, row[0]))) is None:
+            return None
+        return HeadReader(tx, context.sites, replicated, periods(context, tx)).of_history(row[1], state)
+
+    def sign(self, changes: Sequence[LocalChange]) -> None:
+        """Sign the node's own changes, if there are any, as one changeset at the present time."""
+        if changes:
+            write_captured(self.context, self.tx, ((self.now_ms, each) for each in changes))
 
     def spellings(self, table: BoundTable) -> KeySpellings:
         """Return the lookup of a table's stored keys under the collations that the file's key has."""

@@ -16,7 +16,6 @@ from msgspec.structs import replace
 
 from meshnode.engine.apply.local_changes import LocalChange, View
 from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.core.ancestry_periods import periods
 from meshnode.features.adoption.file.tables import Values, same_value
 from meshnode.features.adoption.sync import store_rows
 from meshnode.features.adoption.sync.bindings import BoundTable
@@ -25,7 +24,6 @@ from meshnode.merge.heads import Kind, RowHeads, Write
 from meshnode.model.conflict import Status
 from meshnode.model.schema_records import MergeRule
 from meshnode.store.tables.pending_rows import RowId
-from meshnode.store.tables.row_heads import HeadReader
 
 
 def group_of(table: BoundTable, name: str) -> list[str]:
@@ -63,9 +61,8 @@ def overrule(workspace: Workspace, row: RowId) -> list[LocalChange]:
     latest = [name for name in latest if is_initial(table, stored.values, name)]
     if not (conflicts or latest):
         return []
-    replicated = context.destination(tx, context.tables.numbered(tx, table.no))
-    assert replicated is not None
-    heads = HeadReader(tx, context.sites, replicated, periods(context, tx)).of_history(row[1], stored.state)
+    heads = workspace.heads(row, stored.state)
+    assert heads is not None
     cells, settled = settle_conflicts(
         table, heads, conflicts, context.site, partial(_is_inserted_default, table, heads)
     )

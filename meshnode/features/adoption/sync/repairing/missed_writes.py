@@ -15,7 +15,6 @@ from msgspec.structs import replace
 
 from meshnode.engine.apply.local_changes import DELETED, LocalChange, View
 from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.core.ancestry_periods import periods
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import MERGED, Values, differing, same_value
 from meshnode.features.adoption.file_conflicts import Version
@@ -30,7 +29,6 @@ from meshnode.model.hlc import Rank
 from meshnode.model.tokens import without_internal
 from meshnode.store.tables import whole_rows
 from meshnode.store.tables.pending_rows import RowId
-from meshnode.store.tables.row_heads import HeadReader
 
 
 def repeat(workspace: Workspace, row: RowId) -> dict[RowId, list[LocalChange]]:
@@ -40,10 +38,8 @@ def repeat(workspace: Workspace, row: RowId) -> dict[RowId, list[LocalChange]]:
     """
     context, tx, table = workspace.context, workspace.tx, workspace.tables[row[0]]
     old = store_rows.load(tx, table, row[1])
-    replicated = context.destination(tx, context.tables.numbered(tx, table.no))
-    if old is None or old.whole or replicated is None:
+    if old is None or old.whole or (heads := workspace.heads(row, old.state)) is None:
         return {}
-    heads = HeadReader(tx, context.sites, replicated, periods(context, tx)).of_history(row[1], old.state)
     new_keys = {each: key_changes.renumbered(workspace, table, row[1], each.rank) for each in heads.heads(None)}
     # Only a move with ancestry (`claims`) shows which writes it has missed.
     key = next((key for each, key in new_keys.items() if key and each.site != context.site and each.claims), None)

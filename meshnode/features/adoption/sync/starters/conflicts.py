@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from meshnode.engine.apply.local_changes import LocalChange, View
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
-from meshnode.engine.core.ancestry_periods import periods
 from meshnode.features.adoption.file.tables import Values
 from meshnode.features.adoption.sync import store_rows
 from meshnode.features.adoption.sync.repairing import initial_values
@@ -26,7 +25,6 @@ from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.merge.heads import Write
 from meshnode.store.tables import whole_rows
 from meshnode.store.tables.pending_rows import RowId
-from meshnode.store.tables.row_heads import HeadReader
 
 
 def settle(
@@ -54,11 +52,10 @@ class _ContestedRow:
         self._workspace, self._starters, self._row, self._stored = workspace, starters, row, stored
         self._table, self._originals = workspace.tables[row[0]], starters.of_row(row)
         self._yielding = Yielding(workspace, starters)
-        context, tx = workspace.context, workspace.tx
-        replicated = context.destination(tx, context.tables.numbered(tx, row[0]))
-        assert replicated is not None
-        self._heads = HeadReader(tx, context.sites, replicated, periods(context, tx)).of_history(row[1], stored.state)
-        self._payloads = {each.rank: each.columns or {} for each in whole_rows.history(tx, *row)}
+        heads = workspace.heads(row, stored.state)
+        assert heads is not None
+        self._heads = heads
+        self._payloads = {each.rank: each.columns or {} for each in whole_rows.history(workspace.tx, *row)}
 
     def settle_cells(self, conflicts: list[Conflict]) -> dict[RowId, list[LocalChange]]:
         """End the conflicts that this device has lost. An edit that lost to an untouched cell is written again."""
