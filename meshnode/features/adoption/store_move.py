@@ -36,7 +36,6 @@ from meshnode.store.tables.adopted_files import CAPTURED_BEFORE, OLD_JOURNAL, Ex
 from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.value_lookup import lookup_values
 
-_PAGE_ROWS: Final = 1024
 _OLD_CELL_BYTES: Final = MIB - 4 * KIB  # up to format 7, a larger value with its column name and key stayed local
 
 _Key = tuple[Any, ...]
@@ -175,31 +174,26 @@ def _copy_signed_rows(source: Tx, tx: Tx, table: ReplicatedTable, horizon: Hlc) 
     captured = source.execute("SELECT * FROM meshnode_captured WHERE table_no = ?", (table.no,))
     unsigned = {tuple(key[: len(table.key)]) for _seq, _table_no, _gone, *key in captured}
     kept_local = []
-    after = b""
-    while page := row_states.page(tx, table.no, after, _PAGE_ROWS):
-        for key_bytes, state, withheld in page:
-            key = queries.key_of(key_bytes)
-            if not state.exists or withheld is not None or not table.resolves(key):
-                continue  # deleted, refused by a constraint, or left from an earlier primary key
-            values = large_values.load_available(tx, lookup_values(tx, sites, state.columns)) | key
-            key_values = tuple(key[name] for name in key_names)
-            if key_values in unsigned:
-                # Forget the ranks of the cells without a value, so that fetching their events again fills them.
-                # Events from before the horizon cannot be fetched.
-                ranks = {n: rank for n, rank in state.columns.items() if n in values or hlc_of_rank(rank) < horizon}
-                row_states.save(
-                    tx, [(table.no, key_bytes, RowState(state.tombstone, state.upsert, ranks).pack(), None)]
-                )
-            else:
-                in_file = dict(zip(names, source.execute(select, key_values).fetchone() or (), strict=False))
-                too_large = _too_large(in_file, key_values) if is_adopted else []
-                if too_large:
-                    kept_local.append(key_values)
-                for name, value in in_file.items():
-                    if name in state.columns and name not in too_large:
-                        values.setdefault(name, value)
-            tx.execute(insert, [values.get(name) for name in names])
-        after = page[-1][0]
+    for key_bytes, state, withheld in row_states.scan(tx, table.no):
+        key = queries.key_of(key_bytes)
+        if not state.exists or withheld is not None or not table.resolves(key):
+            continue  # deleted, refused by a constraint, or left from an earlier primary key
+        values = large_values.load_available(tx, lookup_values(tx, sites, state.columns)) | key
+        key_values = tuple(key[name] for name in key_names)
+        if key_values in unsigned:
+            # Forget the ranks of the cells without a value, so that fetching their events again fills them.
+            # Events from before the horizon cannot be fetched.
+            ranks = {n: rank for n, rank in state.columns.items() if n in values or hlc_of_rank(rank) < horizon}
+            row_states.save(tx, [(table.no, key_bytes, RowState(state.tombstone, state.upsert, ranks).pack(), None)])
+        else:
+            in_file = dict(zip(names, source.execute(select, key_values).fetchone() or (), strict=False))
+            too_large = _too_large(in_file, key_values) if is_adopted else []
+            if too_large:
+                kept_local.append(key_values)
+            for name, value in in_file.items():
+                if name in state.columns and name not in too_large:
+                    values.setdefault(name, value)
+        tx.execute(insert, [values.get(name) for name in names])
     return kept_local
 
 

@@ -92,5 +92,5 @@ def raise_sequence(db: sqlite3.Connection, table: AppTable, blocks: IdBlocks, la
     largest = max(current, largest_known)
     sequence = largest if blocks.owns(largest + 1) else blocks.next_block(largest) - 1
     if sequence != current and can_number(largest):  # near the largest integer, there is no next block
-        db.execute("DELETE FROM sqlite_sequence WHERE name = ?", (table.name,))
+        reset_sequence(db, table)
         db.execute("INSERT INTO sqlite_sequence VALUES (?, ?)", (table.name, sequence))

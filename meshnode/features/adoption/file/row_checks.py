@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from meshnode.features.adoption.file import newer_sqlite
 from meshnode.features.adoption.file.tables import AppTable, Values, blank
-from meshnode.model.collations import define_collations
+from meshnode.model.collations import Collation, define_collations
 from meshnode.store.sqlite.database import read_text
 from meshnode.store.tables.definition import Column, quote
 
@@ -134,7 +134,7 @@ class RowChecks:
                 if missing[1] == "function":
                     db.create_function(missing[2], -1, _unavailable, deterministic=True)
                 else:
-                    db.create_collation(missing[2], lambda one, other: (one > other) - (one < other))
+                    db.create_collation(missing[2], Collation.BINARY.compare)
 
 
 def _unavailable(*_arguments: Any) -> None:
