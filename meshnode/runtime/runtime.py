@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
-from meshnode.engine.members.membership import load_membership
+from meshnode.engine.members.membership import stored_membership
 from meshnode.errors import BusyError, ClosedError, IdentityError, NotFoundError, UsageError
 from meshnode.home.directory import Home
 from meshnode.home.lock import unreachable_node, unreachable_text
@@ -16,7 +16,6 @@ from meshnode.model.membership import Membership
 from meshnode.runtime.files import Files, NoFiles
 from meshnode.runtime.peers import Offline, Peers
 from meshnode.runtime.storage import CLOSED_MESSAGE, Storage
-from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.util.tasks import shielded
 
@@ -93,7 +92,7 @@ class Runtime:
         """Return the current membership, which a running node keeps in memory."""
         if self.running:
             return self.storage.engine.context.membership
-        return load_membership(tx, meta.read_bytes(tx, meta.FOUNDER))
+        return stored_membership(tx)
 
     def incarnation(self) -> bytes | None:
         """Return the random id that ties the home to its database (profile §8.8), or None if it cannot be read."""

@@ -31,6 +31,7 @@ from meshnode.model.schema_records import (
 )
 from meshnode.store.log import records as rows
 from meshnode.store.log import schema_records
+from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
 if TYPE_CHECKING:  # read-only commands must not load the engine
@@ -48,6 +49,11 @@ class RecordsOutcome(msgspec.Struct, frozen=True):
 
 def load_membership(tx: Tx, founder_key: bytes) -> Membership:
     return evaluate_membership(stored_records(tx), founder_key)
+
+
+def stored_membership(tx: Tx) -> Membership:
+    """Load the membership without an engine, taking the founder's key from the store too."""
+    return load_membership(tx, meta.read_bytes(tx, meta.FOUNDER))
 
 
 def all_records(tx: Tx) -> list[bytes]:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from meshnode.api.states import INCOMPLETE, PAUSED, file_state
 from meshnode.api.views.common import AdoptedFileView, SuspectView
 from meshnode.api.views.table_warnings import TableWarning
-from meshnode.engine.members.membership import load_membership
+from meshnode.engine.members.membership import stored_membership
 from meshnode.errors import BusyError, MeshError
 from meshnode.features.adoption.file import access, app_file, ledgers, schema, setup
 from meshnode.features.adoption.file.undeclared import missing_parents
@@ -233,7 +233,7 @@ def version_differences(tx: Tx, file: AdoptedFile) -> dict[str, Order]:
     orders = {
         other: order for other, each in others.items() if (order := mesh.versions.compare(each, own)) in _VERSION_TEXTS
     }
-    membership = load_membership(tx, meta.read_bytes(tx, meta.FOUNDER)) if orders else None
+    membership = stored_membership(tx) if orders else None
     active = {each.site: each.name for each in membership.members() if each.cutoff is None} if membership else {}
     texts = {}
     for other, order in sorted(orders.items()):

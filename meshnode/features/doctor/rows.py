@@ -10,7 +10,7 @@ from meshnode.api.states import lag_reason
 from meshnode.api.views.common import LaggingView, NoticeView
 from meshnode.api.views.doctor import FindingView
 from meshnode.api.views.replication import SyncStateView
-from meshnode.engine.members.membership import load_membership
+from meshnode.engine.members.membership import stored_membership
 from meshnode.features.adoption.status import schema_gaps
 from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext, failed, or_passed, passed, warned
 from meshnode.features.status import files
@@ -20,7 +20,7 @@ from meshnode.model.formatting import date_text, first_names, pluralize
 from meshnode.model.problems import Remedy
 from meshnode.model.verdict import UNRESOLVED_KEY, key_mismatch_message
 from meshnode.store.log.watermarks import HELD, REJECTED
-from meshnode.store.sqlite import meta, migrations
+from meshnode.store.sqlite import migrations
 
 DRIFT = "schema-drift"  # notice kind: peers write columns that are missing locally
 
@@ -139,7 +139,7 @@ def check_adopted(context: DiagnosticContext) -> list[FindingView]:
     with closing(context.database().reader()) as reader, reader.snapshot() as tx:
         if migrations.format_of(tx) != migrations.FORMAT:
             raise CheckSkippedError("the database has a different format version (see the `database` check)")
-        home, membership = context.home.path, load_membership(tx, meta.read_bytes(tx, meta.FOUNDER))
+        home, membership = context.home.path, stored_membership(tx)
         views = files.file_views(tx, home, membership)
         # A running node catches up by itself, so pending work is a problem only while it is stopped.
         problems = (files.lasting_problems if context.running else files.unfinished_work)(tx, home, membership)

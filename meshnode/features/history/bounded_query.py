@@ -20,7 +20,7 @@ from types import ModuleType
 from typing import Any, Final, NamedTuple
 
 from meshnode.api.views.history import RowPage
-from meshnode.engine.members.membership import load_membership
+from meshnode.engine.members.membership import stored_membership
 from meshnode.errors import MeshError, StoreError, UsageError, reason_of
 from meshnode.features.history.row_search import RowSource, Search, matching_pages
 from meshnode.features.history.table_history import checked_time
@@ -28,11 +28,8 @@ from meshnode.features.tables.live_query import LiveQuery, run_once
 from meshnode.features.tables.sql_query import Params, QueryLimits, short_sql
 from meshnode.home.database_file import DatabaseFile
 from meshnode.limits import KIB, MIB
-from meshnode.model.membership import Membership
 from meshnode.runtime import verifier_pool
 from meshnode.runtime.runtime import Runtime
-from meshnode.store.sqlite import meta
-from meshnode.store.sqlite.database import Tx
 from meshnode.util.child_processes import NO_WINDOW, start_process
 
 _SMALL_VALUE_BYTES: Final = 64 * KIB  # a row has at most 2,000 columns
@@ -78,18 +75,14 @@ def find_pages(runtime: Runtime, search: Search, at_ms: int | None) -> Generator
         return matching_pages(RowSource(file, runtime.storage.open_reader, runtime.membership), search, at_ms)
     # A stopped node's database may be in a read-only folder, where SQLite must open it as immutable.
     open_reader = partial(file.reader, immutable=not runtime.running and file.is_immutable)
-    pages = partial(matching_pages, RowSource(file, open_reader, _stored_membership), search, at_ms)
+    # The child process has no runtime to ask for the membership.
+    pages = partial(matching_pages, RowSource(file, open_reader, stored_membership), search, at_ms)
     return _stream_from_child(command, Job(sql, [file.sqlite], pages))
 
 
 def _may_grow(condition: str) -> bool:
     """Return whether a lower-case SQL condition could build a huge value, as `zeroblob(1e9)` or `a || a` can."""
     return bool(_GROWING.search(condition)) or not _NOT_GROWING.issuperset(_BEFORE_PARENTHESIS.findall(condition))
-
-
-def _stored_membership(tx: Tx) -> Membership:
-    """Load the membership from the database, because the child process has no runtime to ask."""
-    return load_membership(tx, meta.read_bytes(tx, meta.FOUNDER))
 
 
 async def _run_here(files: Sequence[DatabaseFile], sql: str, params: Params, limits: QueryLimits) -> Result:

@@ -16,7 +16,7 @@ from meshnode.codec.cose import check_signature
 from meshnode.codec.digest import blake3_256
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
-from meshnode.engine.members.membership import load_membership
+from meshnode.engine.members.membership import stored_membership
 from meshnode.errors import CodecError, CorruptStateError, EnvelopeError
 from meshnode.features.integrity.findings import Findings
 from meshnode.model.conflict import Side
@@ -129,7 +129,7 @@ def _value_faults(tx: Tx) -> Iterator[str]:
 def _record_faults(tx: Tx) -> Iterator[str]:
     """Yield the faults of the signed records. An unreadable record or a bad signature raises instead."""
     mesh_id = meta.read_bytes(tx, meta.MESH_ID)
-    membership = load_membership(tx, meta.read_bytes(tx, meta.FOUNDER))
+    membership = stored_membership(tx)
     # A signature can be checked only if its signer's key is known. Until then the record is not `verified`.
     stored = tx.execute("SELECT position, record_id, record, verified FROM meshnode_records").fetchall()
     for position, record_id, data, verified in stored:

@@ -37,7 +37,7 @@ def migrate(device, sql, version=1, ledger="user_version", **options):
 
 def reports(device):
     with patch.object(
-        status, "load_membership", lambda *_: device.bench.engine.context.membership
+        status, "stored_membership", lambda *_: device.bench.engine.context.membership
     ):  # it has no records
         return device.bench.read(lambda tx: status.file_views(tx, device.path.parent))[0].versions
 
